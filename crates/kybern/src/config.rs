@@ -37,11 +37,12 @@ use std::path::{Path, PathBuf};
 /// The configuration of a server.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// URL of the cluster to join. None creates a cluster.
+    /// URL of the cluster to join. If None, the server creates a new cluster.
     pub join_url: Option<String>,
-    /// True for a witness.
+    /// True if this server is a witness, which votes and stores the Raft log but no objects.
     pub is_witness: bool,
-    /// The token that this server joins with. On the first server, the token that other servers may join with.
+    /// The token that this server joins with. On the first server, this is instead the token that other servers may
+    /// join with.
     pub token: Option<String>,
     /// On the first server, the token that nodes may join with.
     pub agent_token: Option<String>,
@@ -55,11 +56,11 @@ pub struct ServerConfig {
     pub api_port: u16,
     /// Port for replication traffic.
     pub peer_port: u16,
-    /// Address of the etcd API. None turns it off.
+    /// Listen address of the etcd API. None turns the API off.
     pub etcd_listen: Option<SocketAddr>,
     /// Additional names for the server's certificate.
     pub sans: Vec<String>,
-    /// The virtual IP of the API, which the leader holds.
+    /// The virtual IP of the API, which is assigned to whichever server is the leader.
     pub vip: Option<IpAddr>,
     /// Range of pod addresses.
     pub cluster_cidr: ClusterCidrs,
@@ -67,7 +68,7 @@ pub struct ServerConfig {
     pub service_cidr: ClusterCidrs,
     /// Path of the administrator's kubeconfig.
     pub kubeconfig: PathBuf,
-    /// Mode of the kubeconfig. None keeps the mode of an existing file, and creates a new one with mode 600.
+    /// File mode of the kubeconfig. If None, an existing file keeps its mode, and a new file gets mode 600.
     pub kubeconfig_mode: Option<u32>,
     /// The scheduler's profiles.
     pub scheduler: kybern_scheduler::Settings,
@@ -85,17 +86,17 @@ pub struct ServerConfig {
     pub disabled: Vec<Component>,
     /// Names of the disabled files in the manifests directory.
     pub disabled_manifests: Vec<String>,
-    /// The console. None if it is turned off.
+    /// The web console. None if it is turned off.
     pub console: Option<kybern_console::Console>,
     /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
-    /// Port for object state metrics. None turns them off.
+    /// Port for metrics in the format of kube-state-metrics. None turns the port off.
     pub kube_state_metrics_port: Option<u16>,
-    /// Settings of logs and traces.
+    /// Logging and tracing settings.
     pub telemetry: TelemetryConfig,
 }
 
-/// The configuration of logs and traces.
+/// Logging and tracing settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TelemetryConfig {
     /// Enables debug logs.
@@ -113,7 +114,7 @@ pub struct AgentConfig {
     pub token: Option<String>,
     /// Data directory.
     pub data_dir: PathBuf,
-    /// Directory of sockets and mounts.
+    /// Directory for sockets and mounts.
     pub run_dir: PathBuf,
     /// Directory that pods see as /var/lib/kubelet.
     pub kubelet_root_dir: PathBuf,
@@ -131,7 +132,8 @@ pub struct AgentConfig {
     pub cgroup_root: String,
     /// Socket of an external container runtime.
     pub runtime_endpoint: Option<PathBuf>,
-    /// DNS servers for names outside the cluster. None uses the machine's resolvers; an empty list rejects these names.
+    /// DNS servers for names outside the cluster. With None, the machine's resolvers are used. With an empty list,
+    /// queries for such names are rejected.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// File with registry settings.
     pub registries: PathBuf,
@@ -139,16 +141,16 @@ pub struct AgentConfig {
     pub unsafe_sysctls: Vec<String>,
     /// Directory of static pod manifests.
     pub static_pod_path: PathBuf,
-    /// Resources reserved for the system: resource and quantity.
+    /// Resources reserved for the system, as pairs of resource name and quantity.
     pub system_reserved: Vec<(String, String)>,
     /// Policies of the CPU, memory and topology managers.
     pub resource_managers: ResourceManagerSettings,
-    /// Eviction thresholds, unparsed. An empty list uses the defaults.
+    /// Hard eviction thresholds, unparsed. If the list is empty, the defaults apply.
     pub eviction_hard: Vec<String>,
-    /// The high and low thresholds of image garbage collection, as disk usage in percent.
+    /// The high and low thresholds for image garbage collection, as disk usage in percent.
     pub image_gc: (u8, u8),
-    /// The policy for verifying pull credentials of images that are already on the node, and its allowlist. None uses
-    /// the default policy.
+    /// The policy for verifying the pull credentials for images that are already on the node, and the policy's
+    /// allowlist. None stands for the default policy.
     pub image_verification: (Option<String>, Vec<String>),
     /// True if pods are restarted after a reboot even if no server can be reached.
     pub offline_restart: bool,
@@ -156,7 +158,7 @@ pub struct AgentConfig {
     pub cluster_cidr: ClusterCidrs,
     /// Range of Service addresses.
     pub service_cidr: ClusterCidrs,
-    /// Ports of the Ingress proxy for HTTP and HTTPS.
+    /// The HTTP and HTTPS ports of the Ingress proxy.
     pub ingress_ports: (u16, u16),
     /// Port of the kubelet's HTTPS API. None turns it off.
     pub kubelet_port: Option<u16>,
@@ -166,15 +168,15 @@ pub struct AgentConfig {
     pub disabled: Vec<Component>,
     /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
-    /// Settings of logs and traces.
+    /// Logging and tracing settings.
     pub telemetry: TelemetryConfig,
 }
 
 impl ServerConfig {
-    /// Merges flags, file and defaults.
+    /// Merges the flags, the configuration file and the defaults.
     ///
     /// # Errors
-    /// Returns an error with the key and the problem.
+    /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve(args: ServerArgs) -> Result<Self> {
         let args = file::merge(&args, &file::read(&args.config)?.server)?;
         check_join_flags(&args)?;
@@ -234,10 +236,10 @@ impl ServerConfig {
 }
 
 impl AgentConfig {
-    /// Merges flags, file and defaults.
+    /// Merges the flags, the configuration file and the defaults.
     ///
     /// # Errors
-    /// Returns an error with the key and the problem.
+    /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve(args: AgentArgs) -> Result<Self> {
         Self::from_args(args, true)
     }
@@ -245,7 +247,7 @@ impl AgentConfig {
     /// Like `resolve`, for a machine that may not have joined a cluster yet. In that case, `server` is empty.
     ///
     /// # Errors
-    /// Returns an error with the key and the problem.
+    /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve_unjoined(args: AgentArgs) -> Result<Self> {
         Self::from_args(args, false)
     }
@@ -330,7 +332,7 @@ fn server_url(flag: Option<String>, is_required: bool) -> Result<String> {
     Ok(server)
 }
 
-/// Splits each value of a flag at its first `=`. `expected_format` is the expected format, for error messages.
+/// Splits each value of a flag at its first `=`. `expected_format` is shown in error messages.
 fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<Vec<(String, String)>> {
     let parse = |text: &String| {
         let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));

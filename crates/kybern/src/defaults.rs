@@ -1,4 +1,4 @@
-//! Fixed values and defaults of the configuration.
+//! Configuration defaults, and values that cannot be configured.
 
 /// The DNS domain of the cluster.
 pub const DOMAIN: &str = "cluster.local";
@@ -62,8 +62,8 @@ pub const INGRESS_HTTP_PORT: u16 = 80;
 /// The default of `--ingress-https-port`.
 pub const INGRESS_HTTPS_PORT: u16 = 443;
 
-/// Returns a flag's help text, with its default appended. Clap must not fill in the default itself, because the flag
-/// would then override the configuration file.
+/// Returns a flag's help text, with its default appended. Clap must not fill in the default itself, because the default
+/// would then look like a value from the command line and override the configuration file.
 pub fn help(description: &str, default: impl std::fmt::Display) -> String {
     format!("{description} [default: {default}]")
 }

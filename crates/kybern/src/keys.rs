@@ -30,7 +30,7 @@ pub fn load_or_create(data_dir: &Path, now: Timestamp) -> Result<ClusterKeys> {
 /// Returns the keys in this data directory, if it has them.
 ///
 /// # Errors
-/// Fails if the keys are damaged, or if the key management service does not decrypt them.
+/// Fails if the keys are damaged, or if the key management service cannot decrypt them.
 pub fn load(data_dir: &Path) -> Result<Option<ClusterKeys>> {
     Ok(load_with_envelope(data_dir)?.map(|(keys, _)| keys))
 }
@@ -81,7 +81,7 @@ impl KeyStore {
         Ok(Self { dir: dir(data_dir), saved: Mutex::new(saved) })
     }
 
-    /// Returns the keys that were saved last.
+    /// Returns the most recently saved keys.
     pub fn keys(&self) -> Option<Arc<ClusterKeys>> {
         self.saved.lock().keys.clone()
     }
@@ -102,7 +102,7 @@ impl KeyStore {
         self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
     }
 
-    /// Encrypts the stored keys with the current key of `kms`.
+    /// Encrypts the stored keys with the current key of `kms`, unless they are already encrypted with it.
     ///
     /// # Errors
     /// Fails if the service or the file system returns an error.
@@ -169,10 +169,10 @@ mod tests {
         );
 
         store.encrypt(&service.kms()).await.unwrap();
-        assert_eq!(read_keys_file(data_dir.path()), encrypted, "the same key is not applied twice");
+        assert_eq!(read_keys_file(data_dir.path()), encrypted, "the file is not rewritten if the key is unchanged");
         service.set_key_id("key-2");
         store.encrypt(&service.kms()).await.unwrap();
-        assert!(read_keys_file(data_dir.path()).contains("key-2"), "a new key of the service is used immediately");
+        assert!(read_keys_file(data_dir.path()).contains("key-2"), "the service's new key is used immediately");
         store.save(store.keys().unwrap()).unwrap();
         assert!(!read_keys_file(data_dir.path()).contains("PRIVATE"), "keys that are saved later are encrypted too");
 

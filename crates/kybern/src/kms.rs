@@ -11,12 +11,12 @@ use std::time::Duration;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
-/// Default timeout of requests to a service.
+/// Default timeout for requests to a key management service.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// Supported versions of the protocol.
 const VERSIONS: [&str; 2] = ["v2", "v2beta1"];
 
-/// A client for one service.
+/// A client for one key management service.
 #[derive(Debug, Clone)]
 pub struct Kms {
     endpoint: String,
@@ -30,7 +30,7 @@ impl Kms {
     /// Fails for addresses of any other form.
     pub fn new(endpoint: &str, timeout: Duration) -> Result<Self> {
         if !endpoint.starts_with("unix:///") {
-            bail!("{endpoint}: must be unix:///PATH of the service's socket");
+            bail!("{endpoint}: must have the form unix:///PATH, with the path of the service's socket");
         }
         let channel = Endpoint::from_shared(endpoint.to_owned())?.timeout(timeout).connect_timeout(timeout);
         Ok(Self { endpoint: endpoint.to_owned(), client: KeyManagementServiceClient::new(channel.connect_lazy()) })
@@ -62,7 +62,7 @@ impl Kms {
         Ok(status.key_id)
     }
 
-    /// Creates a data key and has the service encrypt it.
+    /// Creates a random data key, which will encrypt the cluster's keys, and has the service encrypt that data key.
     ///
     /// # Errors
     /// Fails if the service cannot encrypt the key.

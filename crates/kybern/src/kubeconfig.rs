@@ -19,7 +19,8 @@ use std::str::FromStr;
 /// Path of the administrator's kubeconfig on a server.
 pub const DEFAULT_PATH: &str = "/etc/kybern/kybern.yaml";
 
-/// The kubeconfigs of a command: one file, or several separated by `:`, as in the KUBECONFIG environment variable.
+/// The kubeconfig files that a command uses: one path, or several separated by `:`, as in the KUBECONFIG environment
+/// variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KubeconfigPaths(Vec<PathBuf>);
 
@@ -36,7 +37,7 @@ impl FromStr for KubeconfigPaths {
 }
 
 impl KubeconfigPaths {
-    /// Returns the connection to the cluster of the current context.
+    /// Returns the connection settings for the current context's cluster.
     ///
     /// # Errors
     /// Fails if no file can be read, or if one is not a kubeconfig.
@@ -57,13 +58,14 @@ impl KubeconfigPaths {
         self.0.iter().map(|path| path.as_os_str()).collect::<Vec<_>>().join(OsStr::new(":"))
     }
 
-    /// Returns the file that sets the current context.
+    /// Returns the first file that sets `current-context`, or the first path if none does.
     pub fn current(&self) -> &Path {
         let sets_context = |path: &&Path| Kubeconfig::load(path).is_ok_and(|config| !config.current_context.is_empty());
         self.existing_paths().into_iter().find(sets_context).unwrap_or(&self.0[0])
     }
 
-    /// Returns the existing files. If there are none, returns the first path for the error message.
+    /// Returns the files that exist. If there are none, returns the first path, so that loading fails with an error
+    /// that names it.
     fn existing_paths(&self) -> Vec<&Path> {
         let existing: Vec<&Path> = self.0.iter().map(PathBuf::as_path).filter(|path| path.exists()).collect();
         if existing.is_empty() { self.0.iter().take(1).map(PathBuf::as_path).collect() } else { existing }
@@ -94,7 +96,8 @@ pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).with_context(error_context)
 }
 
-/// Creates the directory of a kubeconfig if it does not exist. Users who may read the file get access to the directory.
+/// Creates the parent directory of a kubeconfig if it does not exist. `mode` is the file's mode: if it gives other
+/// users any access, the directory is made accessible to them too.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -105,9 +108,9 @@ pub fn make_directory(path: &Path, mode: u32) -> Result<()> {
     result.with_context(|| format!("cannot create {}", dir.display()))
 }
 
-/// Updates the current context of a kubeconfig if it belongs to this cluster. Replaces the CAs, and renews the client
-/// certificate if it has passed 80 % of its lifetime or was not signed by the current CA. Preserves everything else in
-/// the file. Returns true if the file was changed.
+/// Updates the credentials for a kubeconfig's current context, if that context points at this cluster. Replaces the
+/// CAs, and renews the client certificate if it has passed 80 % of its lifetime or was not signed by the current CA.
+/// Preserves everything else in the file. Returns true if the file was changed.
 ///
 /// # Errors
 /// Fails if the file cannot be read or written.
@@ -123,8 +126,8 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     Ok(true)
 }
 
-/// Renames a kubeconfig that is left over from a previous cluster: it has the URL of this server but an unknown CA. If
-/// the URL differs too, only logs a warning.
+/// Appends `.old` to the name of a kubeconfig that is left over from a previous cluster, which means that it has this
+/// server's URL but an unknown CA. If both the CA and the URL differ, only logs a warning.
 ///
 /// # Errors
 /// Fails if the file cannot be read or renamed.
@@ -134,7 +137,7 @@ pub fn retire_previous(path: &Path, server: &str, keys: &ClusterKeys) -> Result<
     }
     let mut config = read(path)?;
     let Some((_, cluster)) = current_cluster(&mut config) else { return Ok(()) };
-    let Some(trusted_cas) = decode(&cluster["certificate-authority-data"]) else { return Ok(()) };
+    let Some(trusted_cas) = decode_base64(&cluster["certificate-authority-data"]) else { return Ok(()) };
     if contains_server_ca(&trusted_cas, keys) {
         return Ok(());
     }
@@ -162,7 +165,7 @@ fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
     Some((context, &mut cluster["cluster"]))
 }
 
-/// Returns true if one of these certificates is a server CA of the cluster.
+/// Returns true if one of the certificates in `pem` is a current or former server CA of this cluster.
 fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
     let is_cluster_ca =
         |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
@@ -171,13 +174,13 @@ fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
 
 fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
-    let trusted_cas = decode(&cluster["certificate-authority-data"]);
+    let trusted_cas = decode_base64(&cluster["certificate-authority-data"]);
     let Some(trusted_cas) = trusted_cas.filter(|pem| contains_server_ca(pem, keys)) else { return Ok(false) };
     let current_cas = keys.server_ca.certificate_pem();
     let mut changed = trusted_cas != current_cas;
     cluster["certificate-authority-data"] = STANDARD.encode(&current_cas).into();
     let Some(user) = named_entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
-    if let Some(chain) = decode(&user["user"]["client-certificate-data"])
+    if let Some(chain) = decode_base64(&user["user"]["client-certificate-data"])
         && needs_renewal(&chain, keys, now)
         && let Some(issued) = keys.reissue(&chain, now)?
     {
@@ -205,7 +208,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn decode(value: &Value) -> Option<String> {
+fn decode_base64(value: &Value) -> Option<String> {
     String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok()
 }
 
@@ -221,7 +224,7 @@ mod tests {
 
     fn read_ca_and_client_certificate(path: &Path) -> (String, String) {
         let config = Kubeconfig::load(path).unwrap();
-        let decode_field = |data: &Option<String>| decode(&data.clone().unwrap().into()).unwrap();
+        let decode_field = |data: &Option<String>| decode_base64(&data.clone().unwrap().into()).unwrap();
         let user = &config.users[0].entry.user;
         (
             decode_field(&config.clusters[0].entry.cluster.certificate_authority_data),
@@ -236,7 +239,7 @@ mod tests {
         let keys = ClusterKeys::create(at(0)).unwrap();
         create(&path, "kybern", "https://10.0.0.1:6443", &keys, at(0)).unwrap();
         let first = read_ca_and_client_certificate(&path);
-        assert!(!renew(&path, &keys, at(YEAR / 2)).unwrap(), "the certificate is still valid long enough");
+        assert!(!renew(&path, &keys, at(YEAR / 2)).unwrap(), "the certificate is not yet due for renewal");
         assert!(renew(&path, &keys, at(-YEAR / 2)).unwrap(), "the clock was set back");
         assert!(renew(&path, &keys, at(2 * YEAR)).unwrap(), "expired certificates are renewed too");
         let second = read_ca_and_client_certificate(&path);

@@ -35,7 +35,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for connecting to a witness.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of the command that reads the version of the file given with `--to`.
+/// Timeout for the command that reads the version of the file given with `--to`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of nodes that are queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 16;
@@ -91,7 +91,7 @@ impl Release {
         Ok(Self { version: version.to_owned(), source, content })
     }
 
-    /// Returns true if a host runs this version.
+    /// Returns true if the host with this status is running this release.
     fn is_running_on(&self, status: &HostStatus) -> bool {
         match &self.source {
             NewVersion::Program(hash) => status.is_current && status.sha256 == hash.as_str(),
@@ -115,8 +115,9 @@ impl Release {
         }
     }
 
-    /// Returns a host's entry for the upgrade plan. `problem` is a problem that the caller already found, or empty.
-    fn describe(&self, name: &str, role: HostRole, status: Result<HostStatus>, problem: &str) -> Host {
+    /// Returns a host's entry for the upgrade plan. `known_problem` is a problem that the caller already found, or
+    /// empty.
+    fn host_entry(&self, name: &str, role: HostRole, status: Result<HostStatus>, known_problem: &str) -> Host {
         let name = name.to_owned();
         match status {
             Ok(status) => Host {
@@ -125,10 +126,14 @@ impl Release {
                 is_done: self.is_running_on(&status) && !status.is_on_trial,
                 is_on_trial: status.is_on_trial,
                 version: if runs_packaged_binary(&status) { status.package } else { status.version },
-                problem: problem.to_owned(),
+                problem: known_problem.to_owned(),
             },
             Err(error) => {
-                let problem = if problem.is_empty() { format!("does not respond: {error:#}") } else { problem.into() };
+                let problem = if known_problem.is_empty() {
+                    format!("does not respond: {error:#}")
+                } else {
+                    known_problem.into()
+                };
                 Host { name, role, version: String::new(), is_done: false, is_on_trial: false, problem }
             }
         }
@@ -151,7 +156,7 @@ struct Upgrade {
     release: Release,
     /// A connection to each individual server, by name.
     servers: BTreeMap<String, HttpTransport>,
-    /// A connection to any server.
+    /// A connection for requests that any of the servers can handle.
     any_server: Arc<HttpTransport>,
 }
 
@@ -230,7 +235,7 @@ impl Upgrade {
             }
             let role = if member.role == "leads" { HostRole::Leader } else { HostRole::Follower };
             let status = self.send(&member.name, role, HostAction::Status, &[]).await;
-            hosts.push(self.release.describe(&member.name, role, status, server_problem(member)));
+            hosts.push(self.release.host_entry(&member.name, role, status, server_problem(member)));
         }
         Ok(hosts)
     }
@@ -243,7 +248,7 @@ impl Upgrade {
             Err(error) if is_unsupported(error) => return check_old_witness(member).await,
             Err(error) => format!("{error:#}; start it first, because the servers need its vote"),
         };
-        self.release.describe(&member.name, HostRole::Witness, status, &problem)
+        self.release.host_entry(&member.name, HostRole::Witness, status, &problem)
     }
 
     async fn members(&self) -> Result<Vec<ServerEntry>> {
@@ -260,12 +265,12 @@ impl Upgrade {
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
             let status = self.send(name, HostRole::Node, HostAction::Status, &[]).await;
             let problem = if is_ready(node) { "" } else { "is not Ready" };
-            self.release.describe(name, HostRole::Node, status, problem)
+            self.release.host_entry(name, HostRole::Node, status, problem)
         });
         Ok(statuses.buffered(MAX_CONCURRENT_QUERIES).collect().await)
     }
 
-    /// Sends a request to a host, and returns its status.
+    /// Sends a request to a host, and returns the host's status.
     async fn send(&self, name: &str, role: HostRole, action: HostAction, data: &[u8]) -> Result<HostStatus> {
         let (api, path) = match role {
             HostRole::Follower | HostRole::Leader => (self.servers.get(name), PATH),
@@ -302,7 +307,7 @@ impl Upgrade {
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
             let uploaded = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
             if uploaded == offset {
-                bail!("it does not store the file");
+                bail!("it did not store the uploaded data");
             }
             offset = uploaded;
         }
@@ -324,8 +329,8 @@ impl Upgrade {
         }
     }
 
-    /// Fails if a server cannot read the cluster's latest data, or if a node is not Ready. A witness needs no check,
-    /// because it only responds once it has caught up.
+    /// Fails if the host is a server that cannot read the cluster's latest data, or a node that is not Ready. A witness
+    /// needs no check, because it only responds once it has caught up with the servers.
     async fn check_health(&self, host: &Host, status: &HostStatus) -> Result<()> {
         if host.role == HostRole::Witness {
             return Ok(());
@@ -379,8 +384,8 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
     }
 }
 
-/// Fails unless a node's agent has reported Ready since it started. Until then, the Node still has the old agent's
-/// status. `started` is a Unix timestamp in seconds.
+/// Fails unless a node's agent has reported Ready since it started. Until it has, the Node still has the status that
+/// the old agent reported. `started` is the agent's start time, as a Unix timestamp in seconds.
 fn check_ready_since(node: &Value, started: i64) -> Result<()> {
     if !is_ready(node) {
         bail!("it is not Ready");
@@ -423,8 +428,8 @@ fn is_unsupported(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::NotFound)
 }
 
-/// Checks the reachability of a witness that is too old for upgrade requests. It must be reachable, because one server
-/// needs its vote while the other restarts. Such a witness is upgraded by hand.
+/// Checks that a witness that is too old for upgrade requests is reachable. It must be, because one server needs the
+/// witness's vote while the other server restarts. Such a witness is upgraded by hand.
 async fn check_old_witness(member: &ServerEntry) -> Host {
     let connect_result = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
     let problem = match connect_result {
@@ -441,7 +446,7 @@ fn server_problem(server: &ServerEntry) -> &'static str {
         ("joins", _) => "has not caught up with the others; see its log, or remove it with `kybern server remove`",
         (_, "full") => "has no free disk space; free some in its data directory",
         (_, "damaged") => "has damaged data; remove it with `kybern server remove`, then let it join again",
-        // The first release does not publish its API address.
+        // A server that runs Kybern's first release does not publish its API address.
         _ if server.api.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
         _ => "",
     }
@@ -465,14 +470,14 @@ mod tests {
     fn a_host_is_done_when_its_new_program_is_confirmed() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
         let package = release("0.2.0-1", NewVersion::PackageVersion("0.2.0-1".into()));
-        let is_done = |release: &Release, status| release.describe("a", HostRole::Node, Ok(status), "").is_done;
+        let is_done = |release: &Release, status| release.host_entry("a", HostRole::Node, Ok(status), "").is_done;
         assert!(is_done(&program, status("")) && is_done(&package, status("0.2.0-1")));
         assert!(!is_done(&program, HostStatus { is_on_trial: true, ..status("") }));
         assert!(!is_done(&program, HostStatus { sha256: "old".into(), ..status("") }));
         let replaced = HostStatus { is_current: false, ..status("") };
         assert!(!is_done(&program, replaced), "the old binary is installed, and would run after a restart");
         assert!(!is_done(&package, status("0.1.0-1")));
-        assert!(!is_done(&package, HostStatus { is_current: false, ..status("0.2.0-1") }), "the old binary still runs");
+        assert!(!is_done(&package, HostStatus { is_current: false, ..status("0.2.0-1") }), "the old binary is running");
     }
 
     #[test]
@@ -483,7 +488,7 @@ mod tests {
             HostStatus { version: "0.1.0".into(), ..status("0.2.0-1") },
             HostStatus { version: "0.1.0".into(), failure: "no quorum".into(), ..status("0.2.0-1") },
         ] {
-            let host = package.describe("a", HostRole::Follower, Ok(status), "");
+            let host = package.host_entry("a", HostRole::Follower, Ok(status), "");
             assert_eq!((host.is_done, host.version.as_str()), (false, "0.1.0"));
         }
     }
@@ -524,7 +529,7 @@ mod tests {
     fn known_problem_is_reported_instead_of_the_request_error() {
         let program = release("0.2.0", NewVersion::Program(FileHash::of(b"new")));
         let problem = |known_problem| {
-            program.describe("a", HostRole::Node, Err(anyhow::anyhow!("refused")), known_problem).problem
+            program.host_entry("a", HostRole::Node, Err(anyhow::anyhow!("refused")), known_problem).problem
         };
         assert_eq!([problem(""), problem("is not Ready")], ["does not respond: refused", "is not Ready"]);
     }

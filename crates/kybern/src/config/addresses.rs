@@ -6,13 +6,13 @@ use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// A flag for an address range of the cluster.
+/// A flag that sets one of the cluster's address ranges.
 pub(super) struct CidrFlag {
     name: &'static str,
     default: &'static str,
-    /// An example of an additional IPv6 range.
+    /// An example of the IPv6 range that dual-stack adds, for error messages.
     ipv6_example: &'static str,
-    /// Maximum prefix lengths for IPv4 and IPv6, which leave enough addresses.
+    /// Maximum prefix lengths for IPv4 and IPv6. A longer prefix would leave too few addresses.
     max_prefix_lens: (u8, u8),
 }
 
@@ -46,7 +46,8 @@ pub(super) fn parse_cidrs(flag: &CidrFlag, value: Option<String>) -> Result<Clus
     Ok(cidrs)
 }
 
-/// Returns the name from the flag, or else the hostname, in lower case. It may be at most `max_len` bytes long.
+/// Returns the value of `--node-name`, or else the hostname, in lower case. The name may be at most `max_len` bytes
+/// long.
 pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String> {
     let (name, origin) = match value {
         Some(name) => (name, "--node-name"),

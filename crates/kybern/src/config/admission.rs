@@ -36,7 +36,7 @@ pub(super) fn chain_options(
         apply_config_file(&mut options, path)
             .with_context(|| format!("--admission-control-config-file {}", path.display()))?;
     }
-    // Build the chain once, so that errors are reported now.
+    // Build the plugin chain once and discard it, so that configuration errors are reported now.
     Chain::new(&options).context("--enable-admission-plugins, --disable-admission-plugins")?;
     Ok(options)
 }

@@ -11,11 +11,11 @@ pub enum Component {
     Ingress,
     /// Pulling image layers from other nodes.
     ImageSharing,
-    /// Load balancer addresses of Services.
+    /// Addresses for Services of type LoadBalancer.
     ServiceLb,
     /// The default StorageClass.
     LocalStorage,
-    /// The Service of the cluster's DNS.
+    /// The Service for the cluster DNS.
     ClusterDns,
     /// The resource metrics API.
     ResourceMetrics,
@@ -62,9 +62,9 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
     Ok(components)
 }
 
-/// Splits a server's `--disable` values into component names and manifest names. A name that resembles a component
-/// counts as a typo, unless a manifest has that name. Any other name is accepted even without a manifest, so that the
-/// server still starts after the file is removed.
+/// Splits a server's `--disable` values into component names and manifest names. A value that resembles a component
+/// name counts as a misspelled component, unless a manifest has that name. Any other value counts as a manifest name
+/// even if there is no such manifest, so that the server still starts after the file has been removed.
 pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> bool) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
         let is_known =

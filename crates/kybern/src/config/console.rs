@@ -1,4 +1,4 @@
-//! Whether the console is served, and the OIDC client with which it logs users in.
+//! Whether the web console is served, and the OIDC client with which it logs users in.
 
 use crate::cli::ServerArgs;
 use crate::defaults;

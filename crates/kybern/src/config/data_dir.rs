@@ -6,17 +6,18 @@ use kybern_authn::pki::write_private;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The entries that one role creates in a directory.
+/// The files and subdirectories that one role (server or agent) creates in a directory.
 pub struct RoleEntries {
     role: &'static str,
-    /// A path whose existence shows that the role has used a directory. Needed because older releases wrote no record.
+    /// A path whose existence shows that the role has used a directory. Needed because older releases did not write the
+    /// record file, which lists the entries that belong to the role.
     marker: &'static str,
     /// The names of the entries. The entry that contains the marker comes last, so that an interrupted removal can be
     /// repeated.
     pub names: &'static [&'static str],
 }
 
-/// The entries of all roles in their data directory.
+/// The entries that each role creates in its data directory.
 pub const ROLE_ENTRIES: [RoleEntries; 2] = [
     RoleEntries { role: "server", marker: "server/store", names: &["snapshots", "server"] },
     RoleEntries {
@@ -48,7 +49,7 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
     },
 ];
 
-/// The entries of an agent in its `--run-dir`.
+/// The entries that an agent creates in its `--run-dir`.
 pub const RUN_ENTRIES: RoleEntries = RoleEntries {
     role: "agent-run",
     marker: "containerd.toml",
@@ -84,7 +85,8 @@ impl RoleEntries {
         }
     }
 
-    /// Returns the role's entries in a directory, including the record, in the order in which they must be removed.
+    /// Returns the role's entries in a directory, including the record file, in the order in which they must be
+    /// removed.
     pub fn own_entries(&self, directory: &Path) -> Vec<PathBuf> {
         let names = self.owned_names(directory).into_iter().map(PathBuf::from);
         names.chain([PathBuf::from(self.record_name())]).collect()
@@ -100,8 +102,8 @@ impl RoleEntries {
         if record.exists() || self.has_used_directory(directory) {
             return Ok(());
         }
-        // Users may create `server/manifests` before the first start. `server` must still be removed, since it will
-        // hold keys.
+        // Users may create `server/manifests` before the first start. `server` then already exists, but it must belong
+        // to Kybern anyway: it will hold keys, which `kybern uninstall` must remove.
         let is_precreated_server_dir = |name: &str| name == "server" && crate::manifests::directory(directory).exists();
         let is_owned =
             |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_precreated_server_dir(name);

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// The storage format of a server's keys.
+/// How a server's keys are stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncryptionProvider {
     /// Encrypted by the key management service at this address, with this timeout.
@@ -52,7 +52,7 @@ struct KmsConfiguration {
     timeout: Option<SignedDuration>,
 }
 
-/// Reads the file of `--encryption-provider-config`.
+/// Reads the file given with `--encryption-provider-config`.
 ///
 /// # Errors
 /// Fails if the file is invalid or requests an unsupported provider.
@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<EncryptionProvider> {
     if resources.resources != ["secrets"] {
         bail!("resources[0].resources: must be [secrets]");
     }
-    // The first provider encrypts. The others would only decrypt, which needs no configuration here, because the stored
-    // keys record which service encrypted them.
+    // Only the first provider is used, for encryption. In Kubernetes, the others serve for decryption. Here they are
+    // not needed, because the stored keys record which service encrypted them.
     match resources.providers.first() {
         Some(ProviderConfiguration { kms: Some(service), identity: None }) => service.provider(),
         Some(ProviderConfiguration { kms: None, identity: Some(_) }) => Ok(EncryptionProvider::Identity),
@@ -99,7 +99,7 @@ mod tests {
 
     const HEADER: &str = "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n";
 
-    fn providers(text: &str) -> Result<EncryptionProvider> {
+    fn parse_providers(text: &str) -> Result<EncryptionProvider> {
         parse(&format!("{HEADER}- resources: [secrets]\n  providers:\n{text}"))
     }
 
@@ -107,13 +107,13 @@ mod tests {
     fn first_provider_is_used_for_encryption() {
         let kms = "  - kms: { apiVersion: v2, name: a, endpoint: 'unix:///k', timeout: 5s }\n";
         let service = EncryptionProvider::Kms("unix:///k".into(), Duration::from_secs(5));
-        assert_eq!(providers(&format!("{kms}  - identity: {{}}\n")).unwrap(), service);
-        assert_eq!(providers(&format!("  - identity: {{}}\n{kms}")).unwrap(), EncryptionProvider::Identity);
+        assert_eq!(parse_providers(&format!("{kms}  - identity: {{}}\n")).unwrap(), service);
+        assert_eq!(parse_providers(&format!("  - identity: {{}}\n{kms}")).unwrap(), EncryptionProvider::Identity);
     }
 
     #[test]
     fn other_providers_are_refused_with_the_reason() {
-        let error_text = |text: &str| format!("{:#}", providers(text).unwrap_err());
+        let error_text = |text: &str| format!("{:#}", parse_providers(text).unwrap_err());
         assert!(error_text("  - aescbc: { keys: [] }\n").contains("always encrypted"));
         assert!(!error_text("  - aescbc: { keys: [{ name: a, secret: xyzzy }] }\n").contains("xyzzy"));
         assert!(error_text("  - kms: { apiVersion: v1, name: a, endpoint: 'unix:///k' }\n").contains("must be v2"));

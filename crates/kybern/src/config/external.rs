@@ -14,11 +14,11 @@ use std::time::Duration;
 pub struct ExternalConfig {
     /// OpenID Connect issuers.
     pub issuers: Option<AuthenticationConfiguration>,
-    /// Kubeconfig of the token webhook, and how long its responses are cached.
+    /// Kubeconfig for the token authentication webhook, and how long the webhook's responses are cached.
     pub webhook: Option<(PathBuf, Duration)>,
     /// The authorizers, in the order in which they are consulted.
     pub authorizers: Vec<AuthorizerKind<WebhookSettings>>,
-    /// Kubeconfig of the audit webhook.
+    /// Kubeconfig for the audit webhook.
     pub audit: Option<PathBuf>,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<ExternalConfig> {
         }
     }
     Ok(ExternalConfig {
-        issuers: args.authentication_config.as_deref().map(issuers).transpose()?,
+        issuers: args.authentication_config.as_deref().map(read_issuers).transpose()?,
         webhook: args.authentication_token_webhook_config_file.clone().map(|path| (path, ttl)),
         authorizers: authorizers(args)?,
         audit: args.audit_webhook_config_file.clone(),
@@ -49,8 +49,8 @@ fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
     Duration::try_from(parsed).map_err(|_| anyhow!("--{flag} {text}: must not be negative"))
 }
 
-/// Returns the authorizers. As in Kubernetes, a webhook that is configured by a flag comes last, and has no opinion if
-/// it does not respond.
+/// Returns the authorizers. As in Kubernetes, a webhook that is configured by a flag comes last, and its decision
+/// counts as "no opinion" if it does not respond.
 fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>> {
     let mut chain = vec![AuthorizerKind::Node, AuthorizerKind::Rbac];
     match (args.authorization_config.clone(), args.authorization_webhook_config_file.clone()) {

@@ -1,5 +1,5 @@
-//! Reads the configuration file, which may be in UTF-8 or UTF-16. Errors are one line with the cause and the remedy,
-//! and never quote values, which may be secrets.
+//! Reads the configuration file, which may be in UTF-8 or UTF-16. Each error message is a single line that states the
+//! cause and the remedy. Messages never quote values, because those may be secrets.
 
 use super::suggestion;
 use crate::cli::{AgentArgs, ServerArgs};
@@ -39,7 +39,8 @@ pub fn file_keys() -> &'static [&'static str] {
     KEYS.as_slice()
 }
 
-/// Merges a role's flags with its values in the file. Lists are concatenated; otherwise flags take precedence.
+/// Merges the flags of a server or agent with its values from the file. Lists are concatenated; for other settings,
+/// flags take precedence.
 ///
 /// # Errors
 /// Fails if a path is not UTF-8.
@@ -65,7 +66,7 @@ pub(super) fn read(path: &Path) -> Result<ConfigFile> {
     parse(&read_text(path)?).with_context(|| path.display().to_string())
 }
 
-/// Returns the keys of the file with their values.
+/// Returns the keys in the file, with their values.
 ///
 /// # Errors
 /// Fails like [`read`].
@@ -89,7 +90,7 @@ pub(super) fn parse(text: &str) -> Result<ConfigFile> {
     Ok(file)
 }
 
-/// Returns the number of the line that begins with a key.
+/// Returns the number of the line that begins with `key`.
 fn line_of_key(text: &str, key: &str) -> Option<usize> {
     let has_key = |line: &str| line.split_once(':').is_some_and(|(name, _)| name.trim_matches([' ', '"', '\'']) == key);
     text.lines().position(has_key).map(|index| index + 1)

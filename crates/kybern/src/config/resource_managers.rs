@@ -1,4 +1,4 @@
-//! Settings of the CPU, memory and topology managers.
+//! Settings for the CPU, memory and topology managers.
 
 use super::parse_pairs;
 use crate::cli::AgentArgs;
@@ -6,7 +6,7 @@ use crate::defaults;
 use anyhow::{Result, anyhow};
 use kybern_node_agent::resource_managers::settings::{ResourceManagerFlags, ResourceManagerSettings};
 
-/// Parses the flags of the managers.
+/// Parses the flags that configure these managers.
 pub(super) fn resolve(args: &AgentArgs) -> Result<ResourceManagerSettings> {
     let options = |flag: &str, values: &[String]| parse_pairs(flag, "option=value", values);
     let or_default = |value: Option<&str>, default: &str| Some(value.unwrap_or(default).to_owned());

@@ -1,7 +1,8 @@
-//! The settings of a server or an agent by key, and where each one is set. They are derived from the clap definitions,
-//! so a new flag needs no code here.
+//! The settings of a server or an agent by key, and where each one is set. The list of settings is derived from the
+//! clap definitions, so a new flag needs no code here.
 //!
-//! A running service records its settings, so that `kybern config diff` can compare them with the configured ones.
+//! A running server or agent records its settings in a file, so that `kybern config diff` can compare them with the
+//! configured ones.
 
 use super::file::read_values;
 use crate::cli::Cli;
@@ -19,7 +20,8 @@ use std::path::{Path, PathBuf};
 
 /// The flag that names the configuration file.
 const CONFIG_FLAG: &str = "config";
-/// Name of the file in the role's directory that records a running service's settings.
+/// Name of the file in which a running server or agent records its settings. It is in `server/` or `agent/` under the
+/// data directory.
 const RECORD_FILE: &str = "settings.json";
 
 /// The keys that take effect on a reload, by role. All others need a restart.
@@ -57,17 +59,17 @@ pub enum Source {
 pub struct Setting {
     /// Its key in the configuration file.
     pub key: String,
-    /// Its values as text. Only lists have several.
+    /// Its values as strings. Only a list setting has more than one.
     pub values: Vec<String>,
     /// Where the value comes from. A list from a flag may also include values from the file.
     pub source: Source,
-    /// True for a list.
+    /// True if the setting takes a list of values.
     pub is_list: bool,
     /// True if the value must not be shown.
     pub is_secret: bool,
 }
 
-/// All settings of a role.
+/// All settings of a server or an agent.
 #[derive(Debug, Clone)]
 pub struct RoleSettings {
     /// `server` or `agent`.
@@ -85,19 +87,20 @@ pub struct SettingsRecord(BTreeMap<String, Vec<String>>);
 pub struct SettingChange {
     /// Its key.
     pub key: String,
-    /// The values in use. None for the default.
+    /// The values in use. None if the default is in use.
     pub from: Option<Vec<String>>,
-    /// The configured values. None for the default.
+    /// The configured values. None if the setting is now unset, so that the default applies.
     pub to: Option<Vec<String>>,
-    /// True if a reload is enough.
+    /// True if a reload applies the change, so that no restart is needed.
     pub is_reloadable: bool,
 }
 
 impl RoleSettings {
-    /// Reads the settings of a command line, which begins with the program: `kybern server --debug`.
+    /// Reads the settings from a command line, such as `kybern server --debug`, and from its configuration file. The
+    /// first element of `command_line` is the program name.
     ///
     /// # Errors
-    /// Fails if it is another command, or if a flag or the configuration file is invalid.
+    /// Fails if the subcommand is not `server` or `agent`, or if a flag or the configuration file is invalid.
     pub fn read(command_line: &[OsString]) -> Result<Self> {
         let program = Cli::command();
         let matches =
@@ -113,7 +116,7 @@ impl RoleSettings {
         Ok(Self { role: role.to_owned(), settings })
     }
 
-    /// Reads the settings of this process, which runs as a service.
+    /// Reads the settings of this process, which must be a server or an agent.
     ///
     /// # Errors
     /// Fails like [`Self::read`].
@@ -137,7 +140,7 @@ impl RoleSettings {
         Path::new(data_dir.and_then(|setting| setting.values.first()).map_or(defaults::DATA_DIR, String::as_str))
     }
 
-    /// Returns the directory of the role's data.
+    /// Returns the role's subdirectory of the data directory.
     fn role_dir(&self) -> PathBuf {
         self.data_dir().join(&self.role)
     }
@@ -153,7 +156,8 @@ impl RoleSettings {
         }
     }
 
-    /// Returns the settings of the service's last start or reload, or `None` if it has never run.
+    /// Returns the settings that the server or agent recorded at its last start or reload, or `None` if it has never
+    /// run.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
@@ -198,8 +202,8 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
     record
 }
 
-/// Returns a flag's setting. Values from the configuration file are appended to lists. For other settings, they apply
-/// only if neither a flag nor an environment variable is set.
+/// Returns the setting for a flag. For a list, the values from the configuration file are appended. For other settings,
+/// the value from the file applies only if neither the flag nor its environment variable is set.
 fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> Option<Setting> {
     let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG_FLAG)?);
     let flag_source = match matches.value_source(id) {
@@ -265,9 +269,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
         std::fs::write(&path, "tls-san: [a]\ntoken: xyzzy\npeer-port: 1\nvip: 10.0.0.9\n").unwrap();
-        let read = read(&path, &["--tls-san", "b", "--vip", "10.0.0.8", "--debug"]);
+        let server = read(&path, &["--tls-san", "b", "--vip", "10.0.0.8", "--debug"]);
         let value_and_source = |key: &str| {
-            let setting = read.settings.iter().find(|setting| setting.key == key).unwrap();
+            let setting = server.settings.iter().find(|setting| setting.key == key).unwrap();
             (setting.values.join(","), setting.source)
         };
         assert_eq!(value_and_source("tls-san"), ("b,a".into(), Source::Flag));
@@ -276,7 +280,7 @@ mod tests {
         assert_eq!(value_and_source("peer-port"), ("1".into(), Source::File));
         assert_eq!(value_and_source("https-listen-port"), ("6443".into(), Source::Default));
         assert_eq!(value_and_source("witness"), ("false".into(), Source::Default));
-        let record = serde_json::to_string(&read.to_record()).unwrap();
+        let record = serde_json::to_string(&server.to_record()).unwrap();
         assert!(record.contains("\"token\"") && !record.contains("xyzzy") && !record.contains("6443"), "{record}");
     }
 

@@ -1,4 +1,4 @@
-//! Settings of scheduled snapshots.
+//! Settings for scheduled snapshots.
 
 use crate::cli::ServerArgs;
 use crate::defaults;

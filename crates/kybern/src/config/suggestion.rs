@@ -1,6 +1,6 @@
 //! Suggests the intended word for a misspelled one.
 
-/// Longer words get no suggestion, since no key or name is that long.
+/// Words longer than this get no suggestion, since no valid key or name is that long.
 const MAX_LENGTH: usize = 100;
 
 /// Returns the most similar candidate, or None if none is similar enough.

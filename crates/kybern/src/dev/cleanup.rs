@@ -13,7 +13,7 @@ use std::time::Duration;
 const MAX_ATTEMPTS: u32 = 50;
 
 /// Kills all processes of the cluster: those in its network namespaces and cgroups, and those that are recognised by
-/// their command line, because the namespaces may already have been deleted.
+/// their command line. The command line is checked because the namespaces may already have been deleted.
 ///
 /// # Errors
 /// Fails if a process survives SIGKILL.
@@ -31,8 +31,8 @@ pub fn kill_processes(cluster: &Cluster) -> Result<()> {
     bail!("cannot kill the processes of cluster {}: {:?}", cluster.name, find_processes(cluster))
 }
 
-/// Kills the servers and agents that a previous daemon left running. Containers keep running, because restarted agents
-/// adopt them.
+/// Kills the servers and agents that an earlier `kybern dev daemon` process left running. Containers keep running,
+/// because restarted agents adopt them.
 ///
 /// # Errors
 /// Fails if a process survives SIGKILL.

@@ -1,4 +1,5 @@
-//! The definition of a dev cluster: its hosts, their addresses and directories, stored in one small file.
+//! The definition of a dev cluster: its hosts and their addresses and directories. It is stored in one small file,
+//! `cluster.json`.
 
 use crate::cli::DevExtraArgs;
 use anyhow::{Context, Result, bail};
@@ -6,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-/// Directory of the clusters' data.
+/// Directory for the clusters' data.
 pub const STATE_DIR: &str = "/var/lib/kybern/dev";
-/// Directory of the clusters' sockets, pid files and mounts.
+/// Directory for the clusters' sockets, pid files and mounts.
 pub const RUN_DIR: &str = crate::defaults::RUN_DIR;
 
 /// The role of a host.
@@ -32,12 +33,12 @@ pub struct Host {
     pub address: Ipv4Addr,
 }
 
-/// A cluster whose hosts are network namespaces of this machine.
+/// A cluster whose hosts are network namespaces on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// Name: a DNS label of at most 8 characters, because interface names contain it.
     pub name: String,
-    /// Third octet of the host network 10.89.N.0/24.
+    /// The N in 10.89.N.0/24, the network that connects the hosts.
     pub subnet: u8,
     /// Port of the API on 127.0.0.1.
     #[serde(rename = "gate_port")]
@@ -54,7 +55,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Plans a cluster with `servers` and `nodes` hosts, on a free subnet and API port.
+    /// Defines a cluster with the given numbers of servers and nodes, without creating anything. It gets a subnet and
+    /// an API port that none of `other_clusters` uses.
     ///
     /// # Errors
     /// Fails if the name or the size is invalid, or if no subnet is free.
@@ -122,7 +124,7 @@ impl Cluster {
         })
     }
 
-    /// Returns all clusters of this machine.
+    /// Returns all dev clusters on this machine.
     pub fn all() -> Vec<Self> {
         let Ok(dir) = std::fs::read_dir(STATE_DIR) else { return Vec::new() };
         let mut clusters: Vec<Self> =
@@ -131,7 +133,7 @@ impl Cluster {
         clusters
     }
 
-    /// Writes the cluster's file.
+    /// Writes the cluster's definition to its `cluster.json`.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -167,7 +169,7 @@ impl Cluster {
         Path::new(STATE_DIR).join(&self.name)
     }
 
-    /// Returns the cluster's directory of sockets, mounts and pid files.
+    /// Returns the cluster's directory for sockets, mounts and pid files.
     pub fn run_dir(&self) -> PathBuf {
         Path::new(RUN_DIR).join(&self.name)
     }
@@ -182,17 +184,18 @@ impl Cluster {
         self.host_dir(host).join("kubelet")
     }
 
-    /// Returns a host's directory of sockets and mounts.
+    /// Returns a host's directory for sockets and mounts.
     pub fn host_run_dir(&self, host: &Host) -> PathBuf {
         self.run_dir().join(&host.name)
     }
 
-    /// Returns the path of the user's kubeconfig, which connects through the load balancer.
+    /// Returns the path of the user's kubeconfig, which points at the load balancer on 127.0.0.1 in front of the
+    /// servers.
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir().join("kubeconfig")
     }
 
-    /// Returns the path of the daemon's control socket.
+    /// Returns the path of the control socket of `kybern dev daemon`, the process that supervises the hosts.
     pub fn daemon_socket(&self) -> PathBuf {
         self.run_dir().join("daemon.sock")
     }
@@ -202,27 +205,29 @@ impl Cluster {
         format!("kybern-{}-{}", self.name, host.name)
     }
 
-    /// Returns the name of the network namespace with the cluster's bridge.
+    /// Returns the name of the network namespace that contains the cluster's bridge.
     pub fn bridge_netns(&self) -> String {
         format!("kybern-{}-net", self.name)
     }
 
-    /// Returns the name of the machine's interface in the cluster's network (at most 15 characters).
+    /// Returns the name of the interface that connects the real machine to the cluster's network (at most 15
+    /// characters).
     pub fn machine_link(&self) -> String {
         format!("kyb-{}", self.name)
     }
 
-    /// Returns the machine's address in the cluster's network.
+    /// Returns the real machine's address in the cluster's network.
     pub fn machine_address(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 89, self.subnet, 254)
     }
 
-    /// Returns the virtual IP of the API, which the leader holds.
+    /// Returns the virtual IP of the API, which is assigned to whichever server is the leader.
     pub fn vip(&self) -> Ipv4Addr {
         Ipv4Addr::new(10, 89, self.subnet, 10)
     }
 
-    /// With dual-stack, returns the IPv6 address that corresponds to an IPv4 address of the cluster's network.
+    /// Returns the IPv6 address that corresponds to an IPv4 address in the cluster's network, or None without
+    /// dual-stack.
     pub fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
         let [_, _, subnet, host] = address.octets();
         self.extra.dual_stack.then(|| Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()))

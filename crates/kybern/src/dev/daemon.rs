@@ -1,5 +1,6 @@
-//! The background process of a dev cluster. It restarts the hosts' programs like an init system, and runs the load
-//! balancer. A client sends one line of JSON over a Unix socket and receives one line in response.
+//! The background process of a dev cluster. Like an init system, it starts and restarts each host's program (`kybern
+//! server` or `kybern agent`). It also runs the load balancer for the API. A client sends one line of JSON over a Unix
+//! socket and receives one line in response.
 
 use super::cluster::{Cluster, Host};
 use super::{host, load_balancer, node_ports};
@@ -32,25 +33,26 @@ pub enum Op {
     Start,
     /// Stop the host's program, and do not restart it.
     Stop,
-    /// Kill the host's program with SIGKILL. It is restarted as after a crash.
+    /// Kill the host's program with SIGKILL. It is then restarted as if it had crashed.
     Kill,
     /// Only return the host's state.
     Status,
 }
 
-/// A request.
+/// A request to the daemon.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The operation.
     pub op: Op,
-    /// The host. None means all hosts (status) or the daemon itself (stop).
+    /// The host's name. None means all hosts, except for `Op::Stop`, where it means the daemon itself.
     pub host: Option<String>,
-    /// Clock offset for a program that this request starts. Only some builds support it.
+    /// Offset by which to shift the clock of a program that this request starts, such as `2h30m`. Only some builds
+    /// support it.
     #[serde(default)]
     pub clock_offset: Option<String>,
 }
 
-/// A response.
+/// The daemon's response to a request.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Response {
     /// PID by host name; 0 for stopped programs.
@@ -80,7 +82,7 @@ impl Failures {
     }
 }
 
-/// An operation, the offset of the host's clock, and the channel for the resulting PID.
+/// An operation, the offset for the host's clock, and the channel on which the program's PID is sent back.
 type HostCommand = (Op, Option<String>, oneshot::Sender<u32>);
 
 /// Runs until it is stopped by a request or SIGTERM.
@@ -265,7 +267,7 @@ async fn terminate_child(child: &mut tokio::process::Child) {
 /// Sends a request to a cluster's daemon.
 ///
 /// # Errors
-/// Fails if the daemon is not running, or with the daemon's error.
+/// Fails if the daemon is not running, or if it responds with an error.
 pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Result<Response> {
     let stream = UnixStream::connect(cluster.daemon_socket())
         .await

@@ -1,4 +1,5 @@
-//! Starts the program of a host: an ordinary `kybern server` or `kybern agent` in the host's network namespace.
+//! Starts the program that a dev cluster's host runs: an ordinary `kybern server` or `kybern agent` in the host's
+//! network namespace.
 
 use super::cluster::{Cluster, Host, Role};
 use crate::clock;
@@ -9,7 +10,7 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-/// Returns the arguments of a host's program.
+/// Returns the command-line arguments for a host's program.
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     let first_server_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
     let mut args: Vec<String> = Vec::new();
@@ -47,8 +48,8 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             flag("cgroup-root", cluster.cgroup(host));
             // The hosts have no access to other networks: queries to outside servers could only time out.
             flag("upstream-dns", "none".into());
-            // The disk is shared with the rest of the machine. Its usage must not evict pods, or remove images that
-            // were imported from archives.
+            // The disk is shared with the rest of the machine, so high disk usage must not cause pods to be evicted, or
+            // images that were imported from archives to be removed.
             flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
             flag("image-gc-high-threshold", "100".into());
             flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
@@ -82,7 +83,7 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
         let _entered = runtime.enter();
         command.spawn()
     })
-    .with_context(|| format!("cannot start the program of {}", host.name))
+    .with_context(|| format!("cannot start the program for host {}", host.name))
 }
 
 /// Returns the binary that was modified last, so that a new build takes precedence over an earlier upgrade.

@@ -53,7 +53,7 @@ pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinH
     Ok(tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel)))
 }
 
-/// Forwards the connections of one listener until `cancel` is cancelled, which also closes open connections.
+/// Forwards the connections that a listener accepts until `cancel` is cancelled, which also closes open connections.
 pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: CancellationToken) {
     loop {
         let accepted = tokio::select! {

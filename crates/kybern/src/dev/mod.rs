@@ -26,7 +26,7 @@ use std::time::Duration;
 /// Runs a `kybern dev` command.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if the command fails. The error states the cause and the remedy.
 pub fn run(command: DevCommand) -> Result<()> {
     match command {
         DevCommand::Create { servers, nodes, cluster, no_wait, extra } => {
@@ -41,7 +41,7 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Stop { host: Some(host), cluster } => send_op(Op::Stop, &DevHostArgs { host, cluster }),
         DevCommand::Stop { host: None, cluster } => stop(&cluster.name),
         DevCommand::Start(args) => {
-            // A host that was turned off has no network.
+            // After `kybern dev poweroff`, the host has no network namespace, so recreate it.
             net::up(&Cluster::existing(&args.cluster.name)?)?;
             send_op(Op::Start, &args)
         }
@@ -95,7 +95,8 @@ fn stop(name: &str) -> Result<()> {
     if cluster.daemon_socket().exists() { cleanup::kill_orphans(&cluster) } else { Ok(()) }
 }
 
-/// Waits until no daemon listens on a socket. A connection without a request stays open until the daemon exits.
+/// Waits until the daemon that listens on `socket`, if any, has exited. This works by connecting without sending a
+/// request: the connection then stays open until the daemon exits.
 fn wait_for_daemon_exit(socket: &Path) {
     if let Ok(mut connection) = UnixStream::connect(socket) {
         let _ = connection.read_to_end(&mut Vec::new());
@@ -163,7 +164,7 @@ fn is_on_path(program: &str) -> bool {
 fn start_daemon(cluster: &Cluster) -> Result<()> {
     use std::os::unix::process::CommandExt;
     std::fs::create_dir_all(cluster.run_dir())?;
-    // A daemon that was killed has left its socket behind.
+    // A daemon that was killed may have left its socket behind.
     let _ = std::fs::remove_file(cluster.daemon_socket());
     let log = std::fs::File::options().create(true).append(true).open(cluster.dir().join("daemon.log"))?;
     let mut child = Command::new(std::env::current_exe()?)
@@ -183,7 +184,7 @@ fn start_daemon(cluster: &Cluster) -> Result<()> {
         if tokio::time::Instant::now() > deadline {
             bail!("the cluster's daemon does not respond; see {}", cluster.dir().join("daemon.log").display());
         }
-        // There is no event for the readiness of another process; check every 5 ms, for at most 10 s.
+        // Nothing signals that the daemon is ready, so poll every 5 ms, for at most 10 s.
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
@@ -200,7 +201,8 @@ fn delete(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Kills all processes of a cluster and removes its network. `create` starts it again with its data.
+/// Kills all processes of a cluster and removes its network. Its data is kept, so `kybern dev create` can start it
+/// again.
 fn shut_down(cluster: &Cluster) -> Result<()> {
     let _ = runtime()?.block_on(daemon::send_request(cluster, Op::Stop, None));
     cleanup::kill_processes(cluster)?;
@@ -212,7 +214,7 @@ fn shut_down(cluster: &Cluster) -> Result<()> {
 /// Shuts down all clusters on this machine, and deletes their data unless `keep_files` is set.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Fails if a cluster cannot be shut down or deleted. The error states the cause and the remedy.
 pub fn remove_all(keep_files: bool) -> Result<()> {
     for cluster in Cluster::all() {
         shut_down(&cluster)?;

@@ -1,5 +1,6 @@
-//! The network of a dev cluster. Hosts are network namespaces on a bridge, which has its own namespace. The machine has
-//! one interface in this network; nothing is forwarded to its other interfaces.
+//! The network of a dev cluster. Each host is a network namespace that is connected to a bridge, and the bridge is in a
+//! namespace of its own. The real machine has one interface in this network; nothing is forwarded to its other
+//! interfaces.
 
 use super::cluster::{Cluster, Host};
 use anyhow::{Context, Result};
@@ -58,7 +59,7 @@ pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
     Ok(netns::delete(&cluster.netns(host))?)
 }
 
-/// Disconnects a host: its port is removed from the bridge, which drops frames in both directions.
+/// Disconnects a host by removing its port from the bridge, so that frames are dropped in both directions.
 ///
 /// # Errors
 /// Fails on netlink errors.
@@ -76,7 +77,7 @@ pub fn heal(cluster: &Cluster, host: &Host) -> Result<()> {
     in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.set_master(&port, BRIDGE).await })
 }
 
-/// Returns the name of the bridge's end of a host's link.
+/// Returns the name of a host's port: the end of the host's veth pair that is attached to the bridge.
 fn port_name(host: &str) -> String {
     format!("p-{host}")
 }
@@ -116,7 +117,8 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
         None => "/proc/self/ns/net".into(),
     };
     let (port, temporary, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
-    // On the thread that enters the bridge's namespace, the machine's namespace is named by this process's PID.
+    // The path is opened on a thread that has entered the bridge's namespace, so refer to the machine's namespace
+    // through this process's PID.
     let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
     let target_netns =
         if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };
@@ -165,7 +167,8 @@ where
     F: FnOnce() -> Fut + Send + 'static,
     Fut: Future<Output = io::Result<T>>,
 {
-    netns::run_in_async(&netns::path(name), work).with_context(|| format!("cannot change the network namespace {name}"))
+    netns::run_in_async(&netns::path(name), work)
+        .with_context(|| format!("cannot configure the network namespace {name}"))
 }
 
 fn in_machine_netns<T, F, Fut>(work: F) -> Result<T>
@@ -174,7 +177,7 @@ where
     F: FnOnce() -> Fut + Send + 'static,
     Fut: Future<Output = io::Result<T>>,
 {
-    netns::run_in_async("/proc/self/ns/net".as_ref(), work).context("cannot change the machine's network")
+    netns::run_in_async("/proc/self/ns/net".as_ref(), work).context("cannot configure the machine's network")
 }
 
 #[cfg(test)]

@@ -65,7 +65,8 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     Ok(())
 }
 
-/// Starts a listener. Returns None if another program uses the port.
+/// Starts a listener that forwards a port to the nodes. Returns the token that stops it, or None if another program
+/// uses the port.
 async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Option<CancellationToken> {
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
         Ok(l) => l,

@@ -16,7 +16,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for each step (servers, then nodes). Long enough for the first start on a slow disk.
+/// Timeout for each of the two waits: first for the servers, then for the nodes. Long enough for the first start on a
+/// slow disk.
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 /// Interval between requests to a server that is not listening yet.
 const READYZ_INTERVAL: Duration = Duration::from_millis(20);
@@ -58,8 +59,8 @@ async fn with_timeout<T>(cluster: &Cluster, hosts: &str, work: impl Future<Outpu
     let result = tokio::select! {
         output = tokio::time::timeout(READY_TIMEOUT, work) => output,
         host = wait_for_crash_loop(cluster) => {
-            let error = last_error(cluster, &host).unwrap_or_else(|| "its log has no error".to_owned());
-            bail!("the program of {host} keeps failing: {error}; see {}/{host}/kybern.log", cluster.dir().display())
+            let error = last_error(cluster, &host).unwrap_or_else(|| "its log contains no error".to_owned());
+            bail!("the program on {host} keeps failing: {error}; see {}/{host}/kybern.log", cluster.dir().display())
         }
     };
     match result {
@@ -74,7 +75,7 @@ async fn with_timeout<T>(cluster: &Cluster, hosts: &str, work: impl Future<Outpu
     }
 }
 
-/// Waits until a host's program has failed several times in a row. Returns the host.
+/// Waits until any host's program has failed several times in a row. Returns that host's name.
 async fn wait_for_crash_loop(cluster: &Cluster) -> String {
     loop {
         let response = daemon::send_request(cluster, Op::Status, None).await.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Certificates in Secrets that expire soon. The cluster renews its own certificates.
+//! Finds certificates in Secrets that have expired or expire soon. The cluster's own certificates are not checked,
+//! because it renews them itself.
 
 use super::{ClusterState, Problem, name, text};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -8,7 +9,7 @@ use serde_json::Value;
 
 /// A certificate with less remaining lifetime than this is probably not being renewed.
 const MIN_REMAINING_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// For certificates that are valid only for days or hours, the threshold is their total lifetime divided by this.
+/// For short-lived certificates, the threshold is lower: their total lifetime divided by this number.
 const LIFETIME_DIVISOR: i32 = 5;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {

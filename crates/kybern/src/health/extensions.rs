@@ -1,9 +1,10 @@
-//! Problems of API extensions: extension API servers, and webhooks that block requests because they are not running.
+//! Finds problems with API extensions: unavailable extension API servers, and webhooks that block requests because they
+//! are not running.
 
 use super::{ClusterState, Problem, condition, items, shorten, text};
 use serde_json::Value;
 
-/// The kinds of webhook configurations.
+/// The plural resource name and the kind of each type of webhook configuration.
 const WEBHOOK_CONFIGURATION_KINDS: [(&str, &str); 2] = [
     ("mutatingwebhookconfigurations", "MutatingWebhookConfiguration"),
     ("validatingwebhookconfigurations", "ValidatingWebhookConfiguration"),
@@ -19,7 +20,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
                 Problem::new(
                     subject,
                     format!("blocks requests, because the Service {service} has no ready pods"),
-                    "start these pods, or delete the configuration if its program is gone",
+                    "start these pods, or delete the configuration if the webhook has been uninstalled",
                 )
             }));
         }

@@ -20,7 +20,7 @@ use serde_json::Value;
 /// Time that a new object has to become ready before it is reported as a problem.
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
 
-/// A problem of the cluster.
+/// A problem in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The affected object, for example `pod shop/web-1`.
@@ -85,7 +85,7 @@ fn condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {
     items(&object["status"]["conditions"]).iter().find(|condition| condition["type"] == r#type)
 }
 
-/// Truncates a component's message, which may be long.
+/// Truncates a message from a condition, an event or a log, which may be long. Also removes a trailing period.
 fn shorten(message: &str) -> String {
     const MAX_CHARS: usize = 300;
     let message = message.trim().trim_end_matches('.');

@@ -1,4 +1,4 @@
-//! Problems of nodes.
+//! Finds problems with nodes.
 
 use super::servers::MAX_CLOCK_OFFSET;
 use super::{ClusterState, Problem, condition, shorten, text, time};
@@ -10,12 +10,12 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 const PROBLEM_CONDITIONS: [(&str, &str, &str); 4] = [
     (
         "DiskPressure",
-        "is out of disk space, so it evicts pods and gets no new ones",
+        "is out of disk space, so it evicts pods and accepts no new ones",
         "free some disk space there, for example with `kybern image prune --containerd /run/kybern/containerd.sock`",
     ),
     (
         "MemoryPressure",
-        "is out of memory, so it evicts pods and gets no new ones",
+        "is out of memory, so it evicts pods and accepts no new ones",
         "set memory limits for its pods, or add a node",
     ),
     ("PIDPressure", "has too many processes", "find the pod that starts them with `ps -ef --forest` there"),
@@ -41,7 +41,7 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
         return vec![if is_unreachable {
             problem(
                 "is not Ready: its agent does not report to the servers",
-                "start the machine and its service kybern-agent, and see `journalctl -u kybern-agent` there; if it is gone for good, `kubectl delete node`",
+                "start the machine and its kybern-agent service, and see `journalctl -u kybern-agent` there; if it is gone for good, `kubectl delete node`",
             )
         } else {
             problem(&format!("is not Ready: {message}"), "see `journalctl -u kybern-agent` there")
@@ -57,8 +57,8 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Returns how many seconds a node's clock is ahead of the servers', if that exceeds the tolerance. The node writes its
-/// own time into its Lease.
+/// Returns how many seconds a node's clock is ahead of the servers' clocks, if that exceeds `MAX_CLOCK_OFFSET`. The
+/// node's time is taken from the `renewTime` in its Lease.
 fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let is_node_lease =
         |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;

@@ -20,7 +20,7 @@ const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
     ("untolerated taint", "give it a toleration, or remove a taint with `kubectl taint`"),
     ("nodes are available", "see `kubectl describe nodes`"),
 ];
-/// The waiting reasons of a container whose image is missing.
+/// The `state.waiting.reason` values which mean that a container's image is missing.
 const IMAGE_REASONS: [&str; 6] = [
     "ErrImagePull",
     "ImagePullBackOff",
@@ -29,7 +29,7 @@ const IMAGE_REASONS: [&str; 6] = [
     "ImageInspectError",
     "RegistryUnavailable",
 ];
-/// Substrings of image pull errors, each with its remedy.
+/// Substrings of image pull errors, each with its remedy. The last entry matches any error.
 const IMAGE_REMEDIES: [(&str, &str); 7] = [
     ("not found", "check the name and the tag of the image"),
     ("InvalidImageName", "correct the name of the image"),
@@ -81,7 +81,7 @@ pub fn count_pods(state: &ClusterState) -> PodCounts {
     counts
 }
 
-/// Returns the problems of all pods. Pods with the same cause are reported as one problem.
+/// Returns the problems with all pods. Pods that fail for the same cause are reported as one problem.
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<(Problem, usize)> = Vec::new();
     for pod in state.list("pods") {
@@ -153,7 +153,8 @@ fn explain_deletion(pod: &Value, state: &ClusterState) -> PodState {
     }
 }
 
-/// Explains why a pod is not scheduled. The reason can be one of its volumes.
+/// Explains why a pod is not scheduled. If one of its PersistentVolumeClaims has a problem, reports that instead of the
+/// scheduler's `message`.
 fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodState {
     let claims = items(&pod["spec"]["volumes"]).iter();
     for claim_name in claims.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str()) {
@@ -173,7 +174,7 @@ fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodSt
     if message.is_empty() {
         return PodState::Starting;
     }
-    // The rest of the message is about preempting pods with a lower priority.
+    // Cut off the end of the message, which is about preempting pods with a lower priority.
     let message = message.split(" preemption:").next().unwrap_or_default();
     let remedy =
         SCHEDULING_REMEDIES.iter().find(|(substring, _)| message.contains(substring)).map(|(_, remedy)| *remedy);
@@ -209,7 +210,7 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
     }
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
     if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
-        let cause = format!("has a container {container} that is restarted: {}", shorten(warning));
+        let cause = format!("has a container {container} that keeps restarting: {}", shorten(warning));
         return failing(cause, "correct the probe, or give the program more time with a startupProbe");
     }
     let last_line = state.logs.get(&format!("{}/{container}", name(pod)));

@@ -1,9 +1,9 @@
-//! Problems of servers and of the witness.
+//! Finds problems with the servers and the witness.
 
 use super::{ClusterState, Problem, ServerState};
 use crate::roles::members::{DIFFERS, INCOMPLETE_LOG};
 
-/// Clock skew in milliseconds above which certificates, tokens and Leases can fail.
+/// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
 pub(super) const MAX_CLOCK_OFFSET: i64 = 2_000;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
@@ -50,7 +50,7 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
             "remove it with `kybern server remove`, then let it join again",
         ),
         _ if !problem.is_empty() => {
-            add(problem, "start the service kybern-server there, and see `journalctl -u kybern-server`");
+            add(problem, "start the kybern-server service there, and see `journalctl -u kybern-server`");
         }
         _ if entry.role == "joins" => {
             add("has not caught up with the others", "see its log, or remove it with `kybern server remove`");
@@ -60,7 +60,7 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
     if entry.log.ends_with(INCOMPLETE_LOG) {
         add(
             "has a log that is too short for a server that is down",
-            "start that server, and do not lose the other one",
+            "start that server; until it has caught up, only the other one has all the data",
         );
     }
     if !failed_upgrade.is_empty() {
@@ -69,7 +69,8 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
             "fix the cause, and run `kybern upgrade` again",
         );
     }
-    // Only the servers are compared with each other: the clock of this machine may be wrong.
+    // Compare the servers' clocks only with each other, because the clock of the machine that runs this command may be
+    // wrong.
     let others = servers.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
     let ahead_ms = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
     if problem.is_empty() && !entry.api.is_empty() && ahead_ms > MAX_CLOCK_OFFSET {

@@ -15,7 +15,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The kinds that are read: group, version, plural and field selector.
+/// The resources that are read, each as group, version, plural and field selector.
 const RESOURCES: [(&str, &str, &str, &str); 11] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
@@ -58,7 +58,7 @@ pub struct ClusterState {
     pub has_quorum: bool,
     /// The objects, keyed by the plural name of their resource.
     pub objects: BTreeMap<&'static str, Vec<Value>>,
-    /// The state of all manifests.
+    /// The status of each file in the servers' manifests directories.
     pub manifests: Vec<ManifestRecord>,
     /// The last log line of each failed container, keyed by `NAMESPACE/POD/CONTAINER`.
     pub logs: BTreeMap<String, String>,
@@ -119,12 +119,12 @@ impl ClusterState {
         self.logs = lines.into_iter().filter(|(_, line)| !line.is_empty()).collect();
     }
 
-    /// Returns the objects of a kind.
+    /// Returns the objects of the resource with this plural name.
     pub fn list(&self, plural: &str) -> &[Value] {
         self.objects.get(plural).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns the message of the last warning about an object.
+    /// Returns the message of the latest Warning event about an object.
     pub(super) fn last_warning(&self, object: &Value) -> Option<&str> {
         let uid = object["metadata"]["uid"].as_str()?;
         let events = self.list("events").iter().filter(|event| event["involvedObject"]["uid"] == uid);
@@ -164,7 +164,8 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
     }
 }
 
-/// Returns the status of a server, the offset of its clock, and the reason why it is not ready.
+/// Returns a server's status, its clock offset in milliseconds, and the reason why it is not ready (empty if it is
+/// ready).
 async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus, i64, String)> {
     let config = HttpConfig { servers: vec![format!("https://{api}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
     let api = HttpTransport::new(config)?;
@@ -184,14 +185,15 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
         response => response?,
     };
     let status: HostStatus = serde_json::from_slice(&response).context("cannot read the response")?;
-    // The server read its clock between sending the request and receiving the response.
+    // The server read its clock at some point between our sending the request and receiving the response. Assume the
+    // midpoint.
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
     let clock_offset = status.time - midpoint;
     Ok((status, clock_offset, problem))
 }
 
-/// Returns a text such as `is not ready: the checks store, disk fail` for the response of `/readyz`, or None if it
-/// lists no failed check.
+/// Turns a `/readyz` response into a message such as `is not ready: the checks store, disk fail`. Returns None if the
+/// response lists no failed check.
 fn describe_failed_checks(response: &str) -> Option<String> {
     let failed = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
     let failed: Vec<&str> = failed.collect();

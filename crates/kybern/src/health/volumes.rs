@@ -1,4 +1,4 @@
-//! Problems of PersistentVolumeClaims.
+//! Finds problems with PersistentVolumeClaims.
 
 use super::{ClusterState, GRACE, Problem, name, shorten, text, time};
 use serde_json::Value;
@@ -44,12 +44,15 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
         return explain(format!("has no volume: {warning}"), "fix the cause; provisioning is retried");
     }
     let is_new = time(&claim["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE);
-    // These volumes are created for the first pod that uses them.
+    // With `WaitForFirstConsumer`, the volume is only created once a pod uses the claim.
     if class["volumeBindingMode"] == "WaitForFirstConsumer" || is_new {
         return None;
     }
     let provisioner = text(&class["provisioner"]);
-    explain(format!("waits for the provisioner {provisioner}"), "check whether its pods run, and see their logs")
+    explain(
+        format!("waits for the provisioner {provisioner}"),
+        "check whether its pods are running, and see their logs",
+    )
 }
 
 #[cfg(test)]

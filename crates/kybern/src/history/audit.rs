@@ -18,21 +18,22 @@ struct AuditedWrite {
     subresource: String,
     time: String,
     /// Unix times, in seconds, at which the request was received and the response was sent.
-    seconds: (i64, i64),
+    time_range: (i64, i64),
 }
 
-/// Adds the user and the audit ID to each change for which the log is unambiguous.
+/// Adds the user and the audit ID to each change that matches exactly one request in the audit log. If several requests
+/// match and all are from the same user, adds only the user. `changes` must be sorted newest first.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
     let mut writes: Vec<AuditedWrite> = log_files(log).iter().flat_map(|file| read_writes(file, id)).collect();
-    // Match the changes that have a timestamp first. The request of any other change must lie between the timestamps of
-    // the neighbouring changes.
+    // Match the changes that have a timestamp first. For a change without one, the request must lie between the
+    // timestamps of the neighbouring changes.
     for has_time in [true, false] {
         for index in 0..changes.len() {
-            if changes[index].second().is_some() != has_time {
+            if changes[index].unix_time().is_some() != has_time {
                 continue;
             }
-            let earliest = changes[index + 1..].iter().find_map(Change::second).unwrap_or(i64::MIN);
-            let latest = changes[..index].iter().rev().find_map(Change::second).unwrap_or(i64::MAX);
+            let earliest = changes[index + 1..].iter().find_map(Change::unix_time).unwrap_or(i64::MIN);
+            let latest = changes[..index].iter().rev().find_map(Change::unix_time).unwrap_or(i64::MAX);
             let change = &mut changes[index];
             let is_match = |write: &usize| writes[*write].matches(change, (earliest, latest));
             let matching: Vec<usize> = (0..writes.len()).filter(is_match).collect();
@@ -52,7 +53,7 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
 }
 
 impl AuditedWrite {
-    /// Parses a line of the log. Returns None for other requests.
+    /// Parses a line of the audit log. Returns None unless it records a successful write to the object `id`.
     fn parse(line: &str, id: ObjectId<'_>) -> Option<Self> {
         let event: Value = serde_json::from_str(line).ok()?;
         let text = |path| tree::text(&event, path);
@@ -66,7 +67,7 @@ impl AuditedWrite {
         if !is_write || !is_successful || resource != (id.group, id.plural, id.namespace) || !name_matches {
             return None;
         }
-        let second = |path| text(path).parse::<Timestamp>().ok().map(Timestamp::as_second);
+        let unix_time = |path| text(path).parse::<Timestamp>().ok().map(Timestamp::as_second);
         let user = match text("impersonatedUser.username") {
             "" => text("user.username").to_owned(),
             impersonated => format!("{impersonated} (impersonated by {})", text("user.username")),
@@ -78,16 +79,16 @@ impl AuditedWrite {
             manager: field_manager(text("requestURI"), text("userAgent")),
             subresource: text("objectRef.subresource").to_owned(),
             time: text("stageTimestamp").to_owned(),
-            seconds: (second("requestReceivedTimestamp")?, second("stageTimestamp")?),
+            time_range: (unix_time("requestReceivedTimestamp")?, unix_time("stageTimestamp")?),
         })
     }
 
     /// Returns true if this request may have made the change. A change without a timestamp happened between `earliest`
     /// and `latest`.
     fn matches(&self, change: &Change, (earliest, latest): (i64, i64)) -> bool {
-        let (received, responded) = self.seconds;
-        let time_matches = match change.second() {
-            Some(second) => (received..=responded).contains(&second),
+        let (received, responded) = self.time_range;
+        let time_matches = match change.unix_time() {
+            Some(time) => (received..=responded).contains(&time),
             None => responded >= earliest && received <= latest,
         };
         let writer_matches = match (change.writers.as_slice(), change.change) {
@@ -110,7 +111,8 @@ fn field_manager(uri: &str, user_agent: &str) -> String {
         .map_or_else(|| user_agent.split('/').next().unwrap_or_default().to_owned(), |(_, value)| value.into_owned())
 }
 
-/// Returns the log and its rotated files: `audit-2026-01-02T03-04-05.678.log` next to `audit.log`.
+/// Returns the paths of the log and of its rotated files, such as `audit-2026-01-02T03-04-05.678.log` next to
+/// `audit.log`.
 fn log_files(log: &Path) -> Vec<PathBuf> {
     let stem = log.file_stem().unwrap_or_default().to_string_lossy().into_owned() + "-";
     let siblings = log.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();

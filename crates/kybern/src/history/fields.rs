@@ -33,7 +33,7 @@ pub(super) fn changed_fields(old: &Value, new: &Value, is_secret: bool) -> Vec<F
     changes
 }
 
-/// Replaces the values as `kubectl diff` does.
+/// Replaces the old and the new value with asterisks, as `kubectl diff` does.
 fn hide_values(change: &mut FieldChange) {
     let is_changed = change.old.is_some() && change.new.is_some();
     let hidden = |suffix: &str| Value::from(format!("***{}", if is_changed { suffix } else { "" }));
@@ -71,7 +71,7 @@ fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), change
     }
 }
 
-/// Returns a field that uniquely identifies the items of both lists, or None if there is no such field.
+/// Returns a field whose value uniquely identifies each item, in both lists, or None if there is no such field.
 fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
     let is_unique = |items: &[Value], key: &str| {
         let ids: Vec<&str> = items.iter().filter_map(|item| item.get(key)?.as_str()).collect();

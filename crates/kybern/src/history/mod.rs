@@ -1,7 +1,7 @@
 //! The history of an object: who has changed which fields, and when.
 //!
-//! The history is derived from past states of the object, which come from the API and from snapshots, and from their
-//! managed fields. [`fields`] compares two states, and [`audit`] finds the users in the audit log.
+//! The history is derived from past states of the object and from their managed fields. The states come from the API
+//! and from snapshots. [`fields`] compares two states, and [`audit`] finds the users in the audit log.
 
 pub mod audit;
 mod fields;
@@ -27,7 +27,7 @@ pub struct PastState {
     pub object: Option<Value>,
 }
 
-/// The kind of a change.
+/// What happened to the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeKind {
@@ -47,7 +47,7 @@ pub struct Writer {
     pub manager: String,
     /// `Apply` or `Update`.
     pub operation: &'static str,
-    /// The written subresource, or empty.
+    /// The subresource that it wrote to, or empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subresource: String,
     /// The time of its last write.
@@ -61,7 +61,7 @@ pub struct Change {
     /// The revision of the write. None if it is no longer known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// The kind of the change.
+    /// What happened to the object.
     pub change: ChangeKind,
     /// The time of the change, or empty if it is not known.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -69,14 +69,14 @@ pub struct Change {
     /// The field managers that made the change. Managed fields do not show who deleted an object or removed fields.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub writers: Vec<Writer>,
-    /// The user, if the audit log has the request.
+    /// The user who made the change, if the request is in the audit log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The ID of the request in the audit log.
     #[serde(rename = "auditID", skip_serializing_if = "Option::is_none")]
     pub audit_id: Option<String>,
-    /// The changed fields. If `revision` is None, these are the fields that the manager owns, and the values are
-    /// missing.
+    /// The changed fields. If `revision` is None, the actual changes are unknown, so this lists the fields that the
+    /// manager owns, without values.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldChange>,
 }
@@ -88,11 +88,12 @@ impl Change {
     }
 
     /// Returns the time of the change as Unix time in seconds.
-    fn second(&self) -> Option<i64> {
+    fn unix_time(&self) -> Option<i64> {
         self.time.parse().ok().map(Timestamp::as_second)
     }
 
-    /// Sets the managers, which must be sorted newest first. The newest write gives the time of the change.
+    /// Sets the writers from managed fields entries, which must be sorted newest first. The time of the newest entry
+    /// becomes the time of the change.
     fn written_by(mut self, entries: Vec<ManagedFieldsEntry>) -> Self {
         if let Some(newest) = entries.first() {
             self.time.clone_from(&newest.time);
@@ -109,18 +110,18 @@ impl From<ManagedFieldsEntry> for Writer {
     }
 }
 
-/// Returns the changes between past states, which are sorted newest first. Changes before the first known state are
-/// derived from its managed fields.
+/// Returns the changes between consecutive `states`, which must be sorted newest first. Changes before the oldest known
+/// state are derived from that state's managed fields.
 pub fn changes(states: &[PastState], is_secret: bool) -> Vec<Change> {
     let pairs = states.iter().zip(states.iter().skip(1));
-    let mut changes: Vec<Change> = pairs.filter_map(|(newer, older)| change(older, newer, is_secret)).collect();
+    let mut changes: Vec<Change> = pairs.filter_map(|(newer, older)| change_between(older, newer, is_secret)).collect();
     if let Some(oldest) = states.last().and_then(|state| state.object.as_ref()) {
         changes.extend(earlier_changes(oldest));
     }
     changes
 }
 
-fn change(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Change> {
+fn change_between(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Change> {
     let revision = Some(newer.revision);
     let created = |object: &Value| {
         let change = Change::new(revision, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
@@ -136,7 +137,7 @@ fn change(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Chang
         (Some(old), Some(new)) => {
             let fields = changed_fields(old, new, is_secret);
             let writers = writers(Some(old), new, fields.iter().any(|field| field.new.is_some()));
-            // After a restore, an object has another revision and is otherwise the same.
+            // After a snapshot is restored, an object has a different revision but is otherwise unchanged.
             let is_changed = !fields.is_empty() || !writers.is_empty();
             let change = Change { fields, ..Change::new(revision, ChangeKind::Updated, "") };
             is_changed.then(|| change.written_by(writers))
@@ -144,8 +145,8 @@ fn change(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Chang
     }
 }
 
-/// Returns the managers that wrote between two states, newest first. `sets_fields` is true if fields were added or
-/// changed; such a change always has a manager.
+/// Returns the managers that wrote to the object between two states, newest first. `sets_fields` is true if fields were
+/// added or changed; such a change always has a manager.
 fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFieldsEntry> {
     let old_entries = old.map(read_entries).unwrap_or_default();
     let mut entries = read_entries(new);
@@ -164,7 +165,8 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
     if !writer_entries.is_empty() || !sets_fields {
         return writer_entries;
     }
-    // Two writes of the same fields within a second leave the entries unchanged. Assume the most recent manager.
+    // If a manager writes the same fields twice within one second, its entry does not change. So assume that the
+    // manager with the newest entry made this write.
     entries.truncate(1);
     entries
 }
@@ -234,7 +236,7 @@ mod tests {
         let helm = |time| entry("helm", time, json!({"f:metadata": {"f:labels": {".": {}, "f:a": {}}}}));
         let states = [
             missing(9),
-            // The same field within the same second.
+            // These two states differ in one field, which kubectl wrote twice within the same second.
             state(8, 4, &[kubectl("2026-01-03T00:00:00Z"), helm("2026-01-02T00:00:00Z")]),
             state(7, 3, &[kubectl("2026-01-03T00:00:00Z"), helm("2026-01-02T00:00:00Z")]),
             // Only the revision differs, as after a restore.

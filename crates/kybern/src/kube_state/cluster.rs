@@ -1,4 +1,4 @@
-//! Metrics of nodes, namespaces, quotas, disruption budgets and certificate requests.
+//! Metrics for Nodes, Namespaces, ResourceQuotas, LimitRanges, PodDisruptionBudgets and CertificateSigningRequests.
 
 use super::samples::{ObjectSamples, to_number};
 use super::{DEFAULTS, KindMetrics, add_resources, items, text};

@@ -1,4 +1,4 @@
-//! Serves the metrics over HTTPS to clients whose token is authorized to read them.
+//! Serves the object state metrics over HTTPS to clients whose token is authorized to read them.
 
 use super::{all_kinds, encode_kind};
 use bytes::Bytes;
@@ -27,10 +27,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The path of the metrics.
+/// The URL path at which the metrics are served.
 const PATH: &str = "/metrics";
-/// The path that a client's role must allow. It differs from `PATH` because these metrics reveal the names of all
-/// objects, which the server's own metrics do not.
+/// The non-resource URL that a client's RBAC role must allow. It differs from `PATH` so that permission to read the API
+/// server's own `/metrics` is not enough: unlike those metrics, these reveal the names of all objects.
 const RBAC_PATH: &str = "/metrics/kube-state";
 const ACCESS_REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 /// Maximum number of concurrent responses. Each can hold the metrics of all pods in memory.
@@ -54,7 +54,7 @@ pub struct KubeStateListener {
 }
 
 impl KubeStateListener {
-    /// Creates a listener with the certificate of the API.
+    /// Creates a listener that uses the API server's TLS certificate.
     ///
     /// # Errors
     /// Fails if the certificate cannot be used.
@@ -171,7 +171,8 @@ impl KubeStateListener {
     }
 }
 
-/// Encodes the metrics, one kind at a time, while the client reads them. Releases `permit` at the end.
+/// Encodes the metrics on a background thread, one kind at a time, as the client reads them. Releases `permit` when it
+/// is done.
 fn start_encoding(objects: Arc<dyn Lister>, permit: Option<OwnedSemaphorePermit>) -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::task::spawn_blocking(move || {

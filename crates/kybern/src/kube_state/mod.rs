@@ -17,7 +17,7 @@ use kybern_api::tree;
 use samples::{ObjectSamples, Samples};
 use serde_json::Value;
 
-/// The metrics of a kind.
+/// Defines the metrics for one kind of object.
 pub struct KindMetrics {
     /// API group.
     pub group: &'static str,
@@ -27,11 +27,12 @@ pub struct KindMetrics {
     pub label: &'static str,
     /// True if the samples also have a `uid` label.
     pub has_uid: bool,
-    /// Metrics whose value is a field, as pairs of metric name and JSON pointer. A missing field counts as zero.
+    /// Metrics whose value is taken from a field, as pairs of metric name and JSON pointer. A missing field counts as
+    /// zero.
     pub counts: &'static [(&'static str, &'static str)],
     /// Like `counts`, but the metric is left out if the field is missing.
     pub values: &'static [(&'static str, &'static str)],
-    /// Adds the other metrics.
+    /// Adds the metrics that are not simply the value of a field.
     pub add: fn(&Value, &mut ObjectSamples<'_>),
 }
 
@@ -39,12 +40,12 @@ pub struct KindMetrics {
 const DEFAULTS: KindMetrics =
     KindMetrics { group: "", resource: "", label: "", has_uid: false, counts: &[], values: &[], add: |_, _| {} };
 
-/// Returns the metrics of all kinds.
+/// Returns the metric definitions for all kinds.
 fn all_kinds() -> impl Iterator<Item = &'static KindMetrics> {
     [workloads::KINDS, pods::KINDS, cluster::KINDS, storage::KINDS, network::KINDS].into_iter().flatten()
 }
 
-/// Returns the text of a kind's metrics.
+/// Returns a kind's metrics in the Prometheus text format, one string per metric.
 fn encode_kind(kind: &KindMetrics, objects: &dyn Lister) -> Vec<String> {
     let mut samples = Samples::default();
     for object in objects.list(kind.group, kind.resource, None) {
@@ -81,7 +82,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Adds the owners of an object.
+/// Adds a sample for each owner of an object, or one sample with empty labels if it has no owner.
 fn add_owners(object: &Value, metric: &'static str, samples: &mut ObjectSamples<'_>) {
     let owners = items(&object["metadata"]["ownerReferences"]);
     for owner in owners {
@@ -94,7 +95,7 @@ fn add_owners(object: &Value, metric: &'static str, samples: &mut ObjectSamples<
     }
 }
 
-/// Adds the quantities of an object's resources, with their units.
+/// Adds a sample for each quantity in a resource list such as `requests`, labeled with the resource's name and unit.
 fn add_resources(metric: &'static str, labels: &[(&str, &str)], resources: &Value, samples: &mut ObjectSamples<'_>) {
     for (resource, quantity) in resources.as_object().into_iter().flatten() {
         let unit = match resource.as_str() {

@@ -1,4 +1,4 @@
-//! Metrics of Services, their endpoints and Ingresses.
+//! Metrics for Services, Endpoints and Ingresses.
 
 use super::samples::ObjectSamples;
 use super::{DEFAULTS, KindMetrics, items, text};

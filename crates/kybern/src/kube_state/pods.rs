@@ -1,4 +1,4 @@
-//! Metrics of pods and their containers.
+//! Metrics for pods and their containers.
 
 use super::samples::{ObjectSamples, to_number};
 use super::{DEFAULTS, KindMetrics, add_owners, add_resources, items, text};

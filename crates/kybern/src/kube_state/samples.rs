@@ -6,12 +6,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The samples of one kind, grouped by metric because the format requires a metric's samples to be contiguous.
+/// The samples for one kind of object, grouped by metric because the format requires a metric's samples to be
+/// contiguous.
 #[derive(Debug, Default)]
 pub struct Samples(BTreeMap<&'static str, String>);
 
 impl Samples {
-    /// Returns the text of each metric.
+    /// Returns one string per metric, with its `# TYPE` line and its samples.
     pub fn into_texts(self) -> impl Iterator<Item = String> {
         self.0.into_iter().map(|(metric, samples)| {
             let metric_type = if metric.ends_with("_total") { "counter" } else { "gauge" };
@@ -20,7 +21,7 @@ impl Samples {
     }
 }
 
-/// Adds the samples of one object.
+/// A handle for adding the samples of one object.
 pub struct ObjectSamples<'a> {
     samples: &'a mut Samples,
     /// The encoded labels that all samples of the object share.
@@ -28,7 +29,7 @@ pub struct ObjectSamples<'a> {
 }
 
 impl<'a> ObjectSamples<'a> {
-    /// Starts the samples of an object. `labels` identify the object.
+    /// Creates the handle for one object. `labels` identify the object.
     pub fn new(samples: &'a mut Samples, labels: &[(&str, &str)]) -> Self {
         let mut text = String::new();
         labels.iter().for_each(|label| write_label(&mut text, *label));
@@ -65,8 +66,8 @@ impl<'a> ObjectSamples<'a> {
         }
     }
 
-    /// Adds a sample for each possible status of a condition. `labels` identify the condition, and `status_label` is the name of
-    /// the label that holds the status.
+    /// Adds a sample for each possible status of a condition: 1 for `status` and 0 for the others. `labels` identify
+    /// the condition, and `status_label` is the name of the label that holds the status.
     pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], status_label: &str, status: &str) {
         for value in ["true", "false", "unknown"] {
             let labels = [labels, &[(status_label, value)]].concat();

@@ -1,4 +1,4 @@
-//! Metrics of volumes, StorageClasses, ConfigMaps and Secrets.
+//! Metrics for PersistentVolumes, PersistentVolumeClaims, StorageClasses, ConfigMaps and Secrets.
 
 use super::samples::ObjectSamples;
 use super::{DEFAULTS, KindMetrics, items, text};

@@ -1,4 +1,4 @@
-//! Metrics of workloads except pods.
+//! Metrics for workload resources and HorizontalPodAutoscalers. Pods have their own module.
 
 use super::samples::ObjectSamples;
 use super::{DEFAULTS, KindMetrics, add_owners, items, text};
@@ -233,7 +233,8 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
         samples.condition("kube_horizontalpodautoscaler_status_condition", &labels, "status", status);
     }
     for metric in items(&object["status"]["currentMetrics"]) {
-        // The metric's source is its only field that is an object. The name of that field depends on the metric's type.
+        // The metric's source is the only one of its fields that holds a JSON object. The name of that field depends on
+        // the metric's type.
         let Some(source) = metric.as_object().and_then(|fields| fields.values().find(|field| field.is_object())) else {
             continue;
         };

@@ -13,22 +13,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Annotation on objects that a manifest created; its value is the path of the file. Objects without it are never
-/// pruned, even if a manifest has changed them.
+/// Annotation on objects that a manifest created; its value is the path of the manifest file. Objects without it are
+/// never pruned (deleted when they leave the manifest), even if a manifest has changed them.
 const OWNER_ANNOTATION: &str = "kybern.io/manifest";
-/// Field manager.
+/// The field manager name for all writes on behalf of manifests.
 pub const MANAGER: &str = "kybern-manifests";
-/// How long to wait for the custom resources that a manifest defines to be served.
+/// How long to wait for the API server to start serving a kind, whose CustomResourceDefinition may be in the same
+/// manifest.
 const KIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of attempts to delete an object that other clients are modifying concurrently.
 const DELETE_ATTEMPTS: usize = 10;
-/// Fields that the server sets. Exported objects have them.
+/// Metadata fields that the API server sets. A manifest contains them if it was saved from `kubectl get -o yaml`.
 const SYSTEM_FIELDS: [&str; 6] =
     ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink", "uid"];
 
 /// Applies and prunes objects.
 pub struct Applier<'a> {
-    /// Sends requests with all permissions.
+    /// An API client that has all permissions.
     pub api: &'a dyn Transport,
     /// The custom resources that are currently served.
     pub custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
@@ -38,7 +39,7 @@ impl Applier<'_> {
     /// Applies all objects. Continues after an error.
     ///
     /// # Errors
-    /// Fails with the first error and the number of additional errors.
+    /// Fails if any object cannot be applied. The message has the first error and the number of additional errors.
     pub async fn apply(&self, file: &str, objects: Vec<ManifestObject>) -> Result<()> {
         let deadline = Instant::now() + KIND_TIMEOUT;
         let mut errors = Vec::new();
@@ -59,7 +60,8 @@ impl Applier<'_> {
         let ManifestObject { id, mut content } = object;
         let kind = self.wait_for_kind(&id, deadline).await?;
         let namespace = namespace_of(&id, &kind);
-        // An object that was not created by a manifest is kept when the manifest is removed.
+        // Take ownership only of an object that is new or was created by a manifest. Any other object must be kept when
+        // this manifest is removed.
         let is_owned = match self.api.get(&kind.resource, &namespace, &id.name).await {
             // Changes to this object would be lost when its deletion completes.
             Ok(existing) if existing.metadata.deletion_timestamp.is_some() => {
@@ -78,8 +80,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Returns a canonical ID. It depends neither on the API version nor on whether the default namespace is spelled
-    /// out.
+    /// Returns an ID for comparing objects. It depends neither on the API version nor on whether the default namespace
+    /// is spelled out.
     pub fn identity(&self, id: &ObjectId) -> ObjectId {
         let custom_kinds = self.custom_kinds.borrow().clone();
         let namespace =
@@ -147,7 +149,7 @@ impl Applier<'_> {
             if self.has_crd(id).await? {
                 bail!("its kind is not served at the moment");
             }
-            // The objects of a custom resource are deleted with its definition.
+            // The CustomResourceDefinition is gone, and its objects were deleted with it.
             return Ok(());
         };
         let (namespace, name) = (namespace_of(id, &kind), id.name.clone());
@@ -196,13 +198,13 @@ fn namespace_of(id: &ObjectId, kind: &ServedKind) -> String {
     }
 }
 
-/// Returns the file that created an object.
+/// Returns the manifest file that owns an object, according to the object's owner annotation.
 fn owner(object: &Object) -> Result<Option<String>> {
     let tree = object.tree().context("cannot read the existing object")?;
     Ok(tree["metadata"]["annotations"][OWNER_ANNOTATION].as_str().map(str::to_owned))
 }
 
-/// Removes the fields that the server sets, and adds the owner.
+/// Removes the metadata fields that the API server sets, and adds the owner annotation if `owner` is given.
 fn prepare(content: &mut Value, owner: Option<&str>) {
     let Some(metadata) = content["metadata"].as_object_mut() else { return };
     metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
@@ -300,7 +302,8 @@ apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {
 spec:\n  group: example.org\n  scope: Namespaced\n  names: {plural: widgets, kind: Widget}\n  versions:\n\
 \x20 - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}\n";
         const TIME: &str = "2026-01-01T00:00:00Z";
-        // The names of a definition are accepted by a controller, which does not run here.
+        // A controller normally accepts a CRD's names and marks it as established. It does not run here, so the test
+        // does that.
         let accept_names = async {
             let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.org/status";
             let conditions = json!([

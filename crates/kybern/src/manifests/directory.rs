@@ -18,7 +18,7 @@ const MAX_SIZE: u64 = 32 << 20;
 const MAX_FILES: usize = 10_000;
 /// Maximum depth of subdirectories, which also stops symlink loops.
 const MAX_DEPTH: usize = 8;
-/// File name suffix of a chart's values file, which lies next to the chart.
+/// File name suffix of a chart's values file, which is in the same directory as the chart.
 const VALUES_SUFFIX: &str = ".values.yaml";
 /// The file that makes a directory a chart.
 const CHART_FILE: &str = "Chart.yaml";
@@ -34,7 +34,7 @@ pub struct ManifestFile {
     pub values: Option<PathBuf>,
     /// Hash of the content.
     pub hash: String,
-    /// Time of the last change, in milliseconds since 1970.
+    /// Time of the last change, in milliseconds since the Unix epoch.
     pub modified: i64,
 }
 
@@ -42,7 +42,8 @@ impl ManifestFile {
     /// Returns the content of a manifest.
     ///
     /// # Errors
-    /// Fails if the file cannot be read, or if its hash has changed, which can mean that it is being written.
+    /// Fails if the file cannot be read, or if its content no longer matches `hash`, which can mean that it is being
+    /// written.
     pub fn read(&self) -> Result<Vec<u8>> {
         let content = fs::read(&self.path)?;
         let mut digest = FileDigest::default();
@@ -59,8 +60,8 @@ impl ManifestFile {
 pub struct DirectoryContent {
     /// The files, keyed by their path relative to the directory.
     pub files: BTreeMap<String, ManifestFile>,
-    /// Paths that are neither applied nor pruned: files and directories with a `.skip` file, empty manifests, and files
-    /// that cannot be read.
+    /// Paths that are not applied, but whose objects are not deleted either: files and directories with a `.skip` file,
+    /// empty manifests, and files that cannot be read.
     skipped: BTreeSet<String>,
     /// All directories that have to be watched.
     pub directories: Vec<PathBuf>,
@@ -79,7 +80,7 @@ impl DirectoryContent {
         Ok(content)
     }
 
-    /// Returns true if a file is neither applied nor pruned.
+    /// Returns true if a file is skipped: it is not applied, but its objects are not deleted either.
     pub fn is_skipped(&self, name: &str) -> bool {
         contains_path_or_parent(&self.skipped, name)
     }
@@ -100,7 +101,7 @@ impl DirectoryContent {
             } else if let Some(is_chart) = classify_file(&path, file_name) {
                 self.add_file(name, path, is_chart)?;
             } else if !path.exists() {
-                // This may be a link to a directory on a disk that is not mounted yet.
+                // A dangling symlink. It may point to a directory on a disk that is not mounted yet.
                 self.skipped.insert(name);
             }
         }
@@ -118,7 +119,8 @@ impl DirectoryContent {
             digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
         self.directories.append(&mut digest.directories);
         match hash_result {
-            // `command > file` truncates the file first, and leaves it empty if the command fails.
+            // An empty manifest is probably an accident, so its objects must be kept: `command > file` truncates the
+            // file first, and leaves it empty if the command fails.
             Ok(()) if !is_chart && digest.size == 0 => {
                 self.skipped.insert(name);
             }
@@ -136,7 +138,7 @@ impl DirectoryContent {
 }
 
 /// Returns true if `--disable NAME` applies to a file. As in k3s, NAME is the file name without its extension, or the
-/// path of a parent directory. A chart archive also matches the name of its release.
+/// path of a parent directory. For a chart archive, NAME can also be the name of its Helm release.
 pub fn has_name(file: &str, name: &str) -> bool {
     let path = Path::new(file);
     let is_inside = file.strip_prefix(name).is_some_and(|rest| rest.starts_with('/'));
@@ -150,7 +152,7 @@ fn contains_path_or_parent(names: &BTreeSet<String>, file: &str) -> bool {
     names.contains(file) || file.match_indices('/').any(|(end, _)| names.contains(&file[..end]))
 }
 
-/// Returns true for a chart, false for a manifest, and None for any other file.
+/// Returns `Some(true)` for a chart, `Some(false)` for a manifest, and None for any other file.
 fn classify_file(path: &Path, name: &str) -> Option<bool> {
     if name.starts_with('.') || name.ends_with(VALUES_SUFFIX) {
         return None;
@@ -207,8 +209,9 @@ impl FileDigest {
     }
 }
 
-/// Creates the directory if it is missing, and returns its ID. A new directory gets a new ID, so that the files of a
-/// lost directory (for example after a disk failure) do not count as removed.
+/// Creates the manifests directory if it is missing, and returns its ID, a random UID that is stored next to it. A
+/// newly created directory gets a new ID. That way, if the old directory was lost (for example in a disk failure), its
+/// files do not count as deliberately removed, and their objects are kept.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -286,7 +289,7 @@ mod tests {
         assert!(!content.is_skipped("disk.yaml") && !content.is_skipped("removed/c.yaml"));
         assert_eq!(content.files["a.yaml"].read().unwrap(), b"a");
         write(dir.path(), &[("a.yaml", "")]);
-        assert!(content.files["a.yaml"].read().is_err(), "it is being written");
+        assert!(content.files["a.yaml"].read().is_err(), "the file has changed since it was hashed");
     }
 
     #[test]

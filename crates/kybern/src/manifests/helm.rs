@@ -13,14 +13,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Timeout of an installation, including its hooks.
+/// Timeout for an installation, including its hooks.
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The `apiVersion` and `kind` that identify a Helm release among the objects of a manifest.
+/// A made-up `apiVersion` and `kind`, so that a Helm release can be recorded with an `ObjectId` like the objects in a
+/// manifest.
 const RELEASE_API_VERSION: &str = "helm.sh/v3";
 const RELEASE_KIND: &str = "Release";
 /// The group of k3s' HelmChart objects.
 const HELM_CHART_GROUP: &str = "helm.cattle.io";
-/// The address at which k3s serves charts from its directory `static`.
+/// The URL prefix under which k3s serves charts from its `static` directory.
 const STATIC_CHARTS: &str = "https://%{KUBERNETES_API}%/static/";
 
 /// Fields of a HelmChart's spec that only affect how k3s runs `helm`.
@@ -60,7 +61,7 @@ pub struct ChartRelease {
 }
 
 impl ChartRelease {
-    /// Returns the release of a chart in the manifests directory: a directory or an archive.
+    /// Returns the release for a chart in the manifests directory. The chart is a directory or an archive.
     pub fn from_file(path: &Path, values_file: Option<PathBuf>) -> Self {
         Self {
             name: release_name(path),
@@ -104,7 +105,7 @@ impl ChartRelease {
         })
     }
 
-    /// Returns the identity of the release.
+    /// Returns the ID under which the release is recorded.
     pub fn id(&self) -> ObjectId {
         let (name, namespace) = (self.name.clone(), self.namespace.clone());
         ObjectId { api_version: RELEASE_API_VERSION.into(), kind: RELEASE_KIND.into(), namespace, name }
@@ -127,7 +128,7 @@ struct HelmChartSpec {
     others: BTreeMap<String, Value>,
 }
 
-/// Returns true for a HelmChart of k3s.
+/// Returns true if the ID refers to a k3s HelmChart object.
 pub fn is_helm_chart(id: &ObjectId) -> bool {
     id.kind == "HelmChart" && id.group() == HELM_CHART_GROUP
 }
@@ -159,7 +160,8 @@ pub fn release_name(path: &Path) -> String {
     name[..version.map_or(name.len(), |(index, _)| index)].to_owned()
 }
 
-/// Returns the `helm` flag for one value. As in k3s, strings stay strings, except for `true`, `false` and `null`.
+/// Returns the `helm` flag (`set` or `set-string`) and its argument for one value. As in k3s, strings stay strings,
+/// except for `true`, `false` and `null`.
 fn to_flag(key: &str, value: &Value) -> (&'static str, String) {
     match value {
         Value::String(text) if !["true", "false", "null"].contains(&text.to_lowercase().as_str()) => {
@@ -170,7 +172,7 @@ fn to_flag(key: &str, value: &Value) -> (&'static str, String) {
     }
 }
 
-/// Escapes commas, which separate values, unless they are escaped already.
+/// Escapes any commas that are not escaped yet, because `helm` would treat them as separators between values.
 fn escape_commas(text: &str) -> String {
     let (mut escaped, mut is_escaped) = (String::new(), false);
     for c in text.chars() {
@@ -344,7 +346,7 @@ mod tests {
             "/k upgrade --install --create-namespace --reset-values --namespace=shop --history-max=5 --values=";
         assert!(log.starts_with(expected), "{log}");
         assert!(log.contains(" -- web -x\n") && log.ends_with("a: 1\n"), "{log}");
-        assert!(std::fs::read_dir(dir.path().join("home")).unwrap().next().is_none(), "the values are removed");
+        assert!(std::fs::read_dir(dir.path().join("home")).unwrap().next().is_none(), "the values file is removed");
         assert_eq!(helm.uninstall(&release.id()).await.unwrap_err().to_string(), "helm: no");
     }
 }

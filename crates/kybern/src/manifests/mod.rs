@@ -1,10 +1,11 @@
 //! Applies the manifests and Helm charts in each server's manifests directory.
 //!
-//! Each server publishes which files it has ([`record`]). If the copies of a file differ, the newest copy wins, and one
-//! of the servers with that copy applies it. A file can therefore be placed on one server, on several or on all. When
-//! the last server has removed a file, the leader deletes the objects that came from it, unless they are in another
-//! file now. If a server is removed from the cluster or loses its disk, the objects of its files are kept. Invalid
-//! manifests are retried with exponential backoff and are reported in the record, in an event and in the log.
+//! Each server publishes which files it has in a record, which is one Secret per file ([`record`]). If the servers'
+//! copies of a file differ, the newest copy wins, and one of the servers with that copy applies it. A file can
+//! therefore be placed on one server, on several or on all. When the last server has removed a file, the leader prunes
+//! (deletes) the objects that came from it, unless they are in another file now. If a server is removed from the
+//! cluster or loses its disk, the objects from its files are kept. Invalid manifests are retried with exponential
+//! backoff and are reported in the record, in an event and in the log.
 
 mod apply;
 mod directory;
@@ -52,7 +53,7 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Delay before a failed manifest is retried. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// Time after which the objects of a removed file are deleted: programs may replace a file by removing it first.
+/// Delay before the objects from a removed file are deleted, because a program may replace a file by removing it first.
 const PRUNE_DELAY: Duration = Duration::from_secs(2);
 /// The prune delay while another file has yet to be applied: that file may be the removed one under a new name.
 const MAX_PRUNE_DELAY: Duration = Duration::from_secs(15);
@@ -65,7 +66,7 @@ pub fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join("server/manifests")
 }
 
-/// Returns true if `--disable NAME` applies to a file in the manifests directory of a server.
+/// Returns true if a server's manifests directory has a file that `--disable NAME` would match.
 pub fn has_manifest(data_dir: &Path, name: &str) -> bool {
     let content = DirectoryContent::read(&directory(data_dir)).unwrap_or_default();
     content.files.keys().any(|file| has_name(file, name))
@@ -80,7 +81,7 @@ pub struct ManifestController {
     pub server: String,
     /// Names of the manifests that `--disable` turns off. They count as removed from this server.
     pub disabled: Vec<String>,
-    /// Sends requests with all permissions.
+    /// An API client that has all permissions.
     pub api: Arc<dyn Transport>,
     /// The custom resources that are currently served.
     pub custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
@@ -94,25 +95,26 @@ pub struct ManifestController {
     pub events: EventRecorder,
 }
 
-/// A failed manifest.
+/// The retry state of a manifest that could not be applied or pruned.
 struct Failure {
-    /// The hash of the failed copy.
+    /// The hash of the file content that failed. Empty if pruning failed.
     hash: String,
     count: u32,
-    next: Instant,
+    retry_at: Instant,
 }
 
-/// A task that is due.
+/// Work that is due for one file: applying it, or pruning its objects.
 struct DueTask {
     record: ManifestRecord,
-    /// This server's copy, which is to be applied. None means that the objects are to be pruned.
+    /// This server's copy of the file, which is to be applied. None means that the file was removed and its objects are
+    /// to be pruned.
     file: Option<ManifestFile>,
 }
 
 /// A task whose objects have been applied. Objects that are no longer in the file have not been deleted yet.
 struct StartedTask {
     task: DueTask,
-    created: Result<AppliedFile>,
+    applied: Result<AppliedFile>,
     /// All objects that the file may have created.
     recorded: BTreeSet<ObjectId>,
 }
@@ -122,22 +124,24 @@ struct AppliedFile {
     ids: BTreeSet<ObjectId>,
     releases: Vec<ChartRelease>,
     /// The result of applying the objects.
-    objects: Result<()>,
+    apply_result: Result<()>,
 }
 
-/// The outcome of a task: the file's name, the hash of the copy, and the revision at which the result was recorded.
+/// The outcome of a task: the file's name, the hash of its content, and the revision at which the result was written to
+/// the file's record.
 type CompletedTask = (String, String, Result<u64>);
 
 /// The state that is carried over from one reconcile pass to the next.
 #[derive(Default)]
 struct Progress<'a> {
     failures: BTreeMap<String, Failure>,
-    /// For each file, the hash of the pending copy and the time since which it has been pending. The hash of a removed
-    /// file is empty.
+    /// For each file that is waiting to be applied or pruned: the hash of its content, and when the wait began. The
+    /// hash is empty for a removed file.
     waiting: BTreeMap<String, (String, Instant)>,
-    /// The running tasks with charts. Reconcile passes do not wait for them, since `helm` can take minutes.
+    /// The running tasks that involve Helm charts. Reconcile passes do not wait for them, since `helm` can take
+    /// minutes.
     charts: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
-    /// The releases in these tasks, by file.
+    /// The Helm releases that these tasks are working on, by file.
     releases: BTreeMap<String, BTreeSet<ObjectId>>,
 }
 
@@ -188,7 +192,8 @@ impl ManifestController {
         }
     }
 
-    /// Reads the directory, publishes this server's copies, and runs the due tasks. Returns the time of the next task.
+    /// Reads the directory, publishes which files this server has, and runs the tasks that are due. Returns the time at
+    /// which the next task is due.
     async fn reconcile<'a>(
         &'a self,
         records: &Informer,
@@ -208,7 +213,7 @@ impl ManifestController {
         for directory in &read().await??.directories {
             files.watch(directory, flags).with_context(|| format!("cannot watch {}", directory.display()))?;
         }
-        // There are no events for files that were written before the directories were watched.
+        // Read the directory again: inotify does not report files that were written before the watches were added.
         let mut content = read().await??;
         content.files.retain(|file, _| !self.disabled.iter().any(|name| has_name(file, name)));
         self.publish(records, &content, &directory_id).await?;
@@ -233,7 +238,8 @@ impl ManifestController {
         Ok(next)
     }
 
-    /// Publishes this server's copies of all files, and withdraws the copies of files that were removed.
+    /// Adds this server's copy of each file (its hash and modification time) to the file's record, and withdraws the
+    /// copies of files that were removed.
     async fn publish(&self, records: &Informer, content: &DirectoryContent, directory_id: &str) -> Result<()> {
         let (records_by_file, servers) = (cached_records(records), self.servers());
         let mut revision = 0;
@@ -255,7 +261,7 @@ impl ManifestController {
                 if copy.server == self.server {
                     return is_removed && copy.directory == directory_id;
                 }
-                // This server has taken over the file from a server that has left the cluster.
+                // Withdraw the copy of a server that has left the cluster, but only if this server has the file too.
                 is_present && !servers.contains(&copy.server)
             };
             for copy in record.copies.values().filter(is_outdated) {
@@ -271,7 +277,7 @@ impl ManifestController {
         self.members.borrow().iter().filter_map(|member| member.member.meta.get("name").cloned()).collect()
     }
 
-    /// Returns the tasks of this server that are due, and the time of the next one.
+    /// Returns this server's tasks that are due now, and the time at which the next one is due.
     fn find_due_tasks(
         &self,
         records: &Informer,
@@ -300,7 +306,7 @@ impl ManifestController {
                 ManifestAction::Prune if content.is_skipped(&name) => continue,
                 ManifestAction::Prune => (None, if is_any_pending { MAX_PRUNE_DELAY } else { PRUNE_DELAY }),
                 ManifestAction::Apply(delay) => {
-                    // The copy may have changed since it was published.
+                    // The record may list a copy that this server has since removed or skipped.
                     let Some(file) = content.files.get(&name) else { continue };
                     (Some(file.clone()), delay)
                 }
@@ -308,7 +314,7 @@ impl ManifestController {
             let hash = file.as_ref().map(|file| file.hash.as_str()).unwrap_or_default();
             let due_at = progress.waiting_since(&name, hash, now) + delay;
             let last_failure = progress.failures.get(&name).filter(|failure| failure.hash == hash);
-            let due_at = last_failure.map_or(due_at, |failure| failure.next.max(due_at));
+            let due_at = last_failure.map_or(due_at, |failure| failure.retry_at.max(due_at));
             if due_at <= now {
                 due.push(DueTask { record, file });
             } else {
@@ -318,19 +324,19 @@ impl ManifestController {
         (due, next)
     }
 
-    /// Creates the objects of a task.
+    /// Runs the first half of a task: applies the file's objects, unless the file was removed.
     async fn start(&self, task: DueTask) -> StartedTask {
         let mut recorded = task.record.result.objects.clone();
-        let created = match &task.file {
-            Some(file) => self.create(&task.record, file, &mut recorded).await,
-            None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), objects: Ok(()) }),
+        let applied = match &task.file {
+            Some(file) => self.apply_file(&task.record, file, &mut recorded).await,
+            None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), apply_result: Ok(()) }),
         };
-        StartedTask { task, created, recorded }
+        StartedTask { task, applied, recorded }
     }
 
-    /// Creates the objects of a copy. `recorded` is the set of objects that the file may have created; it is kept up to
-    /// date even if an error occurs.
-    async fn create(
+    /// Applies the objects in this server's copy of a file. `recorded` is the set of objects that the file may have
+    /// created; it is kept up to date even if an error occurs.
+    async fn apply_file(
         &self,
         record: &ManifestRecord,
         file: &ManifestFile,
@@ -340,7 +346,7 @@ impl ManifestController {
         let mut ids: BTreeSet<ObjectId> = objects.iter().map(|object| object.id.clone()).collect();
         for release in &releases {
             let id = release.id();
-            // A release that is not recorded is never uninstalled.
+            // Do not record a release that someone else installed, so that it is never uninstalled.
             if recorded.contains(&id) || !self.is_foreign_release(&id).await.with_context(|| id.to_string())? {
                 ids.insert(id);
             }
@@ -351,32 +357,33 @@ impl ManifestController {
             let planned = ApplyResult { objects: recorded.clone(), ..ApplyResult::default() };
             self.patch_record(&record.file, &result_patch(&planned)).await?;
         }
-        let objects = self.applier().apply(&record.file, objects).await;
-        Ok(AppliedFile { ids, releases, objects })
+        let apply_result = self.applier().apply(&record.file, objects).await;
+        Ok(AppliedFile { ids, releases, apply_result })
     }
 
-    /// Returns true if a release exists but was not installed by any file.
+    /// Returns true if a Helm release exists but was not installed from any manifest file.
     async fn is_foreign_release(&self, id: &ObjectId) -> Result<bool> {
         let secrets = Resource::new("", "v1", "secrets");
         if self.api.list(&secrets, &revisions_of(id)).await?.items.is_empty() {
             return Ok(false);
         }
-        // A release is recorded before it is installed. Removed files count too, because one of them may be an older
-        // version of this file.
+        // A release from a file is always recorded before it is installed. The records of removed files count too,
+        // because such a file may be an older version of the same chart.
         Ok(!self.load_records().await?.iter().any(|record| record.result.objects.contains(id)))
     }
 
-    /// Returns the newest records of all files.
+    /// Returns the records of all files, read from the API server instead of the informer's cache.
     async fn load_records(&self) -> Result<Vec<ManifestRecord>> {
         let response = self.api.list(&ManifestRecord::resource(), &ManifestRecord::selection()).await?;
         let records = response.items.iter().filter_map(|item| item.tree().ok());
         Ok(records.map(|record| ManifestRecord::parse(&record)).collect())
     }
 
-    /// Completes a task.
+    /// Runs the second half of a task: installs its charts, prunes its old objects, and updates or deletes the file's
+    /// record.
     async fn complete(&self, task: StartedTask) -> CompletedTask {
-        let StartedTask { task: DueTask { record, file }, created, mut recorded } = task;
-        let outcome = self.install_charts_and_prune(&record.file, created, &mut recorded).await;
+        let StartedTask { task: DueTask { record, file }, applied, mut recorded } = task;
+        let outcome = self.install_charts_and_prune(&record.file, applied, &mut recorded).await;
         let Some(file) = file else {
             let prune_result = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
@@ -399,33 +406,34 @@ impl ManifestController {
         (record.file, file.hash, apply_result)
     }
 
-    /// Installs the charts of a file, and deletes the objects that are no longer in it.
+    /// Installs the charts in a file, and deletes the objects that are no longer in the file.
     async fn install_charts_and_prune(
         &self,
         file: &str,
-        created: Result<AppliedFile>,
+        applied: Result<AppliedFile>,
         recorded: &mut BTreeSet<ObjectId>,
     ) -> Result<()> {
-        let AppliedFile { ids, releases, objects } = created?;
+        let AppliedFile { ids, releases, apply_result } = applied?;
         for release in &releases {
             self.helm.install(release).await.with_context(|| release.id().to_string())?;
         }
-        objects?;
+        apply_result?;
         let applier = self.applier();
         let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.identity(id)).collect();
         let removed: Vec<&ObjectId> = recorded.iter().filter(|id| !desired.contains(&applier.identity(id))).collect();
-        self.delete(file, removed).await?;
+        self.prune_or_transfer(file, removed).await?;
         *recorded = ids;
         Ok(())
     }
 
-    /// Returns the objects and Helm releases of a file.
+    /// Returns the objects and Helm releases in a file.
     fn read(&self, file: &ManifestFile) -> Result<(Vec<ManifestObject>, Vec<ChartRelease>)> {
         if file.is_chart {
             return Ok((Vec::new(), vec![ChartRelease::from_file(&file.path, file.values.clone())]));
         }
         let parsed = objects::parse(&file.read()?)?;
-        // A cluster that was imported from k3s has the HelmChart resource, but no controller for it.
+        // Install HelmCharts with `helm` instead of applying them as objects. A cluster that was imported from k3s
+        // serves the HelmChart resource, but has no controller for it.
         let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
         let static_dir = self.data_dir.join("server/static");
         let release = |chart: &ManifestObject| {
@@ -444,8 +452,9 @@ impl ManifestController {
         }
     }
 
-    /// Deletes objects and charts that a file has created, unless they belong to another file now.
-    async fn delete(&self, file: &str, ids: Vec<&ObjectId>) -> Result<()> {
+    /// Deletes objects and Helm releases that a file has created. Those that are now in another file are handed over to
+    /// that file instead.
+    async fn prune_or_transfer(&self, file: &str, ids: Vec<&ObjectId>) -> Result<()> {
         if ids.is_empty() {
             return Ok(());
         }
@@ -454,7 +463,8 @@ impl ManifestController {
         for id in ids {
             let other_file = files_by_object.get(&applier.identity(id));
             match other_file {
-                // A new version of a chart is usually an archive with another name, but the same release.
+                // Keep the release. A new version of a chart is usually an archive with a different file name but the
+                // same release.
                 Some(_) if is_release(id) => {}
                 Some(other_file) => {
                     applier.transfer(file, id, other_file).await.with_context(|| format!("cannot change {id}"))?;
@@ -468,7 +478,7 @@ impl ManifestController {
         applier.prune(file, objects).await
     }
 
-    /// Returns the objects and releases of all other files that are still on a server, each mapped to its file.
+    /// Returns the objects and releases in all other files that are still on a server, each mapped to its file.
     async fn objects_in_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
         let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());
@@ -486,7 +496,7 @@ impl ManifestController {
         Writer::new(self.api.clone(), MANAGER, 0)
     }
 
-    /// Changes the record of a file, or creates it. Returns its revision.
+    /// Patches a file's record, or creates it if it does not exist. Returns the record's new revision.
     async fn patch_record(&self, file: &str, patch: &Value) -> Result<u64> {
         let (resource, name, writer) = (ManifestRecord::resource(), ManifestRecord::name(file), self.writer());
         let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
@@ -498,7 +508,7 @@ impl ManifestController {
                 object["type"] = TYPE.into();
                 object["metadata"]["name"] = name.as_str().into();
                 let create_result = writer.create(ObjectPath { name: "", ..path }, &object).await;
-                // Another server may have the same file.
+                // Another server with the same file may have just created the record.
                 let exists = matches!(&create_result, Err(status) if status.reason == Reason::AlreadyExists);
                 if exists { writer.patch(path, MERGE_PATCH, patch).await } else { create_result }
             }
@@ -537,15 +547,15 @@ impl StartedTask {
 
     fn releases(&self) -> BTreeSet<ObjectId> {
         let mut releases: BTreeSet<ObjectId> = self.recorded.iter().filter(|id| is_release(id)).cloned().collect();
-        if let Ok(created) = &self.created {
-            releases.extend(created.releases.iter().map(ChartRelease::id));
+        if let Ok(applied) = &self.applied {
+            releases.extend(applied.releases.iter().map(ChartRelease::id));
         }
         releases
     }
 }
 
 impl<'a> Progress<'a> {
-    /// Returns the time since which this copy has been pending.
+    /// Returns the time since which this version of a file has been waiting to be applied or pruned.
     fn waiting_since(&mut self, file: &str, hash: &str, now: Instant) -> Instant {
         let waiting = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
         if waiting.0 != hash {
@@ -554,9 +564,9 @@ impl<'a> Progress<'a> {
         waiting.1
     }
 
-    /// Starts to complete a task with charts in the background, concurrently with later passes. The task stays due
-    /// instead if too many tasks are running, or if a running task has the same release, because `helm` cannot change a
-    /// release concurrently.
+    /// Runs the rest of a task that involves charts in the background, concurrently with later reconcile passes. Leaves
+    /// the task for a later pass if too many such tasks are running, or if a running task works on the same release,
+    /// because `helm` cannot run two operations on one release at the same time.
     fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
         let releases = task.releases();
         let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));
@@ -566,7 +576,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// Records the result of a task. Returns the revision of its record.
+    /// Updates the retry state with the result of a task. Returns the revision of the file's record.
     ///
     /// # Errors
     /// Returns the time of the next attempt if the task has failed.
@@ -586,18 +596,19 @@ impl<'a> Progress<'a> {
         let count = self.failures.get(file).filter(|failure| failure.hash == hash).map_or(0, |failure| failure.count);
         let delay = MIN_BACKOFF.saturating_mul(1 << count.min(16)).min(MAX_BACKOFF);
         tracing::debug!(file, ?delay, "trying the manifest again later: {error:#}");
-        let next = Instant::now() + delay;
-        self.failures.insert(file.to_owned(), Failure { hash, count: count + 1, next });
-        next
+        let retry_at = Instant::now() + delay;
+        self.failures.insert(file.to_owned(), Failure { hash, count: count + 1, retry_at });
+        retry_at
     }
 
-    /// Retries all failed manifests immediately: their kinds may be served now.
+    /// Makes all failed manifests due immediately. Called when the custom resources change, since a kind that was
+    /// missing may be served now.
     fn retry_now(&mut self) {
-        self.failures.values_mut().for_each(|failure| failure.next = Instant::now());
+        self.failures.values_mut().for_each(|failure| failure.retry_at = Instant::now());
     }
 }
 
-/// Returns the records by file.
+/// Returns the records in the informer's cache, by file.
 fn cached_records(records: &Informer) -> BTreeMap<String, ManifestRecord> {
     let parsed = records.list().into_iter().filter_map(|item| item.object.tree().ok());
     let parsed = parsed.map(|object| ManifestRecord::parse(&object));

@@ -1,4 +1,4 @@
-//! Parses manifests: YAML with several documents, JSON, and lists.
+//! Parses manifests: multi-document YAML or JSON, including `List` objects.
 
 use crate::config::decode;
 use anyhow::{Context, Result, anyhow, bail};
@@ -40,7 +40,7 @@ impl std::fmt::Display for ObjectId {
     }
 }
 
-/// An object of a manifest.
+/// An object in a manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ManifestObject {
     /// Its identity. The namespace may be missing.
@@ -49,10 +49,10 @@ pub struct ManifestObject {
     pub content: Value,
 }
 
-/// Returns the objects of a manifest in the order in which they must be created.
+/// Returns the objects in a manifest, in the order in which they must be created.
 ///
 /// # Errors
-/// Fails with the number of the invalid document. The error quotes no values, because they may be secrets.
+/// Fails if a document is invalid. The error says which one, but quotes no values, because they may be secrets.
 pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestObject>> {
     let text = decode(bytes)?;
     let mut objects = Vec::new();
@@ -76,7 +76,7 @@ fn documents(text: &str) -> Result<Vec<Value>> {
     parsed.map_err(|error| anyhow!("{}", error.to_string().replace('\n', " ")))
 }
 
-/// Adds the object of a document, or the items of a list.
+/// Adds the object in a document, or the items if the document is a `List`.
 fn add_objects(document: Value, objects: &mut Vec<ManifestObject>) -> Result<()> {
     let text = |path: &str| document.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let id = ObjectId {
@@ -117,7 +117,7 @@ pub fn creation_rank(kind: &str) -> u8 {
     }
 }
 
-/// A served kind.
+/// A kind that the API server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedKind {
     /// The kind's resource, in the API version that the object uses.

@@ -1,8 +1,9 @@
-//! The state of a manifest in the cluster: one Secret in kube-system for each file. Every server writes its own entry,
-//! and the server that applies the manifest writes the result.
+//! The record of a manifest file, which holds its state in the cluster. Each record is a Secret in kube-system. Every
+//! server that has the file writes an entry that describes its copy, and the server that applies the manifest writes
+//! the result.
 //!
-//! The servers use full permissions to delete the objects that a record lists, so only administrators must be able to
-//! change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
+//! The servers use full permissions to delete the objects that a record lists, so nobody but administrators may be
+//! allowed to change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
 
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -17,19 +18,20 @@ use std::time::Duration;
 pub const NAMESPACE: &str = "kube-system";
 /// Type of the Secrets.
 pub const TYPE: &str = "kybern.io/manifest";
-/// Label of the Secrets.
+/// Label that marks the Secrets as records.
 const LABEL: &str = "kybern.io/manifest";
-/// Keys of the Secret.
+/// Keys in a Secret's `data`.
 const FILE_KEY: &str = "file";
 const RESULT_KEY: &str = "result";
 /// Prefix of the keys that hold the servers' copies. It is followed by a hash of the server's name, because the name
 /// itself may be too long for a key.
 const COPY_KEY_PREFIX: &str = "copy.";
 
-/// Time after which another server with the same copy applies a manifest that nobody has applied yet.
+/// The servers that have the newest copy of a manifest take turns. Each waits this much longer than the previous one
+/// before it applies the manifest, in case nobody has applied it yet.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
 
-/// A server's copy of a file.
+/// Describes a server's copy of a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileCopy {
@@ -37,7 +39,7 @@ pub struct FileCopy {
     pub server: String,
     /// Hash of the content.
     pub hash: String,
-    /// Time of the last change, in milliseconds since 1970.
+    /// Time of the last change, in milliseconds since the Unix epoch.
     pub modified: i64,
     /// The ID of the server's manifests directory. A file that is missing from a directory with a different ID does not
     /// count as removed: the old directory may be on a disk that has failed.
@@ -48,9 +50,9 @@ pub struct FileCopy {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ApplyResult {
-    /// Hash of the copy. Empty if there was no attempt yet.
+    /// Hash of the file content that the attempt used. Empty if there has been no attempt yet.
     pub hash: String,
-    /// All objects that the attempts may have created.
+    /// All objects that this attempt or earlier ones may have created.
     pub objects: BTreeSet<ObjectId>,
     /// The error. Empty after a success.
     pub error: String,
@@ -74,12 +76,12 @@ pub enum ManifestAction {
     None,
     /// Apply this server's copy after the delay, unless another server applies it first.
     Apply(Duration),
-    /// Delete the objects of the file, which no server has any more.
+    /// Delete the objects that came from the file, because no server has the file any more.
     Prune,
 }
 
 impl ManifestRecord {
-    /// Returns the resource of the records.
+    /// Returns the API resource in which records are stored: Secrets.
     pub fn resource() -> Resource {
         Resource::new("", "v1", "secrets")
     }
@@ -112,14 +114,14 @@ impl ManifestRecord {
         copies.max_by_key(|copy| (copy.modified, &copy.hash))
     }
 
-    /// Returns the servers whose copies differ from the current one.
+    /// Returns the servers whose copies differ from the newest one.
     pub fn outdated_servers(&self, servers: &BTreeSet<String>) -> Vec<&str> {
         let Some(current) = self.current_copy(servers) else { return Vec::new() };
         let copies = self.copies.values().filter(|copy| servers.contains(&copy.server) && copy.hash != current.hash);
         copies.map(|copy| copy.server.as_str()).collect()
     }
 
-    /// Returns true if the current copy has not been applied successfully yet.
+    /// Returns true if the newest copy has not been applied successfully yet.
     pub fn is_pending(&self, servers: &BTreeSet<String>) -> bool {
         self.current_copy(servers).is_some_and(|copy| !self.has_applied(copy))
     }
@@ -131,7 +133,7 @@ impl ManifestRecord {
     /// Returns the action that a server has to take. Only the leader prunes.
     pub fn action_for(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> ManifestAction {
         let Some(current) = self.current_copy(servers) else {
-            // The objects stay if a server with the file was removed from the cluster.
+            // If the only copies are on servers that were removed from the cluster, the objects are kept.
             return if is_leader && self.copies.is_empty() { ManifestAction::Prune } else { ManifestAction::None };
         };
         if self.has_applied(current) {
@@ -151,7 +153,7 @@ pub fn copy_patch(file: &str, server: &str, copy: Option<&FileCopy>) -> Value {
     json!({"metadata": {"labels": {LABEL: "true"}}, "data": {FILE_KEY: encode(file), key: value}})
 }
 
-/// Returns the patch with the result of an attempt.
+/// Returns the patch that records the result of an attempt to apply a manifest.
 pub fn result_patch(result: &ApplyResult) -> Value {
     json!({"data": {RESULT_KEY: encode(&json!(result).to_string())}})
 }

@@ -68,7 +68,7 @@ impl Fixture {
         result.unwrap_or_else(|_| panic!("the objects are {:?}", informer.list()));
     }
 
-    /// Waits until a ConfigMap has this value, or does not exist.
+    /// Waits until a ConfigMap has this value or, if `value` is None, until it does not exist.
     async fn wait_for(&self, name: &str, value: Option<&str>) {
         let name = NamespacedName::new("default", name);
         let stored_value = |store: &Store| Some(store.get(&name)?.object.tree().ok()?["data"]["key"].clone());
@@ -89,7 +89,8 @@ impl Fixture {
         config_map["metadata"]["uid"].as_str().expect("a ConfigMap").to_owned()
     }
 
-    /// Waits until the record of a file has this error. An empty `error` waits until the file is applied.
+    /// Waits until the record of a file shows an error that contains `error`. If `error` is empty, waits until the file
+    /// has been applied successfully.
     async fn wait_for_result(&self, file: &str, error: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         let has_error = |store: &Store| {
@@ -209,7 +210,8 @@ async fn charts_are_installed_after_an_import_from_k3s() {
         "metadata": {"name": "helmcharts.helm.cattle.io"},
         "spec": {"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": versions}});
     assert_eq!(fixture.test_server.call("POST", path, &definition).await.code, 201);
-    // The names are accepted by a controller, which does not run here.
+    // A controller normally accepts a CRD's names and marks it as established. It does not run here, so the test does
+    // that.
     let condition = |name: &str| {
         let time = "2026-01-01T00:00:00Z";
         json!({"type": name, "status": "True", "reason": "T", "message": "", "lastTransitionTime": time})
@@ -233,8 +235,8 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     let (bin, pipe) = (program.parent().unwrap(), program.with_file_name("pipe"));
     std::fs::create_dir(bin).unwrap();
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // The fake helm exits once it has read a line. While the pipe is open for reading and writing, opening it does not
-    // block.
+    // The fake helm exits once it has read a line from the pipe. The test keeps the pipe open for both reading and
+    // writing, so that opening it never blocks.
     let mut pipe = std::fs::File::options().read(true).write(true).open(pipe).unwrap();
     std::fs::write(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -332,7 +334,7 @@ async fn objects_from_skipped_files_and_removed_servers_are_kept() {
     std::fs::write(directory(a.path()).join("web.yaml.skip"), "").unwrap();
     write(&a, "web.yaml", "web", "2");
     fixture.members.send_modify(|members| *members = Arc::new(members[..1].to_vec()));
-    // Both changes are processed before this file.
+    // Once this last file has been applied, the changes above have been processed too.
     write(&a, "last.yaml", "last", "1");
     fixture.wait_for("last", Some("1")).await;
     fixture.wait_for("web", Some("1")).await;

@@ -1,5 +1,5 @@
-//! Converts CustomResourceDefinitions to version v1. kube-apiserver still stores them as v1beta1, where fields that all
-//! versions of the resource share are in a single place.
+//! Converts CustomResourceDefinitions to `apiextensions.k8s.io/v1`. kube-apiserver still stores them as v1beta1, which
+//! keeps the fields that all of a CRD's versions share at the top level of the spec.
 
 use serde_json::{Map, Value, json};
 
@@ -49,8 +49,8 @@ fn upgrade_columns(version: &mut Map<String, Value>) {
     }
 }
 
-/// Adds a schema if there is none. `preserves_unknown` is true if undeclared fields are kept, which v1 expresses in the
-/// schema.
+/// Adds a schema if there is none. `preserves_unknown` is the value of v1beta1's `preserveUnknownFields`, which v1
+/// expresses with `x-kubernetes-preserve-unknown-fields` in the schema.
 fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
     let schema = version.entry("schema").or_insert_with(|| json!({}));
     let is_missing = schema.get("openAPIV3Schema").is_none_or(Value::is_null);

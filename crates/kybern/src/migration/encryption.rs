@@ -57,7 +57,7 @@ struct KeyConfiguration {
     secret: String,
 }
 
-/// An encryption algorithm with keys in the configuration.
+/// An encryption provider whose keys are in the configuration file itself, unlike `kms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Provider {
     AesCbc,
@@ -71,14 +71,14 @@ struct Key {
     secret: Vec<u8>,
 }
 
-/// The keys of a configuration. With no keys, only unencrypted values can be read.
+/// Decrypts values with the keys from an `EncryptionConfiguration`. Without keys, it can only read unencrypted values.
 #[derive(Default)]
 pub struct Decryptor {
     keys: Vec<Key>,
 }
 
 impl Decryptor {
-    /// Reads the file of `--encryption-provider-config`.
+    /// Reads the file given with `--encryption-provider-config`.
     ///
     /// # Errors
     /// Fails if the file is invalid.
@@ -129,7 +129,8 @@ impl Decryptor {
             ),
             _ => bail!("it is encrypted by an unknown provider"),
         };
-        // Resources can have different keys with the same name.
+        // Try every key with this name: the configuration may use the same name for different keys, for different
+        // resources.
         let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == name);
         let plain = keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plain| is_object(plain));
         plain.map(Cow::Owned).context(if self.keys.is_empty() {
@@ -140,7 +141,8 @@ impl Decryptor {
     }
 }
 
-/// Returns true if the plaintext starts like an object. Without this check, a wrong aescbc key could go unnoticed.
+/// Returns true if the plaintext starts like a Kubernetes object in protobuf or JSON. Without this check, a wrong
+/// aescbc key could go unnoticed.
 fn is_object(plain: &[u8]) -> bool {
     plain.starts_with(b"k8s\0") || plain.starts_with(b"{")
 }
@@ -204,7 +206,8 @@ pub(super) mod tests {
     use super::*;
     use aws_lc_rs::cipher::{EncryptionContext, PaddedBlockEncryptingKey};
 
-    /// A configuration with a key for each provider: 32 bytes of 1.
+    /// A configuration in which aescbc, aesgcm and secretbox each have the key that the tests encrypt with: 32 bytes
+    /// with the value 1.
     pub const CONFIGURATION: &str = "
 apiVersion: apiserver.config.k8s.io/v1
 kind: EncryptionConfiguration

@@ -1,4 +1,4 @@
-//! Writes the objects of a cluster to an etcd snapshot, with the keys and values that kube-apiserver uses.
+//! Writes a cluster's objects to an etcd snapshot, with the etcd keys and the encoding that kube-apiserver uses.
 
 use super::files::{UnfinishedFile, create_unnamed, directory_of};
 use super::report::{Report, resource_name};
@@ -53,7 +53,7 @@ pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_
     Ok(exporter.report)
 }
 
-/// Calls `visit` with the cluster's keys and each entry of its store.
+/// Calls `visit` for each store entry in a snapshot, and passes it the cluster's encryption keys as well.
 fn for_each_row(
     reader: &mut SnapshotReader,
     mut visit: impl FnMut(&ClusterKeys, &KeyValue) -> Result<()>,
@@ -77,7 +77,8 @@ struct Exporter {
 }
 
 impl Exporter {
-    /// Collects the objects that determine how other objects are converted.
+    /// Remembers the row if it is a Service or a CustomResourceDefinition, because these determine how other objects
+    /// are converted.
     fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {

@@ -41,13 +41,13 @@ impl Drop for TemporaryPath {
     }
 }
 
-/// Creates an unlinked file in a directory. Its space is freed when it is closed.
+/// Creates a file in a directory and unlinks it immediately, so that its space is freed when it is closed.
 pub fn create_unnamed(dir: &Path) -> Result<File> {
     let temporary = TemporaryPath::within(dir);
     create(temporary.path())
 }
 
-/// Returns the directory of a file.
+/// Returns the directory that contains a file.
 pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

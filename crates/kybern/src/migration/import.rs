@@ -38,9 +38,10 @@ use std::path::Path;
 
 /// Keys below `/registry/` that belong to kube-apiserver itself.
 const INTERNAL_PREFIXES: [&str; 3] = ["/registry/masterleases/", "/registry/peerserverleases/", RANGES_PREFIX];
-/// Allocated addresses and ports of Services, and their ranges.
+/// Prefix of the keys in which kube-apiserver tracks the IP and node port ranges for Services, and what is allocated
+/// from them.
 const RANGES_PREFIX: &str = "/registry/ranges/";
-/// The range of Service addresses, in clusters without ServiceCIDRs.
+/// The key that holds the Service IP range. Used for clusters without ServiceCIDRs.
 const SERVICE_IPS_KEY: &str = "/registry/ranges/serviceips";
 
 /// The old cluster's keys: for decrypting its values, and for keeping its tokens and client certificates valid.
@@ -62,12 +63,12 @@ pub struct Imported {
     pub service_cidrs: Vec<String>,
 }
 
-/// Imports the objects of a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails. If
+/// Imports the objects in a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails. If
 /// `data_dir` is None, this is a dry run.
 ///
 /// # Errors
-/// Fails if the directory holds a cluster, if the snapshot, one of its objects or a key cannot be read, or if the file
-/// system returns an error.
+/// Fails if the directory holds a cluster, if the snapshot, one of its objects or a key in `options` cannot be read, or
+/// if the file system returns an error.
 pub fn import<F: Read + Seek>(
     snapshot: &mut Snapshot<F>,
     options: &ImportOptions,
@@ -142,7 +143,8 @@ impl<'a> Importer<'a> {
         Imported { report: self.report, service_cidrs: self.service_cidrs }
     }
 
-    /// Collects the objects that determine how other objects are converted.
+    /// Remembers the entry if it is a Service or a CustomResourceDefinition, because these determine how other objects
+    /// are converted. Also picks up the Service IP ranges.
     fn collect_context(&mut self, kv: &EtcdKeyValue) -> Result<()> {
         let Ok(key) = std::str::from_utf8(&kv.key) else { return Ok(()) };
         if key == SERVICE_IPS_KEY && self.service_cidrs.is_empty() {
@@ -244,7 +246,7 @@ impl<'a> Importer<'a> {
         Ok(Ok(entries))
     }
 
-    /// Decodes the object of a built-in kind. Returns None if Kybern does not know the version in which it is stored.
+    /// Decodes an object of a built-in kind. Returns None if Kybern does not know the version in which it is stored.
     fn decode(&self, def: &KindDef, kv: &EtcdKeyValue) -> Result<Option<Value>> {
         let mut value = self.decrypt(kv)?;
         if def.group == custom_resources::GROUP && value.starts_with(b"{") {
@@ -263,8 +265,8 @@ impl<'a> Importer<'a> {
     }
 }
 
-/// Builds a store entry that has the revisions of the etcd key `kv`. The revision is also inserted into the value at
-/// `revision_offset`, if there is one.
+/// Builds a store entry that has the same revisions as the etcd entry `kv`. If `revision_offset` is set, the
+/// modification revision is also inserted into the value at that byte offset, where it serves as the `resourceVersion`.
 fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Option<u32>) -> Result<KeyValue> {
     let mod_revision = u64::try_from(kv.mod_revision)?;
     let value = match revision_offset {
@@ -290,7 +292,7 @@ fn import_error(kv: &EtcdKeyValue) -> String {
     format!("cannot import {}", String::from_utf8_lossy(&kv.key))
 }
 
-/// Returns the range of a `RangeAllocation`, which kube-apiserver stores in etcd but does not serve.
+/// Returns the CIDR in a `RangeAllocation`, an object that kube-apiserver stores in etcd but does not serve.
 fn allocated_range(value: &[u8]) -> Option<String> {
     #[derive(Clone, PartialEq, prost::Message)]
     struct Envelope {
