@@ -172,6 +172,7 @@ fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
     pki::certificates(pem).is_ok_and(|list| list.iter().any(is_cluster_ca))
 }
 
+/// Does the work of `renew` on a parsed kubeconfig. Returns true if it changed anything.
 fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
     let trusted_cas = decode_base64(&cluster["certificate-authority-data"]);

@@ -76,7 +76,7 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
             IpAddr::V6(_) => bail!("this machine has no IPv4 address; set one with --node-ip"),
         };
     };
-    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(ip, b)| (ip, Some(b)));
+    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
     let context = || format!("--node-ip {node_ip}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
     let second = second.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
     Ok((first.trim().parse().with_context(context)?, second))
@@ -84,13 +84,11 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
 
 pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
     match vip {
-        Some(address) if address == IpAddr::V4(node_ip) => {
-            bail!("--vip {address}: is this server's own address; choose an unused one")
+        Some(ip) if ip == IpAddr::V4(node_ip) => {
+            bail!("--vip {ip}: is this server's own address; choose an unused one")
         }
-        Some(address) if address.is_loopback() || address.is_multicast() || address.is_unspecified() => {
-            bail!(
-                "--vip {address}: other machines cannot reach this address; choose an unused one in the servers' network"
-            )
+        Some(ip) if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() => {
+            bail!("--vip {ip}: other machines cannot reach this address; choose an unused one in the servers' network")
         }
         vip => Ok(vip),
     }

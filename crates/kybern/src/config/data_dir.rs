@@ -76,6 +76,7 @@ impl RoleEntries {
         directory.join(self.marker).exists()
     }
 
+    /// Returns the names listed in the record file. Without one, returns all names if the role has used the directory.
     fn owned_names(&self, directory: &Path) -> Vec<&'static str> {
         let names = self.names.iter().copied();
         match fs::read_to_string(directory.join(self.record_name())) {

@@ -36,8 +36,8 @@ fn kubelet_and_kube_proxy_ports_are_off_by_default() {
     let ports = |kubelet_port, kube_proxy_healthz_port| {
         let (config, server) = ("/nonexistent".into(), Some("https://a:6443".into()));
         let (node_ip, node_name) = (Some("10.0.0.1".into()), Some("n".into()));
-        let ports = AgentArgs { kubelet_port, kube_proxy_healthz_port, ..AgentArgs::default() };
-        let agent = AgentConfig::resolve(AgentArgs { config, server, node_ip, node_name, ..ports }).unwrap();
+        let port_args = AgentArgs { kubelet_port, kube_proxy_healthz_port, ..AgentArgs::default() };
+        let agent = AgentConfig::resolve(AgentArgs { config, server, node_ip, node_name, ..port_args }).unwrap();
         (agent.kubelet_port, agent.kube_proxy_healthz_port)
     };
     assert_eq!(ports(None, None), (None, None));

@@ -107,22 +107,22 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
     preflight(nodes)?;
     let started = tokio::time::Instant::now();
     let cluster = match Cluster::load(name)? {
-        Some(c) => {
-            if (c.servers().count(), c.nodes().count()) != (servers, nodes) {
+        Some(existing) => {
+            if (existing.servers().count(), existing.nodes().count()) != (servers, nodes) {
                 bail!("cluster {name} has a different size; delete it first with `kybern dev delete --name {name}`");
             }
-            if extra != DevExtraArgs::default() && c.extra != extra {
+            if extra != DevExtraArgs::default() && existing.extra != extra {
                 bail!("cluster {name} has different arguments; delete it first with `kybern dev delete --name {name}`");
             }
-            credentials::renew(&c)?;
-            c
+            credentials::renew(&existing)?;
+            existing
         }
         None => {
-            let mut c = Cluster::plan(name, servers, nodes, &Cluster::all())?;
-            c.extra = extra;
-            credentials::create(&mut c)?;
-            c.save()?;
-            c
+            let mut new_cluster = Cluster::plan(name, servers, nodes, &Cluster::all())?;
+            new_cluster.extra = extra;
+            credentials::create(&mut new_cluster)?;
+            new_cluster.save()?;
+            new_cluster
         }
     };
     let runtime = runtime()?;

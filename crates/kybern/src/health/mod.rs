@@ -60,14 +60,17 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
     finders.iter().flat_map(|find| find(state)).collect()
 }
 
+/// Returns a JSON string, or an empty string for any other value.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Returns the items in a JSON array, or an empty slice for any other value.
 fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
+/// Parses a JSON string as a timestamp.
 fn time(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }

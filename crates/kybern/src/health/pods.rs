@@ -208,6 +208,7 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
         let cause = format!("has a container {container} that needs more memory than its limit");
         return failing(cause, "raise resources.limits.memory, or reduce the program's memory use");
     }
+    // The first letters are left out so that both upper and lower case match.
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
     if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
         let cause = format!("has a container {container} that keeps restarting: {}", shorten(warning));

@@ -11,58 +11,58 @@ const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
         resource: "nodes",
-        label: "node",
-        counts: &[("kube_node_spec_unschedulable", "/spec/unschedulable")],
-        values: &[
+        name_label: "node",
+        fields_or_zero: &[("kube_node_spec_unschedulable", "/spec/unschedulable")],
+        optional_fields: &[
             ("kube_node_created", "/metadata/creationTimestamp"),
             ("kube_node_deletion_timestamp", "/metadata/deletionTimestamp"),
         ],
-        add: add_node,
+        add_others: add_node,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "namespaces",
-        label: "namespace",
-        values: &[("kube_namespace_created", "/metadata/creationTimestamp")],
-        add: |object, samples| {
+        name_label: "namespace",
+        optional_fields: &[("kube_namespace_created", "/metadata/creationTimestamp")],
+        add_others: |object, samples| {
             let phase = text(&object["status"]["phase"]);
-            samples.state("kube_namespace_status_phase", "phase", &["Active", "Terminating"], phase);
+            samples.add_state_set("kube_namespace_status_phase", "phase", &["Active", "Terminating"], phase);
         },
         ..DEFAULTS
     },
     KindMetrics {
         resource: "resourcequotas",
-        label: "resourcequota",
-        values: &[("kube_resourcequota_created", "/metadata/creationTimestamp")],
-        add: add_quota,
+        name_label: "resourcequota",
+        optional_fields: &[("kube_resourcequota_created", "/metadata/creationTimestamp")],
+        add_others: add_quota,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "limitranges",
-        label: "limitrange",
-        values: &[("kube_limitrange_created", "/metadata/creationTimestamp")],
-        add: add_limit_range,
+        name_label: "limitrange",
+        optional_fields: &[("kube_limitrange_created", "/metadata/creationTimestamp")],
+        add_others: add_limit_range,
         ..DEFAULTS
     },
     KindMetrics {
         group: "policy",
         resource: "poddisruptionbudgets",
-        label: "poddisruptionbudget",
-        counts: &[
+        name_label: "poddisruptionbudget",
+        fields_or_zero: &[
             ("kube_poddisruptionbudget_status_current_healthy", "/status/currentHealthy"),
             ("kube_poddisruptionbudget_status_desired_healthy", "/status/desiredHealthy"),
             ("kube_poddisruptionbudget_status_pod_disruptions_allowed", "/status/disruptionsAllowed"),
             ("kube_poddisruptionbudget_status_expected_pods", "/status/expectedPods"),
             ("kube_poddisruptionbudget_status_observed_generation", "/status/observedGeneration"),
         ],
-        values: &[("kube_poddisruptionbudget_created", "/metadata/creationTimestamp")],
+        optional_fields: &[("kube_poddisruptionbudget_created", "/metadata/creationTimestamp")],
         ..DEFAULTS
     },
     KindMetrics {
         group: "certificates.k8s.io",
         resource: "certificatesigningrequests",
-        label: "certificatesigningrequest",
-        add: add_certificate_request,
+        name_label: "certificatesigningrequest",
+        add_others: add_certificate_request,
         ..DEFAULTS
     },
 ];
@@ -82,18 +82,18 @@ fn add_node(node: &Value, samples: &mut ObjectSamples<'_>) {
         ("system_uuid", text(&info["systemUUID"])),
         ("internal_ip", address.map(|address| text(&address["address"])).unwrap_or_default()),
     ];
-    samples.info("kube_node_info", &labels);
+    samples.add_info("kube_node_info", &labels);
     let label_keys = node["metadata"]["labels"].as_object().into_iter().flat_map(|labels| labels.keys());
     for role in label_keys.filter_map(|name| name.strip_prefix(ROLE_LABEL_PREFIX)) {
-        samples.info("kube_node_role", &[("role", role)]);
+        samples.add_info("kube_node_role", &[("role", role)]);
     }
     for taint in items(&spec["taints"]) {
         let (key, value, effect) = (text(&taint["key"]), text(&taint["value"]), text(&taint["effect"]));
-        samples.info("kube_node_spec_taint", &[("key", key), ("value", value), ("effect", effect)]);
+        samples.add_info("kube_node_spec_taint", &[("key", key), ("value", value), ("effect", effect)]);
     }
     for condition in items(&status["conditions"]) {
         let labels = [("condition", text(&condition["type"]))];
-        samples.condition("kube_node_status_condition", &labels, "status", text(&condition["status"]));
+        samples.add_condition("kube_node_status_condition", &labels, "status", text(&condition["status"]));
     }
     add_resources("kube_node_status_capacity", &[], &status["capacity"], samples);
     add_resources("kube_node_status_allocatable", &[], &status["allocatable"], samples);

@@ -24,21 +24,28 @@ pub struct KindMetrics {
     /// Plural name.
     pub resource: &'static str,
     /// The label that holds an object's name. Namespaced objects also have the label `namespace`.
-    pub label: &'static str,
+    pub name_label: &'static str,
     /// True if the samples also have a `uid` label.
     pub has_uid: bool,
     /// Metrics whose value is taken from a field, as pairs of metric name and JSON pointer. A missing field counts as
     /// zero.
-    pub counts: &'static [(&'static str, &'static str)],
-    /// Like `counts`, but the metric is left out if the field is missing.
-    pub values: &'static [(&'static str, &'static str)],
+    pub fields_or_zero: &'static [(&'static str, &'static str)],
+    /// Like `fields_or_zero`, but the metric is left out if the field is missing.
+    pub optional_fields: &'static [(&'static str, &'static str)],
     /// Adds the metrics that are not simply the value of a field.
-    pub add: fn(&Value, &mut ObjectSamples<'_>),
+    pub add_others: fn(&Value, &mut ObjectSamples<'_>),
 }
 
 /// Defaults for the fields that a kind does not set.
-const DEFAULTS: KindMetrics =
-    KindMetrics { group: "", resource: "", label: "", has_uid: false, counts: &[], values: &[], add: |_, _| {} };
+const DEFAULTS: KindMetrics = KindMetrics {
+    group: "",
+    resource: "",
+    name_label: "",
+    has_uid: false,
+    fields_or_zero: &[],
+    optional_fields: &[],
+    add_others: |_, _| {},
+};
 
 /// Returns the metric definitions for all kinds.
 fn all_kinds() -> impl Iterator<Item = &'static KindMetrics> {
@@ -58,26 +65,28 @@ fn encode_kind(kind: &KindMetrics, objects: &dyn Lister) -> Vec<String> {
 
 fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
     let text = |field: &str| text(&object["metadata"][field]);
-    let labels = [("namespace", text("namespace")), (kind.label, text("name")), ("uid", text("uid"))];
+    let labels = [("namespace", text("namespace")), (kind.name_label, text("name")), ("uid", text("uid"))];
     let is_shown = |(name, value): &(&str, &str)| match *name {
         "uid" => kind.has_uid,
         name => name != "namespace" || !value.is_empty(),
     };
     let labels: Vec<(&str, &str)> = labels.into_iter().filter(is_shown).collect();
     let mut samples = ObjectSamples::new(samples, &labels);
-    for &(metric, pointer) in kind.counts {
-        samples.value(metric, tree::pointer(object, pointer).unwrap_or(&Value::from(0)));
+    for &(metric, pointer) in kind.fields_or_zero {
+        samples.add_if_numeric(metric, tree::pointer(object, pointer).unwrap_or(&Value::from(0)));
     }
-    for &(metric, pointer) in kind.values {
-        samples.value(metric, tree::pointer(object, pointer).unwrap_or(&Value::Null));
+    for &(metric, pointer) in kind.optional_fields {
+        samples.add_if_numeric(metric, tree::pointer(object, pointer).unwrap_or(&Value::Null));
     }
-    (kind.add)(object, &mut samples);
+    (kind.add_others)(object, &mut samples);
 }
 
+/// Returns a JSON string, or an empty string for any other value.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Returns the items in a JSON array, or an empty slice for any other value.
 fn items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
@@ -88,10 +97,10 @@ fn add_owners(object: &Value, metric: &'static str, samples: &mut ObjectSamples<
     for owner in owners {
         let is_controller = if owner["controller"] == true { "true" } else { "false" };
         let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
-        samples.info(metric, &[("owner_kind", kind), ("owner_name", name), ("owner_is_controller", is_controller)]);
+        samples.add_info(metric, &[("owner_kind", kind), ("owner_name", name), ("owner_is_controller", is_controller)]);
     }
     if owners.is_empty() {
-        samples.info(metric, &[("owner_kind", ""), ("owner_name", ""), ("owner_is_controller", "")]);
+        samples.add_info(metric, &[("owner_kind", ""), ("owner_name", ""), ("owner_is_controller", "")]);
     }
 }
 
@@ -124,7 +133,8 @@ mod tests {
         add_object(kind, object, &mut samples);
         let text: String = samples.into_texts().collect();
         let (namespace, name) = (metadata_field(object, "namespace"), metadata_field(object, "name"));
-        text.replace(&format!("namespace=\"{namespace}\","), "").replace(&format!("{}=\"{name}\",", kind.label), "")
+        text.replace(&format!("namespace=\"{namespace}\","), "")
+            .replace(&format!("{}=\"{name}\",", kind.name_label), "")
     }
 
     fn metadata_field<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -156,7 +166,7 @@ mod tests {
         let mut metrics = BTreeSet::new();
         for kind in all_kinds() {
             assert!(kybern_api::kinds::find(kind.group, kind.resource).is_some(), "{}", kind.resource);
-            for (metric, _) in kind.counts.iter().chain(kind.values) {
+            for (metric, _) in kind.fields_or_zero.iter().chain(kind.optional_fields) {
                 assert!(metrics.insert(*metric), "{metric} has two definitions");
             }
             // An empty object must not cause a panic.

@@ -7,25 +7,25 @@ use serde_json::Value;
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
         resource: "services",
-        label: "service",
+        name_label: "service",
         has_uid: true,
-        values: &[("kube_service_created", "/metadata/creationTimestamp")],
-        add: add_service,
+        optional_fields: &[("kube_service_created", "/metadata/creationTimestamp")],
+        add_others: add_service,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "endpoints",
-        label: "endpoint",
-        values: &[("kube_endpoint_created", "/metadata/creationTimestamp")],
-        add: add_endpoints,
+        name_label: "endpoint",
+        optional_fields: &[("kube_endpoint_created", "/metadata/creationTimestamp")],
+        add_others: add_endpoints,
         ..DEFAULTS
     },
     KindMetrics {
         group: "networking.k8s.io",
         resource: "ingresses",
-        label: "ingress",
-        values: &[("kube_ingress_created", "/metadata/creationTimestamp")],
-        add: add_ingress,
+        name_label: "ingress",
+        optional_fields: &[("kube_ingress_created", "/metadata/creationTimestamp")],
+        add_others: add_ingress,
         ..DEFAULTS
     },
 ];
@@ -38,19 +38,19 @@ fn add_service(service: &Value, samples: &mut ObjectSamples<'_>) {
         ("external_traffic_policy", text(&spec["externalTrafficPolicy"])),
         ("load_balancer_ip", text(&spec["loadBalancerIP"])),
     ];
-    samples.info("kube_service_info", &labels);
-    samples.info("kube_service_spec_type", &[("type", text(&spec["type"]))]);
+    samples.add_info("kube_service_info", &labels);
+    samples.add_info("kube_service_spec_type", &[("type", text(&spec["type"]))]);
     for address in items(&spec["externalIPs"]) {
-        samples.info("kube_service_spec_external_ip", &[("external_ip", text(address))]);
+        samples.add_info("kube_service_spec_external_ip", &[("external_ip", text(address))]);
     }
     for ingress in items(&service["status"]["loadBalancer"]["ingress"]) {
         let labels = [("ip", text(&ingress["ip"])), ("hostname", text(&ingress["hostname"]))];
-        samples.info("kube_service_status_load_balancer_ingress", &labels);
+        samples.add_info("kube_service_status_load_balancer_ingress", &labels);
     }
 }
 
 fn add_endpoints(endpoints: &Value, samples: &mut ObjectSamples<'_>) {
-    samples.info("kube_endpoint_info", &[]);
+    samples.add_info("kube_endpoint_info", &[]);
     for subset in items(&endpoints["subsets"]) {
         for port in items(&subset["ports"]) {
             let number = port["port"].to_string();
@@ -62,7 +62,7 @@ fn add_endpoints(endpoints: &Value, samples: &mut ObjectSamples<'_>) {
             for (field, ready) in [("addresses", "true"), ("notReadyAddresses", "false")] {
                 for address in items(&subset[field]) {
                     let labels = [&port[..], &[("ip", text(&address["ip"])), ("ready", ready)]].concat();
-                    samples.info("kube_endpoint_address", &labels);
+                    samples.add_info("kube_endpoint_address", &labels);
                 }
             }
         }
@@ -72,7 +72,7 @@ fn add_endpoints(endpoints: &Value, samples: &mut ObjectSamples<'_>) {
 fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
     let spec = &ingress["spec"];
     let class = spec["ingressClassName"].as_str().unwrap_or("_default");
-    samples.info("kube_ingress_info", &[("ingressclass", class)]);
+    samples.add_info("kube_ingress_info", &[("ingressclass", class)]);
     for rule in items(&spec["rules"]) {
         for path in items(&rule["http"]["paths"]) {
             let (service, resource) = (&path["backend"]["service"], &path["backend"]["resource"]);
@@ -89,12 +89,12 @@ fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
             } else {
                 vec![("service_name", text(&service["name"])), ("service_port", port.as_str())]
             };
-            samples.info("kube_ingress_path", &[&route[..], &backend].concat());
+            samples.add_info("kube_ingress_path", &[&route[..], &backend].concat());
         }
     }
     for tls in items(&spec["tls"]) {
         for host in items(&tls["hosts"]) {
-            samples.info("kube_ingress_tls", &[("tls_host", text(host)), ("secret", text(&tls["secretName"]))]);
+            samples.add_info("kube_ingress_tls", &[("tls_host", text(host)), ("secret", text(&tls["secretName"]))]);
         }
     }
 }

@@ -6,20 +6,20 @@ use serde_json::Value;
 
 pub(super) const KINDS: &[KindMetrics] = &[KindMetrics {
     resource: "pods",
-    label: "pod",
+    name_label: "pod",
     has_uid: true,
-    values: &[
+    optional_fields: &[
         ("kube_pod_created", "/metadata/creationTimestamp"),
         ("kube_pod_deletion_timestamp", "/metadata/deletionTimestamp"),
         ("kube_pod_start_time", "/status/startTime"),
     ],
-    add,
+    add_others: add_pod,
     ..DEFAULTS
 }];
 
 /// The metric names for one type of container: regular or init.
 struct ContainerMetrics {
-    field: &'static str,
+    status_field: &'static str,
     info: &'static str,
     waiting: &'static str,
     waiting_reason: &'static str,
@@ -31,7 +31,7 @@ struct ContainerMetrics {
 
 const CONTAINER_METRICS: [ContainerMetrics; 2] = [
     ContainerMetrics {
-        field: "containerStatuses",
+        status_field: "containerStatuses",
         info: "kube_pod_container_info",
         waiting: "kube_pod_container_status_waiting",
         waiting_reason: "kube_pod_container_status_waiting_reason",
@@ -41,7 +41,7 @@ const CONTAINER_METRICS: [ContainerMetrics; 2] = [
         restarts: "kube_pod_container_status_restarts_total",
     },
     ContainerMetrics {
-        field: "initContainerStatuses",
+        status_field: "initContainerStatuses",
         info: "kube_pod_init_container_info",
         waiting: "kube_pod_init_container_status_waiting",
         waiting_reason: "kube_pod_init_container_status_waiting_reason",
@@ -52,26 +52,26 @@ const CONTAINER_METRICS: [ContainerMetrics; 2] = [
     },
 ];
 
-fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
-    add_info(pod, samples);
+fn add_pod(pod: &Value, samples: &mut ObjectSamples<'_>) {
+    add_pod_info(pod, samples);
     add_owners(pod, "kube_pod_owner", samples);
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let phases = ["Pending", "Running", "Succeeded", "Failed", "Unknown"];
-    samples.state("kube_pod_status_phase", "phase", &phases, text(&status["phase"]));
-    samples.info("kube_pod_restart_policy", &[("type", text(&spec["restartPolicy"]))]);
+    samples.add_state_set("kube_pod_status_phase", "phase", &phases, text(&status["phase"]));
+    samples.add_info("kube_pod_restart_policy", &[("type", text(&spec["restartPolicy"]))]);
     if let Some(reason) = status["reason"].as_str() {
-        samples.info("kube_pod_status_reason", &[("reason", reason)]);
+        samples.add_info("kube_pod_status_reason", &[("reason", reason)]);
     }
     for condition in items(&status["conditions"]) {
         let (condition_status, transition_time) = (text(&condition["status"]), &condition["lastTransitionTime"]);
         match text(&condition["type"]) {
-            "Ready" => samples.condition("kube_pod_status_ready", &[], "condition", condition_status),
+            "Ready" => samples.add_condition("kube_pod_status_ready", &[], "condition", condition_status),
             "PodScheduled" => {
-                samples.condition("kube_pod_status_scheduled", &[], "condition", condition_status);
+                samples.add_condition("kube_pod_status_scheduled", &[], "condition", condition_status);
                 if condition_status == "True" {
-                    samples.value("kube_pod_status_scheduled_time", transition_time);
+                    samples.add_if_numeric("kube_pod_status_scheduled_time", transition_time);
                 } else {
-                    samples.info("kube_pod_status_unschedulable", &[]);
+                    samples.add_info("kube_pod_status_unschedulable", &[]);
                 }
             }
             _ => {}
@@ -85,7 +85,7 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
         samples.add("kube_pod_completion_time", &[], finish_time);
     }
     for metrics in &CONTAINER_METRICS {
-        items(&status[metrics.field]).iter().for_each(|status| add_container(status, metrics, samples));
+        items(&status[metrics.status_field]).iter().for_each(|status| add_container(status, metrics, samples));
     }
     let node = text(&spec["nodeName"]);
     for container in items(&spec["containers"]) {
@@ -97,7 +97,7 @@ fn add(pod: &Value, samples: &mut ObjectSamples<'_>) {
     add_volumes(pod, samples);
 }
 
-fn add_info(pod: &Value, samples: &mut ObjectSamples<'_>) {
+fn add_pod_info(pod: &Value, samples: &mut ObjectSamples<'_>) {
     let (spec, status) = (&pod["spec"], &pod["status"]);
     let mut owners = items(&pod["metadata"]["ownerReferences"]).iter();
     let owner = owners.find(|owner| owner["controller"] == true).unwrap_or(&Value::Null);
@@ -110,7 +110,7 @@ fn add_info(pod: &Value, samples: &mut ObjectSamples<'_>) {
         ("priority_class", text(&spec["priorityClassName"])),
         ("host_network", if spec["hostNetwork"] == true { "true" } else { "false" }),
     ];
-    samples.info("kube_pod_info", &labels);
+    samples.add_info("kube_pod_info", &labels);
 }
 
 fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut ObjectSamples<'_>) {
@@ -122,21 +122,23 @@ fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut Objec
         ("image_id", text(&status["imageID"])),
         ("container_id", text(&status["containerID"])),
     ];
-    samples.info(metrics.info, &info_labels);
+    samples.add_info(metrics.info, &info_labels);
     for (metric, field) in
         [(metrics.waiting, "waiting"), (metrics.running, "running"), (metrics.terminated, "terminated")]
     {
         samples.add(metric, &container, if state[field].is_null() { 0.0 } else { 1.0 });
     }
     if let Some(reason) = state["waiting"]["reason"].as_str() {
-        samples.info(metrics.waiting_reason, &[container[0], ("reason", reason)]);
+        samples.add_info(metrics.waiting_reason, &[container[0], ("reason", reason)]);
     }
-    if let Some(started) = to_number(&state["running"]["startedAt"]).filter(|_| metrics.field == "containerStatuses") {
+    if let Some(started) =
+        to_number(&state["running"]["startedAt"]).filter(|_| metrics.status_field == "containerStatuses")
+    {
         samples.add("kube_pod_container_state_started", &container, started);
     }
     if let Some(reason) = status["lastState"]["terminated"]["reason"].as_str() {
         let labels = [container[0], ("reason", reason)];
-        samples.info("kube_pod_container_status_last_terminated_reason", &labels);
+        samples.add_info("kube_pod_container_status_last_terminated_reason", &labels);
     }
     samples.add(metrics.ready, &container, to_number(&status["ready"]).unwrap_or_default());
     samples.add(metrics.restarts, &container, to_number(&status["restartCount"]).unwrap_or_default());
@@ -153,7 +155,7 @@ fn add_volumes(pod: &Value, samples: &mut ObjectSamples<'_>) {
             None => continue,
         };
         let labels = [("volume", name), ("persistentvolumeclaim", claim.as_str()), ("ephemeral", is_ephemeral)];
-        samples.info("kube_pod_spec_volumes_persistentvolumeclaims_info", &labels);
+        samples.add_info("kube_pod_spec_volumes_persistentvolumeclaims_info", &labels);
         let is_read_only = to_number(&source["readOnly"]).unwrap_or_default();
         samples.add("kube_pod_spec_volumes_persistentvolumeclaims_readonly", &labels, is_read_only);
     }

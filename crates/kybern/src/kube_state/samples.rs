@@ -48,19 +48,19 @@ impl<'a> ObjectSamples<'a> {
     }
 
     /// Adds an info sample: its value is always 1, and the labels carry the information.
-    pub fn info(&mut self, metric: &'static str, labels: &[(&str, &str)]) {
+    pub fn add_info(&mut self, metric: &'static str, labels: &[(&str, &str)]) {
         self.add(metric, labels, 1.0);
     }
 
     /// Adds a sample if `value` is a number, a quantity, a boolean or a timestamp.
-    pub fn value(&mut self, metric: &'static str, value: &Value) {
+    pub fn add_if_numeric(&mut self, metric: &'static str, value: &Value) {
         if let Some(value) = to_number(value) {
             self.add(metric, &[], value);
         }
     }
 
     /// Adds a sample for each possible value of a label: 1 for the current value and 0 for the others.
-    pub fn state(&mut self, metric: &'static str, label: &str, possible_values: &[&str], current: &str) {
+    pub fn add_state_set(&mut self, metric: &'static str, label: &str, possible_values: &[&str], current: &str) {
         for value in possible_values {
             self.add(metric, &[(label, value)], f64::from(u8::from(*value == current)));
         }
@@ -68,7 +68,7 @@ impl<'a> ObjectSamples<'a> {
 
     /// Adds a sample for each possible status of a condition: 1 for `status` and 0 for the others. `labels` identify
     /// the condition, and `status_label` is the name of the label that holds the status.
-    pub fn condition(&mut self, metric: &'static str, labels: &[(&str, &str)], status_label: &str, status: &str) {
+    pub fn add_condition(&mut self, metric: &'static str, labels: &[(&str, &str)], status_label: &str, status: &str) {
         for value in ["true", "false", "unknown"] {
             let labels = [labels, &[(status_label, value)]].concat();
             self.add(metric, &labels, f64::from(u8::from(value.eq_ignore_ascii_case(status))));
@@ -113,9 +113,9 @@ mod tests {
         let mut samples = Samples::default();
         for name in ["a", "b\"\\\n"] {
             let mut object = ObjectSamples::new(&mut samples, &[("pod", name)]);
-            object.value("kube_x_created", &json!("2026-01-01T00:00:00Z"));
-            object.value("kube_x_restarts_total", &json!(2));
-            object.value("kube_x_missing", &Value::Null);
+            object.add_if_numeric("kube_x_created", &json!("2026-01-01T00:00:00Z"));
+            object.add_if_numeric("kube_x_restarts_total", &json!(2));
+            object.add_if_numeric("kube_x_missing", &Value::Null);
         }
         let text: String = samples.into_texts().collect();
         let expected = "# TYPE kube_x_created gauge\nkube_x_created{pod=\"a\",} 1767225600\n\

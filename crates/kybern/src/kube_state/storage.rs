@@ -7,53 +7,53 @@ use serde_json::Value;
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
         resource: "persistentvolumes",
-        label: "persistentvolume",
-        values: &[
+        name_label: "persistentvolume",
+        optional_fields: &[
             ("kube_persistentvolume_created", "/metadata/creationTimestamp"),
             ("kube_persistentvolume_capacity_bytes", "/spec/capacity/storage"),
         ],
-        add: add_volume,
+        add_others: add_volume,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "persistentvolumeclaims",
-        label: "persistentvolumeclaim",
-        values: &[
+        name_label: "persistentvolumeclaim",
+        optional_fields: &[
             ("kube_persistentvolumeclaim_created", "/metadata/creationTimestamp"),
             ("kube_persistentvolumeclaim_resource_requests_storage_bytes", "/spec/resources/requests/storage"),
         ],
-        add: add_claim,
+        add_others: add_claim,
         ..DEFAULTS
     },
     KindMetrics {
         group: "storage.k8s.io",
         resource: "storageclasses",
-        label: "storageclass",
-        values: &[("kube_storageclass_created", "/metadata/creationTimestamp")],
-        add: |class, samples| {
+        name_label: "storageclass",
+        optional_fields: &[("kube_storageclass_created", "/metadata/creationTimestamp")],
+        add_others: |class, samples| {
             let labels = [
                 ("provisioner", text(&class["provisioner"])),
                 ("reclaim_policy", text(&class["reclaimPolicy"])),
                 ("volume_binding_mode", text(&class["volumeBindingMode"])),
             ];
-            samples.info("kube_storageclass_info", &labels);
+            samples.add_info("kube_storageclass_info", &labels);
         },
         ..DEFAULTS
     },
     KindMetrics {
         resource: "configmaps",
-        label: "configmap",
-        values: &[("kube_configmap_created", "/metadata/creationTimestamp")],
-        add: |_, samples| samples.info("kube_configmap_info", &[]),
+        name_label: "configmap",
+        optional_fields: &[("kube_configmap_created", "/metadata/creationTimestamp")],
+        add_others: |_, samples| samples.add_info("kube_configmap_info", &[]),
         ..DEFAULTS
     },
     KindMetrics {
         resource: "secrets",
-        label: "secret",
-        values: &[("kube_secret_created", "/metadata/creationTimestamp")],
-        add: |secret, samples| {
-            samples.info("kube_secret_info", &[]);
-            samples.info("kube_secret_type", &[("type", text(&secret["type"]))]);
+        name_label: "secret",
+        optional_fields: &[("kube_secret_created", "/metadata/creationTimestamp")],
+        add_others: |secret, samples| {
+            samples.add_info("kube_secret_info", &[]);
+            samples.add_info("kube_secret_type", &[("type", text(&secret["type"]))]);
         },
         ..DEFAULTS
     },
@@ -61,12 +61,12 @@ pub(super) const KINDS: &[KindMetrics] = &[
 
 fn add_volume(volume: &Value, samples: &mut ObjectSamples<'_>) {
     let phases = ["Pending", "Available", "Bound", "Released", "Failed"];
-    samples.state("kube_persistentvolume_status_phase", "phase", &phases, text(&volume["status"]["phase"]));
+    samples.add_state_set("kube_persistentvolume_status_phase", "phase", &phases, text(&volume["status"]["phase"]));
     let spec = &volume["spec"];
     let claim = &spec["claimRef"];
     if !claim.is_null() {
         let labels = [("name", text(&claim["name"])), ("claim_namespace", text(&claim["namespace"]))];
-        samples.info("kube_persistentvolume_claim_ref", &labels);
+        samples.add_info("kube_persistentvolume_claim_ref", &labels);
     }
     let labels = [
         ("storageclass", text(&spec["storageClassName"])),
@@ -79,7 +79,7 @@ fn add_volume(volume: &Value, samples: &mut ObjectSamples<'_>) {
         ("nfs_path", text(&spec["nfs"]["path"])),
         ("reclaim_policy", text(&spec["persistentVolumeReclaimPolicy"])),
     ];
-    samples.info("kube_persistentvolume_info", &labels);
+    samples.add_info("kube_persistentvolume_info", &labels);
 }
 
 fn add_claim(claim: &Value, samples: &mut ObjectSamples<'_>) {
@@ -89,11 +89,11 @@ fn add_claim(claim: &Value, samples: &mut ObjectSamples<'_>) {
         ("volumename", text(&spec["volumeName"])),
         ("volumemode", text(&spec["volumeMode"])),
     ];
-    samples.info("kube_persistentvolumeclaim_info", &labels);
+    samples.add_info("kube_persistentvolumeclaim_info", &labels);
     let phase = text(&claim["status"]["phase"]);
-    samples.state("kube_persistentvolumeclaim_status_phase", "phase", &["Lost", "Bound", "Pending"], phase);
+    samples.add_state_set("kube_persistentvolumeclaim_status_phase", "phase", &["Lost", "Bound", "Pending"], phase);
     for mode in items(&spec["accessModes"]) {
-        samples.info("kube_persistentvolumeclaim_access_mode", &[("access_mode", text(mode))]);
+        samples.add_info("kube_persistentvolumeclaim_access_mode", &[("access_mode", text(mode))]);
     }
 }
 

@@ -10,8 +10,8 @@ pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
         group: "apps",
         resource: "deployments",
-        label: "deployment",
-        counts: &[
+        name_label: "deployment",
+        fields_or_zero: &[
             ("kube_deployment_status_replicas", "/status/replicas"),
             ("kube_deployment_status_replicas_ready", "/status/readyReplicas"),
             ("kube_deployment_status_replicas_available", "/status/availableReplicas"),
@@ -21,18 +21,18 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_deployment_spec_paused", "/spec/paused"),
             ("kube_deployment_metadata_generation", "/metadata/generation"),
         ],
-        values: &[
+        optional_fields: &[
             ("kube_deployment_created", "/metadata/creationTimestamp"),
             ("kube_deployment_spec_replicas", "/spec/replicas"),
         ],
-        add: add_deployment,
+        add_others: add_deployment,
         ..DEFAULTS
     },
     KindMetrics {
         group: "apps",
         resource: "daemonsets",
-        label: "daemonset",
-        counts: &[
+        name_label: "daemonset",
+        fields_or_zero: &[
             ("kube_daemonset_status_current_number_scheduled", "/status/currentNumberScheduled"),
             ("kube_daemonset_status_desired_number_scheduled", "/status/desiredNumberScheduled"),
             ("kube_daemonset_status_number_available", "/status/numberAvailable"),
@@ -43,14 +43,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_daemonset_status_updated_number_scheduled", "/status/updatedNumberScheduled"),
             ("kube_daemonset_metadata_generation", "/metadata/generation"),
         ],
-        values: &[("kube_daemonset_created", "/metadata/creationTimestamp")],
+        optional_fields: &[("kube_daemonset_created", "/metadata/creationTimestamp")],
         ..DEFAULTS
     },
     KindMetrics {
         group: "apps",
         resource: "statefulsets",
-        label: "statefulset",
-        counts: &[
+        name_label: "statefulset",
+        fields_or_zero: &[
             ("kube_statefulset_status_replicas", "/status/replicas"),
             ("kube_statefulset_status_replicas_current", "/status/currentReplicas"),
             ("kube_statefulset_status_replicas_ready", "/status/readyReplicas"),
@@ -59,37 +59,37 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_statefulset_status_observed_generation", "/status/observedGeneration"),
             ("kube_statefulset_metadata_generation", "/metadata/generation"),
         ],
-        values: &[
+        optional_fields: &[
             ("kube_statefulset_created", "/metadata/creationTimestamp"),
             ("kube_statefulset_deletion_timestamp", "/metadata/deletionTimestamp"),
             ("kube_statefulset_replicas", "/spec/replicas"),
             ("kube_statefulset_ordinals_start", "/spec/ordinals/start"),
         ],
-        add: add_stateful_set,
+        add_others: add_stateful_set,
         ..DEFAULTS
     },
     KindMetrics {
         group: "apps",
         resource: "replicasets",
-        label: "replicaset",
-        counts: &[
+        name_label: "replicaset",
+        fields_or_zero: &[
             ("kube_replicaset_status_replicas", "/status/replicas"),
             ("kube_replicaset_status_fully_labeled_replicas", "/status/fullyLabeledReplicas"),
             ("kube_replicaset_status_ready_replicas", "/status/readyReplicas"),
             ("kube_replicaset_status_observed_generation", "/status/observedGeneration"),
             ("kube_replicaset_metadata_generation", "/metadata/generation"),
         ],
-        values: &[
+        optional_fields: &[
             ("kube_replicaset_created", "/metadata/creationTimestamp"),
             ("kube_replicaset_spec_replicas", "/spec/replicas"),
         ],
-        add: |object, samples| add_owners(object, "kube_replicaset_owner", samples),
+        add_others: |object, samples| add_owners(object, "kube_replicaset_owner", samples),
         ..DEFAULTS
     },
     KindMetrics {
         resource: "replicationcontrollers",
-        label: "replicationcontroller",
-        counts: &[
+        name_label: "replicationcontroller",
+        fields_or_zero: &[
             ("kube_replicationcontroller_status_replicas", "/status/replicas"),
             ("kube_replicationcontroller_status_fully_labeled_replicas", "/status/fullyLabeledReplicas"),
             ("kube_replicationcontroller_status_ready_replicas", "/status/readyReplicas"),
@@ -97,7 +97,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_replicationcontroller_status_observed_generation", "/status/observedGeneration"),
             ("kube_replicationcontroller_metadata_generation", "/metadata/generation"),
         ],
-        values: &[
+        optional_fields: &[
             ("kube_replicationcontroller_created", "/metadata/creationTimestamp"),
             ("kube_replicationcontroller_spec_replicas", "/spec/replicas"),
         ],
@@ -106,9 +106,12 @@ pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
         group: "batch",
         resource: "jobs",
-        label: "job_name",
-        counts: &[("kube_job_status_active", "/status/active"), ("kube_job_status_succeeded", "/status/succeeded")],
-        values: &[
+        name_label: "job_name",
+        fields_or_zero: &[
+            ("kube_job_status_active", "/status/active"),
+            ("kube_job_status_succeeded", "/status/succeeded"),
+        ],
+        optional_fields: &[
             ("kube_job_created", "/metadata/creationTimestamp"),
             ("kube_job_spec_parallelism", "/spec/parallelism"),
             ("kube_job_spec_completions", "/spec/completions"),
@@ -116,14 +119,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_job_status_start_time", "/status/startTime"),
             ("kube_job_status_completion_time", "/status/completionTime"),
         ],
-        add: add_job,
+        add_others: add_job,
         ..DEFAULTS
     },
     KindMetrics {
         group: "batch",
         resource: "cronjobs",
-        label: "cronjob",
-        values: &[
+        name_label: "cronjob",
+        optional_fields: &[
             ("kube_cronjob_created", "/metadata/creationTimestamp"),
             ("kube_cronjob_metadata_resource_version", "/metadata/resourceVersion"),
             ("kube_cronjob_spec_suspend", "/spec/suspend"),
@@ -131,21 +134,21 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_cronjob_status_last_schedule_time", "/status/lastScheduleTime"),
             ("kube_cronjob_status_last_successful_time", "/status/lastSuccessfulTime"),
         ],
-        add: add_cron_job,
+        add_others: add_cron_job,
         ..DEFAULTS
     },
     KindMetrics {
         group: "autoscaling",
         resource: "horizontalpodautoscalers",
-        label: "horizontalpodautoscaler",
-        counts: &[
+        name_label: "horizontalpodautoscaler",
+        fields_or_zero: &[
             ("kube_horizontalpodautoscaler_metadata_generation", "/metadata/generation"),
             ("kube_horizontalpodautoscaler_spec_max_replicas", "/spec/maxReplicas"),
             ("kube_horizontalpodautoscaler_status_current_replicas", "/status/currentReplicas"),
             ("kube_horizontalpodautoscaler_status_desired_replicas", "/status/desiredReplicas"),
         ],
-        values: &[("kube_horizontalpodautoscaler_spec_min_replicas", "/spec/minReplicas")],
-        add: add_autoscaler,
+        optional_fields: &[("kube_horizontalpodautoscaler_spec_min_replicas", "/spec/minReplicas")],
+        add_others: add_autoscaler,
         ..DEFAULTS
     },
 ];
@@ -154,7 +157,7 @@ fn add_deployment(object: &Value, samples: &mut ObjectSamples<'_>) {
     for condition in items(&object["status"]["conditions"]) {
         let labels = [("reason", text(&condition["reason"])), ("condition", text(&condition["type"]))];
         let status = text(&condition["status"]);
-        samples.condition("kube_deployment_status_condition", &labels, "status", status);
+        samples.add_condition("kube_deployment_status_condition", &labels, "status", status);
     }
     let replicas = object["spec"]["replicas"].as_f64().unwrap_or(1.0);
     let update = &object["spec"]["strategy"]["rollingUpdate"];
@@ -177,17 +180,17 @@ fn resolve_int_or_percent(value: &Value, replicas: f64, round: fn(f64) -> f64) -
 fn add_stateful_set(object: &Value, samples: &mut ObjectSamples<'_>) {
     let status = &object["status"];
     let current = text(&status["currentRevision"]);
-    samples.info("kube_statefulset_status_current_revision", &[("revision", current)]);
-    samples.info("kube_statefulset_status_update_revision", &[("revision", text(&status["updateRevision"]))]);
+    samples.add_info("kube_statefulset_status_current_revision", &[("revision", current)]);
+    samples.add_info("kube_statefulset_status_update_revision", &[("revision", text(&status["updateRevision"]))]);
     let policy = &object["spec"]["persistentVolumeClaimRetentionPolicy"];
     if !policy.is_null() {
         let labels = [("when_deleted", text(&policy["whenDeleted"])), ("when_scaled", text(&policy["whenScaled"]))];
-        samples.info("kube_statefulset_persistentvolumeclaim_retention_policy", &labels);
+        samples.add_info("kube_statefulset_persistentvolumeclaim_retention_policy", &labels);
     }
 }
 
 fn add_job(object: &Value, samples: &mut ObjectSamples<'_>) {
-    samples.info("kube_job_info", &[]);
+    samples.add_info("kube_job_info", &[]);
     add_owners(object, "kube_job_owner", samples);
     let conditions = items(&object["status"]["conditions"]);
     for condition in conditions {
@@ -196,7 +199,7 @@ fn add_job(object: &Value, samples: &mut ObjectSamples<'_>) {
             "Failed" => "kube_job_failed",
             _ => continue,
         };
-        samples.condition(metric, &[], "condition", text(&condition["status"]));
+        samples.add_condition(metric, &[], "condition", text(&condition["status"]));
     }
     let failure = conditions.iter().find(|condition| condition["type"] == "Failed" && condition["status"] == "True");
     let reason = failure.map(|failure| text(&failure["reason"])).unwrap_or_default();
@@ -209,7 +212,7 @@ fn add_cron_job(object: &Value, samples: &mut ObjectSamples<'_>) {
     let (schedule, timezone) = (text(&spec["schedule"]), text(&spec["timeZone"]));
     let policy = text(&spec["concurrencyPolicy"]);
     let labels = [("schedule", schedule), ("concurrency_policy", policy), ("timezone", timezone)];
-    samples.info("kube_cronjob_info", &labels);
+    samples.add_info("kube_cronjob_info", &labels);
     let active = items(&object["status"]["active"]).len();
     samples.add("kube_cronjob_status_active", &[], active as f64);
     if spec["suspend"] != true
@@ -230,7 +233,7 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
     for condition in items(&object["status"]["conditions"]) {
         let labels = [("condition", text(&condition["type"]))];
         let status = text(&condition["status"]);
-        samples.condition("kube_horizontalpodautoscaler_status_condition", &labels, "status", status);
+        samples.add_condition("kube_horizontalpodautoscaler_status_condition", &labels, "status", status);
     }
     for metric in items(&object["status"]["currentMetrics"]) {
         // The metric's source is the only one of its fields that holds a JSON object. The name of that field depends on

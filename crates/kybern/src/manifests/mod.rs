@@ -99,6 +99,7 @@ pub struct ManifestController {
 struct Failure {
     /// The hash of the file content that failed. Empty if pruning failed.
     hash: String,
+    /// The number of consecutive failures.
     count: u32,
     retry_at: Instant,
 }
