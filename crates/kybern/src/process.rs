@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// Maximum length of an error in characters.
-const MAX_ERROR: usize = 500;
+const MAX_ERROR_LENGTH: usize = 500;
 
 /// Runs a program to completion and returns its standard output.
 ///
@@ -36,7 +36,7 @@ pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
 fn last_line(output: &str) -> String {
     let line = output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("failed with no error message");
     let line = ["Error: ", "error: ", "E: "].iter().fold(line, |line, prefix| line.trim_start_matches(prefix));
-    line.chars().filter(|c| !c.is_control()).take(MAX_ERROR).collect()
+    line.chars().filter(|c| !c.is_control()).take(MAX_ERROR_LENGTH).collect()
 }
 
 #[cfg(test)]
@@ -45,19 +45,19 @@ mod tests {
 
     #[tokio::test]
     async fn failures_are_reported_in_one_line() {
-        let shell = |script: &str, limit| {
+        let shell = |script: &str, timeout| {
             let mut command = Command::new("/bin/sh");
             command.args(["-c", script]);
-            run(command, limit)
+            run(command, timeout)
         };
         let hour = Duration::from_secs(3_600);
         assert_eq!(shell("echo done", hour).await.unwrap(), b"done\n");
-        for (script, limit, expected) in [
+        for (script, timeout, expected) in [
             ("echo a >&2; printf 'Error: no\\a\\n\\n' >&2; exit 1", hour, "sh: no"),
             ("exit 1", hour, "sh: failed with no error message"),
             ("exec sleep 100", Duration::ZERO, "sh did not finish within 0 minutes"),
         ] {
-            assert_eq!(shell(script, limit).await.unwrap_err().to_string(), expected);
+            assert_eq!(shell(script, timeout).await.unwrap_err().to_string(), expected);
         }
         let missing = run(Command::new("/nonexistent/helm"), hour).await.unwrap_err().to_string();
         assert_eq!(missing, "helm is not installed on this machine; install it");

@@ -80,7 +80,7 @@ fn redact_value(value: &mut Value) {
             for (key, field) in fields.iter_mut() {
                 match field {
                     Value::Array(pairs) if ["env", "httpHeaders"].contains(&key.as_str()) => {
-                        pairs.iter_mut().for_each(hide_pair);
+                        pairs.iter_mut().for_each(hide_literal_value);
                     }
                     Value::Object(annotations) if key == "annotations" => {
                         annotations.iter_mut().for_each(|(name, annotation)| redact_annotation(name, annotation));
@@ -117,7 +117,7 @@ fn redact_arguments(items: &mut [Value]) {
 }
 
 /// Hides the value of an environment variable or of a header. References to other objects are kept.
-fn hide_pair(pair: &mut Value) {
+fn hide_literal_value(pair: &mut Value) {
     if pair["value"].is_string() {
         pair["value"] = HIDDEN.into();
     }

@@ -20,7 +20,7 @@ const UPDATE: &str = "KYBERN_UPDATE_DOCS";
 /// The commands whose flags are also keys of the configuration file.
 const ROLES: [&str; 2] = ["server", "agent"];
 /// The default of `--eviction-hard`, which is defined in the agent.
-const EVICTION: [&str; 4] =
+const DEFAULT_EVICTION_HARD: [&str; 4] =
     ["memory.available<100Mi", "nodefs.available<10%", "nodefs.inodesFree<5%", "imagefs.available<15%"];
 
 type Defaults = BTreeMap<&'static str, String>;
@@ -35,14 +35,14 @@ fn agent_defaults() -> Defaults {
         ..AgentArgs::default()
     });
     let agent = agent.expect("the defaults are valid");
-    assert_eq!(Thresholds::parse(&EVICTION.map(str::to_owned)), Ok(Thresholds::default()));
+    assert_eq!(Thresholds::parse(&DEFAULT_EVICTION_HARD.map(str::to_owned)), Ok(Thresholds::default()));
     BTreeMap::from([
         ("data-dir", agent.data_dir.display().to_string()),
         ("run-dir", agent.run_dir.display().to_string()),
         ("cgroup-root", agent.cgroup_root),
         ("cluster-cidr", agent.cluster_cidr.to_string()),
         ("service-cidr", agent.service_cidr.to_string()),
-        ("eviction-hard", EVICTION.join(",")),
+        ("eviction-hard", DEFAULT_EVICTION_HARD.join(",")),
     ])
 }
 
@@ -125,7 +125,7 @@ fn role_table(command: &Command, all_keys: &BTreeSet<&str>, remaining_keys: &mut
 }
 
 /// Appends the description of a command, or of all its subcommands.
-fn append(command: &mut Command, text: &mut String) {
+fn append_command_section(command: &mut Command, text: &mut String) {
     let has_subcommands = command.get_subcommands().next().is_some();
     if !has_subcommands {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
@@ -143,7 +143,7 @@ fn append(command: &mut Command, text: &mut String) {
         }
     }
     for subcommand in command.get_subcommands_mut().filter(|c| c.get_name() != "help" && !c.is_hide_set()) {
-        append(subcommand, text);
+        append_command_section(subcommand, text);
     }
 }
 
@@ -171,7 +171,7 @@ fn generate() -> String {
     variables.iter().for_each(|(name, flag)| text += &format!("| `{name}` | {flag} |\n"));
     text += "\n## Other commands\n";
     for subcommand in program.get_subcommands_mut().filter(|c| c.get_name() != "help" && c.get_name() != "agent") {
-        append(subcommand, &mut text);
+        append_command_section(subcommand, &mut text);
     }
     text
 }

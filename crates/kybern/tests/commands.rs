@@ -36,7 +36,7 @@ fn commands_end_quietly_on_a_closed_pipe() {
 }
 
 #[test]
-fn kubectl_gets_every_argument_and_the_kubeconfig_of_the_administrator() {
+fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
     let dir = tempfile::tempdir().unwrap();
     let kubectl = dir.path().join("kubectl");
     std::fs::write(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();

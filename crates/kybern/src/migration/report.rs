@@ -31,10 +31,10 @@ impl Report {
 
     /// Records an object that was skipped.
     pub(super) fn record_skipped(&mut self, resource: &str, name: &str, reason: &str) {
-        let group = self.skipped.entry((resource.to_owned(), reason.to_owned())).or_default();
-        group.count += 1;
-        if group.names.len() < MAX_NAMES {
-            group.names.push(name.to_owned());
+        let objects = self.skipped.entry((resource.to_owned(), reason.to_owned())).or_default();
+        objects.count += 1;
+        if objects.names.len() < MAX_NAMES {
+            objects.names.push(name.to_owned());
         }
     }
 
@@ -59,8 +59,8 @@ impl fmt::Display for Report {
         if !self.skipped.is_empty() {
             writeln!(f, "\nLeft out:")?;
         }
-        for ((resource, reason), group) in &self.skipped {
-            let names = if group.count > MAX_NAMES { group.count.to_string() } else { group.names.join(", ") };
+        for ((resource, reason), objects) in &self.skipped {
+            let names = if objects.count > MAX_NAMES { objects.count.to_string() } else { objects.names.join(", ") };
             writeln!(f, "{resource} ({names}): {reason}")?;
         }
         Ok(())

@@ -75,12 +75,12 @@ pub(super) struct Selection {
     /// True if the service account tokens in Secrets stay valid in the new cluster.
     keeps_tokens: bool,
     /// Services without a selector, as `NAMESPACE/NAME`. Their Endpoints are written by users, so they are migrated.
-    manual_services: HashSet<String>,
+    selectorless_services: HashSet<String>,
 }
 
 impl Selection {
     pub(super) fn new(direction: Direction, keeps_tokens: bool) -> Self {
-        Self { direction, keeps_tokens, manual_services: HashSet::new() }
+        Self { direction, keeps_tokens, selectorless_services: HashSet::new() }
     }
 
     /// Registers a Service. All Services must be registered before the first call to [`Self::prepare`].
@@ -88,7 +88,7 @@ impl Selection {
         let key = key_of(service);
         let is_skipped = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
         if service["spec"]["selector"].as_object().is_none_or(|selector| selector.is_empty()) && !is_skipped {
-            self.manual_services.insert(key);
+            self.selectorless_services.insert(key);
         }
     }
 
@@ -132,7 +132,7 @@ impl Selection {
     fn prepare_core(&self, plural: &str, key: &str, object: &mut Value) -> Result<(), &'static str> {
         match plural {
             "pods" => prepare_pod(object),
-            "endpoints" if !self.manual_services.contains(key) => Err(RECREATED),
+            "endpoints" if !self.selectorless_services.contains(key) => Err(RECREATED),
             "secrets" => self.prepare_secret(object),
             // Clear the status, so that the new cluster recalculates the usage.
             "resourcequotas" => {
@@ -215,7 +215,7 @@ mod tests {
         selection.prepare(resource.0, resource.1, &mut object).map(|()| object)
     }
 
-    fn named(key: &str, labels: &Value) -> Value {
+    fn object_named(key: &str, labels: &Value) -> Value {
         match key.split_once('/') {
             Some((namespace, name)) => json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}}),
             None => json!({"metadata": {"name": key, "labels": labels}}),
@@ -249,17 +249,17 @@ mod tests {
         ];
         for (group, plural, key, labels, is_migrated) in cases {
             for direction in [Direction::Import, Direction::Export] {
-                let prepared = prepare(direction, (group, plural), &named(key, &labels));
+                let prepared = prepare(direction, (group, plural), &object_named(key, &labels));
                 assert_eq!(prepared.is_ok(), is_migrated, "{plural} {key}: {prepared:?}");
             }
         }
-        let proxy = named("kube-system/kube-proxy", &json!({}));
+        let proxy = object_named("kube-system/kube-proxy", &json!({}));
         assert_eq!(prepare(Direction::Import, ("apps", "daemonsets"), &proxy), Err(BUILT_IN));
         assert_eq!(prepare(Direction::Export, ("apps", "daemonsets"), &proxy), Ok(proxy));
     }
 
     #[test]
-    fn only_pods_without_a_controller_are_migrated_and_rescheduled() {
+    fn pods_are_migrated_only_without_a_controller_and_are_rescheduled() {
         let pod = |metadata: Value, phase: &str| {
             let status = json!({"phase": phase, "podIP": "10.42.0.7", "qosClass": "Burstable"});
             let pod = json!({"metadata": metadata, "spec": {"nodeName": "n", "priority": 0}, "status": status});
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn tokens_of_the_old_cluster_are_replaced() {
         let data = json!({"token": "eA==", "ca.crt": "eA==", "namespace": "eA=="});
-        let secret = |kind: &str| json!({"type": kind, "data": data});
+        let secret = |secret_type: &str| json!({"type": secret_type, "data": data});
         let token = secret("kubernetes.io/service-account-token");
         let replaced = prepare(Direction::Import, ("", "secrets"), &token).unwrap();
         assert_eq!(replaced["data"], json!({"namespace": "eA=="}));

@@ -23,7 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Magic bytes of files that are easily mistaken for a snapshot, each with its remedy.
-const OTHER_FILES: [(&[u8], &str); 2] = [
+const NON_SNAPSHOT_FORMATS: [(&[u8], &str); 2] = [
     (
         b"SQLite format 3\0",
         "it is the SQLite database of k3s: restart k3s once with \"k3s server --cluster-init\", which moves it to \
@@ -63,7 +63,7 @@ fn open_file(path: &Path) -> Result<Snapshot<File>> {
     let mut file = File::open(path)?;
     let mut first_bytes = Vec::new();
     (&file).take(16).read_to_end(&mut first_bytes)?;
-    if let Some((_, remedy)) = OTHER_FILES.iter().find(|(magic, _)| first_bytes.starts_with(magic)) {
+    if let Some((_, remedy)) = NON_SNAPSHOT_FORMATS.iter().find(|(magic, _)| first_bytes.starts_with(magic)) {
         bail!("{remedy}");
     }
     file.rewind()?;
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_files_are_refused_with_the_remedy() {
+    fn files_that_are_not_snapshots_are_refused_with_advice() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let contents = [
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_may_be_slow_but_must_not_stall() {
+    async fn a_download_may_be_slow_but_must_not_stall() {
         let slow = || {
             futures::stream::iter(0..5).then(|_| async {
                 tokio::time::sleep(STALL_TIMEOUT / 2).await;

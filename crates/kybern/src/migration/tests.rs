@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tempfile::TempDir;
 
-const WIDGETS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
+const WIDGET_CRD_KEY: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
 
 /// Returns the collection path, name and content of the objects that are migrated.
 fn objects() -> Vec<(&'static str, &'static str, Value)> {
@@ -80,13 +80,13 @@ async fn start_old_cluster(keys: &ClusterKeys) -> (TestServer, Arc<MemoryStore>)
         let response = server.call("POST", collection, &object).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
-    put_json(&store, WIDGETS, &definition()).await;
+    put_json(&store, WIDGET_CRD_KEY, &widget_crd()).await;
     let widget = json!({"metadata": {"name": "w", "namespace": "default", "uid": "1"}, "spec": {"size": 3}});
     put_json(&store, "/registry/example.org/widgets/default/w", &widget).await;
     (server, store)
 }
 
-fn definition() -> Value {
+fn widget_crd() -> Value {
     let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let names = json!({"plural": "widgets", "singular": "widget", "kind": "Widget", "listKind": "WidgetList"});
     json!({
@@ -160,15 +160,15 @@ async fn secrets_are_exported_only_on_request() {
     let content = fs::read(&file).unwrap();
     assert!(!content.windows(5).any(|part| part == b"xyzzy"));
     let mut snapshot = Snapshot::open(Cursor::new(content)).unwrap();
-    let names: Vec<Bytes> = snapshot.latest_keys().unwrap().map(|kv| kv.unwrap().key).collect();
-    assert!(names.iter().any(|key| key == "/registry/services/specs/default/web"), "{names:?}");
+    let stored_keys: Vec<Bytes> = snapshot.latest_keys().unwrap().map(|kv| kv.unwrap().key).collect();
+    assert!(stored_keys.iter().any(|key| key == "/registry/services/specs/default/web"), "{stored_keys:?}");
     let failed_export = export(&|| open_checked(&file, Some(&passphrase())), &file, false);
     assert!(failed_export.is_err());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
 /// Writes an etcd snapshot with these keys.
-fn etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
+fn write_etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
     let mut snapshot = SnapshotWriter::new(file).unwrap();
     for (revision, (key, value)) in (2..).zip(entries) {
@@ -180,11 +180,11 @@ fn etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
 }
 
 /// Returns the keys of a cluster as kube-apiserver writes them.
-fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
-    let mut old_definition = definition();
-    old_definition["apiVersion"] = "apiextensions.k8s.io/v1beta1".into();
-    old_definition["kind"] = "CustomResourceDefinition".into();
-    old_definition["spec"]["versions"][0].as_object_mut().unwrap().remove("schema");
+fn kubernetes_entries() -> Vec<(&'static str, Vec<u8>)> {
+    let mut v1beta1_crd = widget_crd();
+    v1beta1_crd["apiVersion"] = "apiextensions.k8s.io/v1beta1".into();
+    v1beta1_crd["kind"] = "CustomResourceDefinition".into();
+    v1beta1_crd["spec"]["versions"][0].as_object_mut().unwrap().remove("schema");
     let widget = |version: &str| {
         let metadata = json!({"name": version, "namespace": "default"});
         json!({"apiVersion": format!("example.org/{version}"), "kind": "Widget", "metadata": metadata}).to_string()
@@ -196,7 +196,7 @@ fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
         ("/registry/ranges/serviceips", b"k8s\0\x12\x0e\x12\x0c10.96.0.0/12".into()),
         ("/registry/minions/n", codec::etcd_value("v1", "Node", node).unwrap()),
         ("/registry/podsecuritypolicy/p", b"{}".into()),
-        (WIDGETS, old_definition.to_string().into()),
+        (WIDGET_CRD_KEY, v1beta1_crd.to_string().into()),
         ("/registry/example.org/widgets/default/v1", widget("v1").into()),
         ("/registry/example.org/widgets/default/v2", widget("v2").into()),
         ("/registry/example.org/gadgets/default/g", b"{}".into()),
@@ -208,7 +208,7 @@ fn kubernetes_cluster() -> Vec<(&'static str, Vec<u8>)> {
 async fn kubernetes_cluster_is_imported() {
     let dir = tempfile::tempdir().unwrap();
     let (file, configuration) = (dir.path().join("snapshot.db"), dir.path().join("encryption.yaml"));
-    etcd_snapshot(&file, &kubernetes_cluster());
+    write_etcd_snapshot(&file, &kubernetes_entries());
     fs::write(&configuration, CONFIGURATION).unwrap();
     let old_keys = cluster_keys();
     let options = ImportOptions {
@@ -237,7 +237,7 @@ async fn kubernetes_cluster_is_imported() {
         serde_json::from_slice::<Value>(&widget.value).unwrap()["apiVersion"].clone()
     };
     assert_eq!((version("v1"), version("v2")), (Value::Null, json!("example.org/v2")), "the first version is implied");
-    let definition: Value = serde_json::from_slice(&stored(WIDGETS).value).unwrap();
+    let definition: Value = serde_json::from_slice(&stored(WIDGET_CRD_KEY).value).unwrap();
     assert_eq!(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["type"], "object");
     store.shutdown().await;
 }
@@ -248,7 +248,7 @@ fn a_failed_import_changes_nothing() {
     let file = dir.path().join("snapshot.db");
     let target_dir = tempfile::tempdir().unwrap();
     let assert_rejected = |entries: &[(&str, Vec<u8>)], options: &ImportOptions, expected: &str| {
-        etcd_snapshot(&file, entries);
+        write_etcd_snapshot(&file, entries);
         let mut snapshot = Snapshot::open(File::open(&file).unwrap()).unwrap();
         for data_dir in [Some(target_dir.path()), None] {
             let error = format!("{:#}", import(&mut snapshot, options, data_dir, now()).err().unwrap());
@@ -258,7 +258,7 @@ fn a_failed_import_changes_nothing() {
     };
     let options = ImportOptions::default();
     assert_rejected(
-        &kubernetes_cluster(),
+        &kubernetes_entries(),
         &options,
         "/registry/secrets/default/a: it is encrypted: pass the Encryption",
     );
@@ -282,7 +282,7 @@ fn a_dry_run_only_reports() {
     let file = dir.path().join("snapshot.db");
     let node = codec::etcd_value("v1", "Node", br#"{"metadata":{"name":"n"}}"#).unwrap();
     let settings = codec::etcd_value("v1", "ConfigMap", br#"{"metadata":{"name":"a","namespace":"default"}}"#).unwrap();
-    etcd_snapshot(&file, &[("/registry/minions/n", node), ("/registry/configmaps/default/a", settings)]);
+    write_etcd_snapshot(&file, &[("/registry/minions/n", node), ("/registry/configmaps/default/a", settings)]);
     let mut snapshot = Snapshot::open(File::open(&file).unwrap()).unwrap();
     let imported = import(&mut snapshot, &ImportOptions::default(), None, now()).unwrap();
     assert_eq!(imported.report.migrated(), 1);

@@ -97,20 +97,20 @@ async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationT
         service_cidrs: settings.service_cidr,
         backend: Backend::default(),
     };
-    let config = config(&settings)?;
+    let config = node_agent_config(&settings)?;
     let agent =
         Agent::new(config, join, networks, Arc::new(crate::clock::cluster_clock()?), Arc::new(SystemIdGenerator));
     Ok(agent.with_host_handler(Arc::new(program)).run(stop).await?)
 }
 
-fn config(settings: &Settings) -> Result<Config> {
+fn node_agent_config(settings: &Settings) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
     config.node_ip6 = settings.address6;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
     config.runtime_endpoint.clone_from(&settings.runtime_endpoint);
     config.labels = settings.labels.iter().cloned().collect();
-    config.taints = settings.taints.iter().map(|t| taint(t)).collect::<Result<_>>()?;
+    config.taints = settings.taints.iter().map(|t| parse_taint(t)).collect::<Result<_>>()?;
     config.upstream_dns.clone_from(&settings.upstream_dns);
     config.unsafe_sysctls.clone_from(&settings.unsafe_sysctls);
     config.registries_file.clone_from(&settings.registries);
@@ -123,7 +123,7 @@ fn config(settings: &Settings) -> Result<Config> {
         config.system_reserved.insert("cpu".into(), Quantity::from_milli(milli));
     }
     config.image_gc_thresholds = settings.image_gc;
-    config.image_verification = image_verification(&settings.image_verification)?;
+    config.image_verification = parse_verification_policy(&settings.image_verification)?;
     config.offline_restart = settings.offline_restart;
     config.share_images = !settings.disabled.contains(&Component::ImageSharing);
     config.eviction_thresholds = match settings.eviction_hard.as_slice() {
@@ -145,7 +145,7 @@ fn config(settings: &Settings) -> Result<Config> {
     Ok(config)
 }
 
-fn image_verification((policy, allowlist): &(Option<String>, Vec<String>)) -> Result<VerificationPolicy> {
+fn parse_verification_policy((policy, allowlist): &(Option<String>, Vec<String>)) -> Result<VerificationPolicy> {
     let policy = policy.as_deref().unwrap_or(defaults::IMAGE_VERIFICATION_POLICY);
     let parsed = VerificationPolicy::parse(policy, allowlist);
     parsed.map_err(|e| anyhow::anyhow!("--image-pull-credentials-verification-policy {e}"))
@@ -159,7 +159,7 @@ fn parse_reserved(resource: &str, quantity: &str) -> Result<(String, Quantity)> 
     Ok((resource.to_owned(), parsed))
 }
 
-fn taint(text: &str) -> Result<Taint> {
+fn parse_taint(text: &str) -> Result<Taint> {
     let context = || format!("--node-taint {text}: must be key=value:effect");
     let (pair, effect) = text.rsplit_once(':').with_context(context)?;
     if !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
@@ -306,10 +306,10 @@ mod tests {
 
     #[test]
     fn taints_are_parsed_in_kubectl_syntax() {
-        let t = taint("dedicated=gpu:NoSchedule").unwrap();
+        let t = parse_taint("dedicated=gpu:NoSchedule").unwrap();
         assert_eq!((t.key.as_str(), t.value.as_str(), t.effect.as_str()), ("dedicated", "gpu", "NoSchedule"));
-        assert_eq!(taint("dedicated:NoExecute").unwrap().value, "");
-        assert!(taint("dedicated=gpu").is_err());
-        assert!(taint("dedicated=gpu:Sometimes").is_err());
+        assert_eq!(parse_taint("dedicated:NoExecute").unwrap().value, "");
+        assert!(parse_taint("dedicated=gpu").is_err());
+        assert!(parse_taint("dedicated=gpu:Sometimes").is_err());
     }
 }

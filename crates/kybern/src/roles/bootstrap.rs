@@ -60,14 +60,15 @@ pub(super) fn ingress_account() -> Value {
 
 /// Annotation on the kube-system namespace that lists the default classes that have already been created. They are not
 /// created again, so users can change, replace and delete them.
-const DEFAULT_CLASSES: &str = "kybern.io/default-classes";
+const DEFAULT_CLASSES_ANNOTATION: &str = "kybern.io/default-classes";
 
 /// Creates each default class once in the lifetime of the cluster.
 async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> Result<(), Status> {
     let namespaces = Resource::new("", "v1", "namespaces");
     let system_namespace = api.get(&namespaces, "", ingress::NAMESPACE).await?;
     let system_namespace = system_namespace.tree().map_err(|e| Status::internal(e.to_string()))?;
-    let created_classes = system_namespace["metadata"]["annotations"][DEFAULT_CLASSES].as_str().unwrap_or_default();
+    let created_classes =
+        system_namespace["metadata"]["annotations"][DEFAULT_CLASSES_ANNOTATION].as_str().unwrap_or_default();
     let mut created_classes: Vec<String> =
         created_classes.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
     let previous_count = created_classes.len();
@@ -85,7 +86,8 @@ async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> 
         created_classes.push(name);
     }
     if created_classes.len() > previous_count {
-        let patch = json!({"metadata": {"annotations": {DEFAULT_CLASSES: created_classes.join(",")}}}).to_string();
+        let patch =
+            json!({"metadata": {"annotations": {DEFAULT_CLASSES_ANNOTATION: created_classes.join(",")}}}).to_string();
         let name = ingress::NAMESPACE.to_owned();
         write(api, namespaces, String::new(), name, Write::Patch(MERGE_PATCH, patch.into())).await?;
     }
@@ -98,7 +100,7 @@ fn is_default(class: &Value) -> bool {
 }
 
 /// Maximum number of concurrent writes. One commit can contain many of them.
-const MAX_CONCURRENT: usize = 32;
+const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// Creates missing objects and updates default roles that have changed.
 ///
@@ -114,8 +116,9 @@ pub(super) async fn run(
         desired.push(token.to_secret(*role, None, "set by the flags of the first server"));
     }
     desired.append(&mut objects(&controller_roles()));
-    let writes: Vec<BoxFuture<'_, Result<(), Status>>> = desired.into_iter().map(|o| ensure(api, o).boxed()).collect();
-    let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT).try_collect::<()>();
+    let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
+        desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();
+    let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).try_collect::<()>();
     tokio::try_join!(writes, create_default_classes(api, disabled)).map(drop)
 }
 
@@ -143,7 +146,7 @@ async fn write(
     }
 }
 
-async fn ensure(api: &dyn Transport, desired: Value) -> Result<(), Status> {
+async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Status> {
     let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
     let stored = match api.get(&resource, &namespace, &name).await {

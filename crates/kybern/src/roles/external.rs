@@ -85,8 +85,8 @@ fn webhook_client(path: &Path) -> Result<(String, Fetcher)> {
     Ok((url, Fetcher::new(connection.tls, token)))
 }
 
-fn issuer_client(authorities: &str) -> Result<Arc<dyn HttpClient>> {
-    let (trust, problem) = match authorities {
+fn issuer_client(ca_pem: &str) -> Result<Arc<dyn HttpClient>> {
+    let (trust, problem) = match ca_pem {
         "" => (
             TrustSource::System,
             "this machine has no CAs; install ca-certificates, or set the issuer's certificateAuthority",

@@ -148,7 +148,7 @@ impl Server {
     ) -> Result<Self> {
         let StoreMember { cert_manager, key_encryptor, store, clock, .. } = member;
         let audit = AuditOutputs::open(&config, clock, &mut metrics)?;
-        let kms = key_encryptor.iter().map(|p| (key_encryption::READYZ_CHECK, p.health()));
+        let kms = key_encryptor.iter().map(|encryptor| (key_encryption::READYZ_CHECK, encryptor.health()));
         let checks = kms.chain([("disk", store.disk_health()), ("data", store.data_health())]).collect();
         let leader_metrics = LeaderMetrics::default();
         leader_metrics.register(&mut metrics);
@@ -281,8 +281,9 @@ impl Server {
         let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
             follow_keys(manager.clone(), server.clone(), peers.clone(), stop)
         });
-        let key_encryption_task =
-            self.key_encryptor.map(|p| supervise::spawn("key-encryption", &stop, move |stop| p.clone().run(stop)));
+        let key_encryption_task = self
+            .key_encryptor
+            .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
         let stop_vip = CancellationToken::new();
         let vip_task = self.config.vip.map(|vip| {
             let node_ip = IpAddr::from(self.config.address);

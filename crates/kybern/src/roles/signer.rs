@@ -32,13 +32,13 @@ impl CertificateSigner for ClusterSigner {
         expiration_seconds: Option<u32>,
         now: Timestamp,
     ) -> Result<String, String> {
-        let text = |e: kybern_authn::Error| e.to_string();
+        let to_message = |e: kybern_authn::Error| e.to_string();
         let signer = Signer::from_name(signer_name).ok_or_else(|| format!("unknown signer {signer_name}"))?;
-        let request = CertificateRequest::from_pem(csr_pem.as_bytes()).map_err(text)?;
-        signer.check(&request, usages).map_err(text)?;
-        let usages = Usages::parse(usages).map_err(text)?;
+        let request = CertificateRequest::from_pem(csr_pem.as_bytes()).map_err(to_message)?;
+        signer.check(&request, usages).map_err(to_message)?;
+        let usages = Usages::parse(usages).map_err(to_message)?;
         let lifetime = lifetime(expiration_seconds.map(i64::from));
-        request.sign(&self.cert_manager.keys().client_ca, &usages, now, lifetime).map_err(text)
+        request.sign(&self.cert_manager.keys().client_ca, &usages, now, lifetime).map_err(to_message)
     }
 
     fn service_account_token(

@@ -43,8 +43,8 @@ pub(super) async fn serve(
     let members = store.watch_members();
     let key_receiver_task =
         supervise::spawn("key-receiver", &stop, move |stop| receive_keys(cert_manager.clone(), members.clone(), stop));
-    let key_encryption_task =
-        key_encryptor.map(|p| supervise::spawn("key-encryption", &stop, move |stop| p.clone().run(stop)));
+    let key_encryption_task = key_encryptor
+        .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
     reclaim::start_reclaim(stop.clone());
     tracing::info!(address = %config.address, port = config.peer_port, "the witness is up");
     stop.cancelled().await;

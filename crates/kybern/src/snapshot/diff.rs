@@ -177,7 +177,7 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
     const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
     async fn call(server: &TestServer, method: &str, path: &str, body: Value) {
@@ -203,19 +203,19 @@ mod tests {
         let store = MemoryStore::with_retention(Retention::default());
         let server = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
         for name in ["changed", "deleted", "same"] {
-            call(&server, "POST", MAPS, json!({"metadata": {"name": name}, "data": {"a": "1"}})).await;
+            call(&server, "POST", CONFIG_MAPS, json!({"metadata": {"name": name}, "data": {"a": "1"}})).await;
         }
         let secret = json!({"metadata": {"name": "login"}, "stringData": {"password": "xyzzy", "user": "anna"}});
         call(&server, "POST", SECRETS, secret).await;
         let old = Sample::of(&store, &keys);
         assert_eq!(diff_samples(&old, &Sample::of(&store, &keys), &DiffOptions::default()), [""; 0]);
 
-        call(&server, "PATCH", &format!("{MAPS}/changed"), json!({"data": {"a": "2"}})).await;
-        call(&server, "DELETE", &format!("{MAPS}/deleted"), Value::Null).await;
-        call(&server, "POST", MAPS, json!({"metadata": {"name": "created"}})).await;
+        call(&server, "PATCH", &format!("{CONFIG_MAPS}/changed"), json!({"data": {"a": "2"}})).await;
+        call(&server, "DELETE", &format!("{CONFIG_MAPS}/deleted"), Value::Null).await;
+        call(&server, "POST", CONFIG_MAPS, json!({"metadata": {"name": "created"}})).await;
         // These changes cancel out and only increase the revision.
         for value in ["2", "1"] {
-            call(&server, "PATCH", &format!("{MAPS}/same"), json!({"data": {"a": value}})).await;
+            call(&server, "PATCH", &format!("{CONFIG_MAPS}/same"), json!({"data": {"a": value}})).await;
         }
         call(&server, "PATCH", &format!("{SECRETS}/login"), json!({"stringData": {"password": "plugh"}})).await;
         let new = Sample::of(&store, &keys);

@@ -141,7 +141,7 @@ impl Entry {
 pub fn list(dir: &Path) -> Result<Vec<Entry>> {
     let error_context = || format!("cannot read {}", dir.display());
     let mut entries = Vec::new();
-    for file in files(dir, EXTENSION).with_context(error_context)? {
+    for file in files_with_extension(dir, EXTENSION).with_context(error_context)? {
         // The file may have been pruned in the meantime.
         let Ok(metadata) = fs::metadata(&file) else { continue };
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -162,7 +162,9 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
     for name in &deleted {
         remove(&dir.join(name))?;
     }
-    for file in files(dir, UNFINISHED_EXTENSION).with_context(|| format!("cannot read {}", dir.display()))? {
+    for file in
+        files_with_extension(dir, UNFINISHED_EXTENSION).with_context(|| format!("cannot read {}", dir.display()))?
+    {
         // The lock is held until the file is deleted, so that no process begins to use it.
         if let Ok(handle) = File::open(&file)
             && handle.try_lock().is_ok()
@@ -183,7 +185,7 @@ fn remove(file: &Path) -> Result<()> {
     }
 }
 
-fn files(dir: &Path, extension: &str) -> std::io::Result<Vec<PathBuf>> {
+fn files_with_extension(dir: &Path, extension: &str) -> std::io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

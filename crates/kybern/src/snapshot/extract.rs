@@ -36,7 +36,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn objects_of_a_snapshot_can_be_applied_again() {
+    async fn extracted_objects_can_be_applied_again() {
         let keys = cluster_keys();
         let store = MemoryStore::with_retention(Retention::default());
         let server = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;

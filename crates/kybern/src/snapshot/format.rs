@@ -20,12 +20,12 @@ use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"KYBSNAP\n";
 /// The format version. All versions begin with the magic bytes, the version and a header with the same layout.
-const FORMAT: u32 = 1;
-const MAX_HEADER: usize = 64 << 10;
+const FORMAT_VERSION: u32 = 1;
+const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Maximum number of bytes before the first block.
-pub const MAX_START: usize = MAGIC.len() + 8 + MAX_HEADER + 4;
+pub const MAX_START: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
 /// Maximum size of a block's body, and of its content. A chunk of the store is much smaller.
-const MAX_BLOCK: usize = 8 << 20;
+const MAX_BLOCK_BYTES: usize = 8 << 20;
 
 /// The kinds of blocks.
 mod kind {
@@ -76,7 +76,8 @@ pub fn encode(header: &Header, key: &FileKey, keys: String, snapshot: StoreSnaps
 
 fn encode_header(header: &Header) -> Result<Vec<u8>> {
     let json = serde_json::to_vec(header)?;
-    let mut start = [&MAGIC[..], &FORMAT.to_be_bytes(), &u32::try_from(json.len())?.to_be_bytes(), &json[..]].concat();
+    let mut start =
+        [&MAGIC[..], &FORMAT_VERSION.to_be_bytes(), &u32::try_from(json.len())?.to_be_bytes(), &json[..]].concat();
     start.extend(crc32fast::hash(&start).to_be_bytes());
     Ok(start)
 }
@@ -140,14 +141,14 @@ impl BlockCipher {
     }
 
     fn encrypt(&mut self, kind: u8, body: &mut Vec<u8>) -> Result<()> {
-        let (nonce, context) = self.advance(kind);
-        self.key.seal_in_place_append_tag(nonce, context, body).map_err(|_| anyhow!("a block cannot be encrypted"))
+        let (nonce, aad) = self.advance(kind);
+        self.key.seal_in_place_append_tag(nonce, aad, body).map_err(|_| anyhow!("a block cannot be encrypted"))
     }
 
     /// Decrypts a block. Returns None if the key is wrong or the block was tampered with.
     fn decrypt<'a>(&mut self, kind: u8, body: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (nonce, context) = self.advance(kind);
-        self.key.open_in_place(nonce, context, body).ok().map(|plain| &*plain)
+        let (nonce, aad) = self.advance(kind);
+        self.key.open_in_place(nonce, aad, body).ok().map(|plain| &*plain)
     }
 }
 
@@ -193,7 +194,7 @@ impl SnapshotFile {
         read_exact(&mut input, &mut length)?;
         start.extend(format.into_iter().chain(length));
         let (format, length) = (u32::from_be_bytes(format), u32::from_be_bytes(length) as usize);
-        if length > MAX_HEADER {
+        if length > MAX_HEADER_BYTES {
             bail!("it is damaged in its header");
         }
         start.resize(MAGIC.len() + 8 + length + 4, 0);
@@ -202,8 +203,10 @@ impl SnapshotFile {
         if crc32fast::hash(covered).to_be_bytes() != checksum {
             bail!("it is damaged in its header");
         }
-        if format > FORMAT {
-            bail!("it has format {format}, but this version supports {FORMAT}: it was written by a newer version");
+        if format > FORMAT_VERSION {
+            bail!(
+                "it has format {format}, but this version supports {FORMAT_VERSION}: it was written by a newer version"
+            );
         }
         let header = serde_json::from_slice(&covered[MAGIC.len() + 8..]).context("its header cannot be read")?;
         let mut checksum = digest::Context::new(&SHA256);
@@ -252,7 +255,7 @@ impl SnapshotFile {
         let [kind, a, b, c, d, checksum @ ..] = start;
         let length = u32::from_be_bytes([a, b, c, d]);
         let is_known = matches!(kind, kind::KEYS | kind::ROWS | kind::END);
-        if !is_known || length as usize > MAX_BLOCK {
+        if !is_known || length as usize > MAX_BLOCK_BYTES {
             bail!("it is damaged after {offset} bytes");
         }
         let mut body = vec![0; length as usize];
@@ -310,8 +313,8 @@ impl SnapshotReader {
 
 fn decompress(content: &[u8]) -> Result<Vec<u8>> {
     let mut plain = Vec::new();
-    ZlibDecoder::new(content).take(MAX_BLOCK as u64 + 1).read_to_end(&mut plain)?;
-    if plain.len() > MAX_BLOCK {
+    ZlibDecoder::new(content).take(MAX_BLOCK_BYTES as u64 + 1).read_to_end(&mut plain)?;
+    if plain.len() > MAX_BLOCK_BYTES {
         bail!("it contains a block that is too large");
     }
     Ok(plain)
@@ -449,7 +452,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_file_of_a_newer_version_is_refused() {
+    async fn a_snapshot_file_from_a_newer_version_is_refused() {
         let sample = Sample::new(3).await;
         let mut file = std::fs::read(&sample.path).unwrap();
         file[MAGIC.len() + 3] = 2;

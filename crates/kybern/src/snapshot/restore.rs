@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 /// Revisions are raised by this number, plus [`WRITES_PER_SECOND`] for every second since the snapshot was taken. That
 /// way neither the old cluster nor an earlier restore of the same data can have reached the new revisions.
-const MIN_RAISE: u64 = 1_000_000_000;
+const MIN_REVISION_RAISE: u64 = 1_000_000_000;
 const WRITES_PER_SECOND: u64 = 10_000;
 
 /// The parts of a server's data directory that make it a member of a cluster, in the order in which they are created. A
@@ -163,7 +163,7 @@ pub fn new_cluster_id() -> String {
 /// the time `created`.
 pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
     let age = u64::try_from(now.as_second() - created.as_second()).unwrap_or_default();
-    MIN_RAISE + age * WRITES_PER_SECOND
+    MIN_REVISION_RAISE + age * WRITES_PER_SECOND
 }
 
 /// Sets `timeAdded` of a node's taints to now. A node that was unreachable at the time of the snapshot may have
@@ -266,7 +266,7 @@ mod tests {
         before[2].0["spec"]["taints"][0]["timeAdded"] = rfc3339(now()).into();
         for ((old_object, old), (new_object, new)) in before.iter().zip(&after) {
             assert_eq!(new_object, old_object);
-            assert!(*new > sample.revision && new - MIN_RAISE == *old, "{old} {new}");
+            assert!(*new > sample.revision && new - MIN_REVISION_RAISE == *old, "{old} {new}");
         }
         test_server.server.stop().await;
         store.shutdown().await;
@@ -332,10 +332,10 @@ mod tests {
     #[test]
     fn snapshot_revisions_are_raised_above_all_later_writes() {
         let at = |seconds: i64| Timestamp::from_second(1_900_000_000 + seconds).unwrap();
-        assert_eq!(revision_raise(at(0), at(0)), MIN_RAISE);
+        assert_eq!(revision_raise(at(0), at(0)), MIN_REVISION_RAISE);
         assert_eq!(revision_raise(at(0), at(1_000_000)), 11_000_000_000);
         let first_restore = revision_raise(at(0), at(60)) + 600 * WRITES_PER_SECOND;
         assert!(revision_raise(at(0), at(661)) > first_restore, "the same snapshot is restored a second time");
-        assert_eq!(revision_raise(at(60), at(0)), MIN_RAISE, "the clock was set back");
+        assert_eq!(revision_raise(at(60), at(0)), MIN_REVISION_RAISE, "the clock was set back");
     }
 }

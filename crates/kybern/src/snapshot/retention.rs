@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_other_clusters_and_servers_stay() {
+    fn snapshots_from_other_clusters_and_servers_are_kept() {
         let entries = || {
             vec![
                 entry("scheduled-1", ("c", "s"), 1, 1),

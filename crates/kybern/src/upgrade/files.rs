@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Number of starts of a new program after which the host rolls back to the old program.
 const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
-const MAX_UPLOAD: u64 = 1 << 30;
+const MAX_UPLOAD_BYTES: u64 = 1 << 30;
 /// Prefix of the names of uploaded files.
 const UPLOAD_PREFIX: &str = "upload-";
 
@@ -76,8 +76,8 @@ impl ProgramFiles {
             return Ok(size);
         }
         let new_size = size + part.len() as u64;
-        if new_size > MAX_UPLOAD {
-            bail!("the file is larger than {} MiB", MAX_UPLOAD >> 20);
+        if new_size > MAX_UPLOAD_BYTES {
+            bail!("the file is larger than {} MiB", MAX_UPLOAD_BYTES >> 20);
         }
         file.write_all(part).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(new_size)

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_come_before_nodes_and_the_leader_last() {
+    fn followers_are_upgraded_before_the_leader_the_witness_and_nodes() {
         use HostRole::{Follower, Leader, Node, Witness};
         let mut hosts = vec![
             host("n1", Node, "0.1.0"),

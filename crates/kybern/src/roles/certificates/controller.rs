@@ -109,7 +109,7 @@ impl RotationController {
             return Ok(RETRY_DELAY);
         }
         let state = informers.state();
-        let servers = self.servers();
+        let servers = self.server_names();
         let node_generations = nodes.as_ref().map(NodeWatch::generations);
         let input =
             PlanInput { now, keys: &keys, state: &state, servers: &servers, nodes: node_generations.as_deref() };
@@ -181,7 +181,7 @@ impl RotationController {
         Ok(())
     }
 
-    fn servers(&mut self) -> Vec<String> {
+    fn server_names(&mut self) -> Vec<String> {
         let members = self.members.borrow_and_update();
         members.iter().map(|m| m.member.meta.get("name").cloned().unwrap_or_default()).collect()
     }

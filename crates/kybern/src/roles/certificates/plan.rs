@@ -138,7 +138,7 @@ mod tests {
             let keys = ClusterKeys::create(at(0)).unwrap();
             Self { keys, state, nodes: vec![("n1".into(), 0), ("n2".into(), 0)], now: at(0) }
         }
-        fn step(&self) -> RotationStep {
+        fn planned_step(&self) -> RotationStep {
             let servers = ["s1".to_owned(), "s2".to_owned()];
             let input = PlanInput {
                 now: self.now,
@@ -149,8 +149,8 @@ mod tests {
             };
             next_step(&input)
         }
-        fn expect_step(&mut self, expected: &RotationStep) {
-            let step = self.step();
+        fn expect_and_apply(&mut self, expected: &RotationStep) {
+            let step = self.planned_step();
             assert_eq!(step, *expected);
             match &step {
                 RotationStep::Publish => {
@@ -164,11 +164,11 @@ mod tests {
         fn install_on_servers(&mut self) {
             for server in ["s1", "s2"] {
                 assert!(
-                    matches!(self.step(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
+                    matches!(self.planned_step(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
                 );
                 self.state.servers.insert(server.into(), self.keys.rotation.generation);
             }
-            self.expect_step(&RotationStep::Publish);
+            self.expect_and_apply(&RotationStep::Publish);
         }
         /// Completes the step on all servers and nodes. Checks that the rotation waits for the last one.
         fn install_everywhere(&mut self) {
@@ -177,7 +177,7 @@ mod tests {
             for i in [1, 0] {
                 let name = self.nodes[i].0.clone();
                 assert!(
-                    matches!(self.step(), RotationStep::Wait(text) if text.contains("nodes") && text.contains(&name))
+                    matches!(self.planned_step(), RotationStep::Wait(text) if text.contains("nodes") && text.contains(&name))
                 );
                 self.nodes[i].1 = generation;
             }
@@ -187,65 +187,65 @@ mod tests {
     #[test]
     fn cas_are_replaced_in_three_steps_on_all_servers_and_nodes() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
-        assert_eq!(cluster.step(), RotationStep::Idle(cluster.keys.renew_at()));
+        cluster.expect_and_apply(&RotationStep::Publish);
+        assert_eq!(cluster.planned_step(), RotationStep::Idle(cluster.keys.renew_at()));
         cluster.state.request = "authorities/a/60".into();
         let original_ca = cluster.keys.server_ca.fingerprint();
-        cluster.expect_step(&RotationStep::Start("authorities/a/60".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("authorities/a/60".parse().unwrap()));
         assert_eq!(
             (cluster.keys.phase(), cluster.keys.server_ca.fingerprint()),
             (RotationPhase::Announced, original_ca.clone())
         );
         cluster.install_everywhere();
-        assert_eq!(cluster.step(), RotationStep::Pause(at(60)));
+        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(60)));
         cluster.now = at(60);
-        cluster.expect_step(&RotationStep::Switch);
+        cluster.expect_and_apply(&RotationStep::Switch);
         assert_ne!(cluster.keys.server_ca.fingerprint(), original_ca);
         cluster.install_everywhere();
-        assert_eq!(cluster.step(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(120)));
         cluster.now = at(121);
-        cluster.expect_step(&RotationStep::DropOld);
+        cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_everywhere();
-        cluster.expect_step(&RotationStep::Finish);
+        cluster.expect_and_apply(&RotationStep::Finish);
         assert_eq!(cluster.keys.phase(), RotationPhase::Idle);
-        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
     }
 
     #[test]
-    fn leaves_are_renewed_in_one_step() {
+    fn leaf_certificates_are_renewed_in_one_step() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "leaves/a".into();
-        cluster.expect_step(&RotationStep::Start("leaves/a".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("leaves/a".parse().unwrap()));
         assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
         cluster.install_everywhere();
-        cluster.expect_step(&RotationStep::Finish);
-        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
+        cluster.expect_and_apply(&RotationStep::Finish);
+        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
     }
 
     #[test]
-    fn secrets_key_is_rotated_without_waiting_for_nodes() {
+    fn key_that_encrypts_secrets_is_rotated_without_waiting_for_nodes() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "sealing/a/60".into();
-        cluster.expect_step(&RotationStep::Start("sealing/a/60".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("sealing/a/60".parse().unwrap()));
         cluster.install_on_servers();
         cluster.now = at(60);
-        cluster.expect_step(&RotationStep::Switch);
+        cluster.expect_and_apply(&RotationStep::Switch);
         cluster.install_on_servers();
-        assert_eq!(cluster.step(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(120)));
         cluster.now = at(120);
-        cluster.expect_step(&RotationStep::DropOld);
+        cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_on_servers();
-        cluster.expect_step(&RotationStep::Finish);
-        assert!(matches!(cluster.step(), RotationStep::Idle(_)));
+        cluster.expect_and_apply(&RotationStep::Finish);
+        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
     }
 
     #[test]
     fn a_stopped_server_blocks_the_rotation_and_a_removed_one_does_not() {
         let mut cluster = FakeCluster::new();
         cluster.state.servers.remove("s2");
-        assert!(matches!(cluster.step(), RotationStep::Wait(text) if text.ends_with("s2")));
+        assert!(matches!(cluster.planned_step(), RotationStep::Wait(text) if text.ends_with("s2")));
         let servers = ["s1".to_owned()];
         let input =
             PlanInput { now: cluster.now, keys: &cluster.keys, state: &cluster.state, servers: &servers, nodes: None };
@@ -255,19 +255,19 @@ mod tests {
     #[test]
     fn expiring_cas_are_replaced_automatically() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         cluster.now = cluster.keys.renew_at() - SignedDuration::from_secs(1);
-        assert_eq!(cluster.step(), RotationStep::Idle(cluster.keys.renew_at()));
+        assert_eq!(cluster.planned_step(), RotationStep::Idle(cluster.keys.renew_at()));
         cluster.now = cluster.keys.renew_at();
-        assert_eq!(cluster.step(), RotationStep::RequestRenewal);
+        assert_eq!(cluster.planned_step(), RotationStep::RequestRenewal);
     }
 
     #[test]
     fn invalid_requests_are_finished_and_nodes_are_watched_only_when_needed() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "everything".into();
-        assert_eq!(cluster.step(), RotationStep::Finish);
+        assert_eq!(cluster.planned_step(), RotationStep::Finish);
         cluster.state.request = "leaves/b".into();
         let step_without_node_watch = |cluster: &FakeCluster| {
             let servers = ["s1".to_owned(), "s2".to_owned()];
@@ -280,25 +280,25 @@ mod tests {
             })
         };
         assert!(matches!(step_without_node_watch(&cluster), RotationStep::Start(_)));
-        cluster.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("leaves/b".parse().unwrap()));
         cluster.state.servers.values_mut().for_each(|g| *g = 1);
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         assert_eq!(step_without_node_watch(&cluster), RotationStep::WatchNodes);
     }
 
     #[test]
     fn a_request_during_a_rotation_is_executed_after_it() {
         let mut cluster = FakeCluster::new();
-        cluster.expect_step(&RotationStep::Publish);
+        cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "authorities/a/0".into();
-        cluster.expect_step(&RotationStep::Start("authorities/a/0".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("authorities/a/0".parse().unwrap()));
         cluster.install_everywhere();
         cluster.state.request = "leaves/b".into();
-        cluster.expect_step(&RotationStep::Switch);
+        cluster.expect_and_apply(&RotationStep::Switch);
         cluster.install_everywhere();
-        cluster.expect_step(&RotationStep::DropOld);
+        cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_on_servers();
-        cluster.expect_step(&RotationStep::Start("leaves/b".parse().unwrap()));
+        cluster.expect_and_apply(&RotationStep::Start("leaves/b".parse().unwrap()));
     }
 
     #[test]

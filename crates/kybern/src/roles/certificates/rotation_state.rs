@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_values_of_the_config_map_are_ignored() {
+    fn invalid_values_in_the_config_map_are_ignored() {
         let data = json!({"generation": "3", "leaves": "2", "server.s1": "3", "server.s2": "x", "request": "leaves/a"});
         let state = RotationState::from_object(&object(&json!({ "data": data })));
         assert_eq!((state.generation, state.leaves, state.request.as_str()), (Some(3), 2, "leaves/a"));

@@ -44,14 +44,14 @@ impl ClusterAccess {
         Self { certificates, lister, clock, api, decisions: Mutex::default() }
     }
 
-    fn cached(&self, key: &(String, Permission), user: &UserInfo) -> Option<bool> {
+    fn cached_decision(&self, key: &(String, Permission), user: &UserInfo) -> Option<bool> {
         let decisions = self.decisions.lock();
         let decision =
             decisions.get(key).filter(|decision| decision.expiry > Instant::now() && decision.user == *user)?;
         Some(decision.is_allowed)
     }
 
-    fn cache(&self, key: (String, Permission), user: &UserInfo, is_allowed: bool) {
+    fn cache_decision(&self, key: (String, Permission), user: &UserInfo, is_allowed: bool) {
         let (mut decisions, now) = (self.decisions.lock(), Instant::now());
         if decisions.len() >= CACHE_LIMIT {
             decisions.retain(|_, decision| decision.expiry > now);
@@ -73,7 +73,7 @@ impl ClusterAccess {
                 "resourceAttributes": {"verb": verb, "group": GROUP, "resource": resource},
             },
         });
-        let target = collection("authorization.k8s.io", "subjectaccessreviews");
+        let target = collection_target("authorization.k8s.io", "subjectaccessreviews");
         let response = self.api.write(&target, Write::Create(review.to_string().into())).await?;
         let response: Value = serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
         Ok(response["status"]["allowed"] == true)
@@ -81,7 +81,7 @@ impl ClusterAccess {
 }
 
 /// Returns the collection of a resource, for creating an object without a namespace.
-fn collection(group: &str, plural: &str) -> Target {
+fn collection_target(group: &str, plural: &str) -> Target {
     Target {
         resource: Resource::new(group, "v1", plural),
         namespace: String::new(),
@@ -109,11 +109,11 @@ impl Access for ClusterAccess {
 
     async fn is_allowed(&self, user: &UserInfo, permission: Permission) -> Result<bool, String> {
         let key = (user.name.clone(), permission);
-        if let Some(decision) = self.cached(&key, user) {
+        if let Some(decision) = self.cached_decision(&key, user) {
             return Ok(decision);
         }
         let is_allowed = self.review(user, permission).await.map_err(|status| status.message)?;
-        self.cache(key, user, is_allowed);
+        self.cache_decision(key, user, is_allowed);
         Ok(is_allowed)
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     use kybern_testkit::{Builder, rbac};
 
     #[tokio::test]
-    async fn roles_of_the_cluster_grant_permissions() {
+    async fn rbac_roles_grant_etcd_permissions() {
         let authorizer = Arc::new(rbac::UnionAuthorizer::new());
         let cluster = Builder::default().authorizer(authorizer).start().await;
         let certificates = Arc::new(X509Authenticator::new(&[]).unwrap());
@@ -144,7 +144,7 @@ mod tests {
             "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "anna"}],
         });
         for (plural, body) in [("clusterroles", reader), ("clusterrolebindings", binding)] {
-            let target = collection("rbac.authorization.k8s.io", plural);
+            let target = collection_target("rbac.authorization.k8s.io", plural);
             cluster.admin().write(&target, Write::Create(body.to_string().into())).await.unwrap();
         }
         let cases = [

@@ -24,7 +24,7 @@ pub(super) struct StoreCluster {
 
 impl StoreCluster {
     fn disk_bytes(&self) -> u64 {
-        size(&self.dir.join("store")).unwrap_or_else(|error| {
+        directory_size(&self.dir.join("store")).unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot measure the store");
             0
         })
@@ -32,13 +32,13 @@ impl StoreCluster {
 }
 
 /// Returns the size of the files in a directory.
-fn size(dir: &Path) -> io::Result<u64> {
+fn directory_size(dir: &Path) -> io::Result<u64> {
     // A compaction may delete a file after it has been listed. Such a file counts as empty.
     let sizes = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.metadata().map_or(0, |file| file.len())));
     sizes.sum()
 }
 
-fn member(info: &MemberInfo, full_disks: &[u64], damaged: &[u64]) -> Member {
+fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged: &[u64]) -> Member {
     Member {
         id: info.id,
         name: name_of(info),
@@ -65,7 +65,7 @@ impl Cluster for StoreCluster {
         let (full_disks, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
         // As in etcd, if members disagree about their data and there is no majority, all of them get the alarm.
         let damaged = [reports.damaged, reports.undecided].concat();
-        self.store.members().iter().map(|info| member(info, &full_disks, &damaged)).collect()
+        self.store.members().iter().map(|info| to_etcd_member(info, &full_disks, &damaged)).collect()
     }
 
     fn status(&self) -> MemberStatus {
@@ -110,7 +110,7 @@ mod tests {
             is_disk_full: true,
             is_damaged: false,
         };
-        assert_eq!(member(&MemberInfo { id: 1, member: info, voter: true }, &[1], &[2]), expected);
+        assert_eq!(to_etcd_member(&MemberInfo { id: 1, member: info, voter: true }, &[1], &[2]), expected);
     }
 
     #[test]
@@ -118,7 +118,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a"), [0; 10]).unwrap();
         fs::write(dir.path().join("b"), [0; 32]).unwrap();
-        assert_eq!(size(dir.path()).unwrap(), 42);
-        assert!(size(&dir.path().join("missing")).is_err());
+        assert_eq!(directory_size(dir.path()).unwrap(), 42);
+        assert!(directory_size(&dir.path().join("missing")).is_err());
     }
 }

@@ -118,9 +118,9 @@ mod tests {
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]},
         });
         call(cluster, "POST", definitions, definition).await;
-        let condition = |kind: &str| {
+        let condition = |condition_type: &str| {
             let time = "2026-01-01T00:00:00Z";
-            json!({"type": kind, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": time})
+            json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": time})
         };
         let conditions = [condition("NamesAccepted"), condition("Established")];
         let status = json!({"status": {"acceptedNames": names, "conditions": conditions}});
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn values_are_in_the_format_of_kube_apiserver() {
+    async fn values_have_the_format_that_kube_apiserver_stores() {
         let ring = Arc::new(KeyRing::create().unwrap());
         let cluster = Builder::default().encryptor(ring.clone()).start().await;
         define_widgets(&cluster).await;

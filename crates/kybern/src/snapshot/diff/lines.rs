@@ -6,7 +6,7 @@ const CONTEXT: usize = 3;
 /// the first and the last difference count as changed.
 const MAX_PAIRS: usize = 4 << 20;
 /// Maximum length of a list item's first field in a path.
-const MAX_ITEM: usize = 40;
+const MAX_ITEM_LENGTH: usize = 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Line<'a> {
@@ -34,7 +34,7 @@ pub(super) fn differences(old: &str, new: &str) -> String {
         };
         path.enter(content);
         if is_shown && !was_shown {
-            text += format!("@@ {}", path.parents()).trim_end();
+            text += format!("@@ {}", path.parent_path()).trim_end();
             text.push('\n');
         }
         if is_shown {
@@ -101,14 +101,14 @@ impl FieldPath {
             self.0.pop();
         }
         let name = match content.strip_prefix("- ") {
-            Some(item) => format!("[{}]", item.chars().take(MAX_ITEM).collect::<String>()),
+            Some(item) => format!("[{}]", item.chars().take(MAX_ITEM_LENGTH).collect::<String>()),
             None => format!(".{}", content.split(':').next().unwrap_or_default()),
         };
         self.0.push((depth, name));
     }
 
     /// Returns the path of the current field's parent.
-    fn parents(&self) -> String {
+    fn parent_path(&self) -> String {
         let parents = self.0.split_last().map_or(&[][..], |(_, parents)| parents);
         let path: String = parents.iter().map(|(_, name)| name.as_str()).collect();
         path.trim_start_matches('.').to_owned()
@@ -161,7 +161,7 @@ spec:
     }
 
     #[test]
-    fn large_texts_are_compared_in_bounded_time() {
+    fn large_documents_are_compared_in_bounded_time() {
         let text = |from: usize| (from..from + 50_000).map(|n| format!("k{n}: v\n")).collect::<String>();
         let found = differences(&text(0), &text(1));
         assert_eq!(found.lines().filter(|line| line.starts_with(['-', '+'])).count(), 100_000);

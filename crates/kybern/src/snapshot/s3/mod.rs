@@ -35,7 +35,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Number of snapshot headers that are read concurrently.
 const CONCURRENT_READS: usize = 8;
 /// Maximum size of a list or an error message in bytes.
-const MAX_DOCUMENT: usize = 4 << 20;
+const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// The offered ALPN protocols.
 const PROTOCOLS: [&[u8]; 1] = [b"http/1.1"];
 /// Size of the parts in which a file is read.
@@ -206,7 +206,7 @@ impl Bucket {
     async fn names(&self) -> Result<Vec<(String, u64)>> {
         let (prefix, mut continuation, mut names_and_sizes) = (self.key(""), String::new(), Vec::new());
         loop {
-            let query = format!("{continuation}list-type=2&prefix={}", encode(&prefix, ""));
+            let query = format!("{continuation}list-type=2&prefix={}", percent_encode(&prefix, ""));
             let document = read_document(self.request(S3Request::new(Method::GET, "", &query)).await?).await?;
             for object in xml_elements(&document, "Contents") {
                 let name = xml_elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
@@ -218,7 +218,7 @@ impl Bucket {
             else {
                 return Ok(names_and_sizes);
             };
-            continuation = format!("continuation-token={}&", encode(&token, ""));
+            continuation = format!("continuation-token={}&", percent_encode(&token, ""));
         }
     }
 
@@ -268,7 +268,7 @@ impl Bucket {
         let S3Request { method, key, query, first_bytes } = s3_request;
         let S3Config { endpoint, region, bucket, access_key, secret_key, .. } = &self.config;
         let time = SystemClock::default().now().strftime("%Y%m%dT%H%M%SZ").to_string();
-        let path = format!("/{}/{}", encode(bucket, ""), encode(key, "/"));
+        let path = format!("/{}/{}", percent_encode(bucket, ""), percent_encode(key, "/"));
         let path = path.trim_end_matches('/');
         let credentials = Credentials { access_key, secret_key, region };
         let signed = SignedRequest {
@@ -309,7 +309,7 @@ fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
 }
 
 async fn read_document(response: Response<Incoming>) -> Result<String> {
-    let body_future = Limited::new(response.into_body(), MAX_DOCUMENT).collect();
+    let body_future = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect();
     let body = tokio::time::timeout(RESPONSE_TIMEOUT, body_future).await.context("the response is incomplete")?;
     let body = body.map_err(|error| anyhow!("the response cannot be read: {error}"))?;
     Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
@@ -334,7 +334,7 @@ fn unescape(text: &str) -> String {
 }
 
 /// Percent-encodes all characters except letters, digits, `-_.~` and those in `keep`.
-fn encode(text: &str, keep: &str) -> String {
+fn percent_encode(text: &str, keep: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {
         match char::from(byte) {

@@ -7,7 +7,7 @@ use aws_lc_rs::hmac;
 pub(super) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 /// The signed headers.
-const HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
+const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 /// The credentials that sign a request.
 pub(super) struct Credentials<'a> {
@@ -35,14 +35,14 @@ pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedReque
     let date = time.split('T').next().unwrap_or_default();
     let scope = format!("{date}/{region}/s3/aws4_request");
     let canonical = format!(
-        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n{HEADERS}\n{payload}"
+        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n{SIGNED_HEADERS}\n{payload}"
     );
     let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
     let initial_key = format!("AWS4{secret_key}").into_bytes();
     let key = [date, region, "s3", "aws4_request"].into_iter().fold(initial_key, |key, part| sign(&key, part));
     let signature = hex::encode(sign(&key, &string_to_sign));
-    format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={HEADERS},Signature={signature}")
+    format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={SIGNED_HEADERS},Signature={signature}")
 }
 
 fn sign(key: &[u8], text: &str) -> Vec<u8> {
