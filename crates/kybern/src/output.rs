@@ -1,5 +1,5 @@
-//! Standard output and standard error. The macros of the standard library panic if the reader closes the pipe (`kybern
-//! image list | head`); these macros replace them in the whole program.
+//! Macros that write to standard output and standard error. They replace the standard library's macros throughout the
+//! program, because those panic if the reader closes the pipe (`kybern image list | head`).
 
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write};

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Maximum length of an error in characters.
+/// Maximum length of an error message, in characters.
 const MAX_ERROR_LENGTH: usize = 500;
 
 /// Runs a program to completion and returns its standard output.

@@ -1,8 +1,8 @@
 //! Releases memory that is only needed during startup.
 //!
-//! The kernel maps pages of code and constants around the ones that are used, and keeps them mapped. Startup touches
-//! most of this program's code, so afterwards two thirds of the resident memory is code that will not run again. Once
-//! these pages are released, the kernel maps only the code that is still used, from the page cache.
+//! When a page of code or constants is used, the kernel also maps the neighboring pages, and keeps them all mapped.
+//! Startup touches most of this program's code, so afterwards two thirds of the resident memory is code that will not
+//! run again. Once these pages are released, the kernel maps only the code that is still used, from the page cache.
 
 use kybern_node_support::supervise;
 use nix::sys::mman::{MmapAdvise, madvise};
@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 /// its certificate, its container runtime and its images. The release is therefore repeated, and the interval doubles
 /// each time.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest interval. Releases continue at this rate to free code that ran only once. A release takes a millisecond
-/// or two, and 20 ms for a process with 800 MB.
+/// The longest interval. Releases continue at this rate to free code that ran only once. A release usually takes a
+/// millisecond or two, or 20 ms if the process uses 800 MB.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Spawns a task that releases the startup code, and afterwards periodically releases code that is no longer used.
@@ -36,7 +36,7 @@ fn intervals() -> impl Iterator<Item = Duration> {
 }
 
 fn reclaim_code() {
-    // This is an optimization: errors only cost memory.
+    // Errors are ignored: this is an optimization, so a failure only costs memory.
     let Ok(maps) = std::fs::read_to_string("/proc/self/smaps") else { return };
     for (start, length) in clean_mappings(&maps) {
         release_pages(start, length);
@@ -57,7 +57,8 @@ fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
     mappings
 }
 
-/// Parses the first line of a mapping. Returns start and length if the mapping belongs to a file and is not writable.
+/// Parses the first line of an entry in `/proc/self/smaps`. Returns the mapping's start and length if it is backed by a
+/// file and is not writable.
 fn parse_read_only_mapping(line: &str) -> Option<(usize, usize)> {
     let mut words = line.split_whitespace();
     let (range, permissions, inode) = (words.next()?, words.next()?, words.nth(2)?);

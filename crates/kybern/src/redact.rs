@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 const HIDDEN: &str = "(hidden)";
 /// Fields that hold arbitrary user data, which often includes secrets.
 const DATA_KEYS: [&str; 3] = ["data", "stringData", "binaryData"];
-/// Matches the suffixes of names that hold secrets, such as `--s3-secret`, `dbPassword` and `client-key-data`.
+/// Matches the suffix of a name whose value is a secret, such as `--s3-secret`, `dbPassword` or `client-key-data`.
 const NAME: &str = "(?i:pass(?:word|wd|phrase|code)?|pwd|token|secret|credentials?|\
     (?:secret|api|access|private|signing|encryption|client|master|ssh|app)[-_.]?key(?:[-_.]?data)?)";
 
@@ -17,7 +17,8 @@ const NAME: &str = "(?i:pass(?:word|wd|phrase|code)?|pwd|token|secret|credential
 const SECRETS: [(&str, &str); 11] = [
     // PEM private keys, even if they are quoted on one line. A truncated key extends to the end of the text.
     (r"(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY.*?(?:-----END [A-Z0-9 ]*-----|\z)", "(hidden)"),
-    // Join tokens, JSON web tokens, credentials of well-known services, and PEM in base64 except certificates.
+    // Join tokens, JSON web tokens, credentials for well-known services, and base64-encoded PEM other than
+    // certificates.
     (
         concat!(
             r"(?-u:\b)(?:K10[0-9a-f]{8}|eyJ[0-9A-Za-z_-]{13}|A[KS]IA[0-9A-Z]{12}|gh[a-z]_[0-9A-Za-z]{16}|github_pat_",
@@ -25,13 +26,13 @@ const SECRETS: [(&str, &str); 11] = [
         ),
         "(hidden)",
     ),
-    // Credentials in URLs, and in database addresses in the format of Go's drivers.
+    // Credentials in URLs, and in the connection strings of Go's database drivers.
     (r#"(://)(?:[^\s"'/@:]*:[^\s"']*|[^\s"'/@]+)@"#, "$1(hidden)@"),
     (r#"[^\s"'=/@:]+:[^\s"'@]+@((?:tcp|unix)\()"#, "(hidden)@$1"),
     // HTTP headers, whose values contain spaces.
     (r#"(?i)((?:authorization|cookie)\\*["']?[ \t]*[:=][ \t]*\\*["']?)[^"'\\\r\n{\[][^"'\\\r\n]*"#, "$1(hidden)"),
     (r#"(?-u:\b)(Bearer|Basic)[ \t]+[^\s"']+"#, "$1 (hidden)"),
-    // Values with a name: in double quotes, in single quotes, and without quotes.
+    // Values assigned to a name that matches `NAME`: in double quotes, in single quotes, and without quotes.
     (r#"(NAME\\*["']?[ \t]*[:=][ \t]*(?:\w+\()?\\*")(?:[^"\\\n]|\\.)+"#, "$1(hidden)"),
     (r#"(NAME\\*["']?[ \t]*[:=][ \t]*')[^'\n]+"#, "$1(hidden)"),
     (r#"(NAME[ \t]*=[ \t]*)[^\s"']+"#, "$1(hidden)"),
@@ -49,7 +50,7 @@ fn compile(pattern: &str) -> Regex {
     Regex::new(&pattern.replace("NAME", NAME)).expect("a valid pattern")
 }
 
-/// Removes secrets from a text.
+/// Removes secrets from text.
 pub fn redact_text(text: &str) -> String {
     let remove =
         |text: String, (pattern, replacement): &(Regex, &str)| pattern.replace_all(&text, *replacement).into_owned();
@@ -116,14 +117,15 @@ fn redact_arguments(items: &mut [Value]) {
     }
 }
 
-/// Hides the value of an environment variable or of a header. References to other objects are kept.
+/// Hides the literal value of an environment variable or header. A reference to another object (`valueFrom`) is kept.
 fn hide_literal_value(pair: &mut Value) {
     if pair["value"].is_string() {
         pair["value"] = HIDDEN.into();
     }
 }
 
-/// Redacts an annotation. Many tools keep a copy of the whole object there, as JSON or compressed.
+/// Redacts an annotation. Many tools keep a copy of the whole object there, as JSON or as base64-encoded gzip (which
+/// starts with `H4sI`).
 fn redact_annotation(name: &str, annotation: &mut Value) {
     let text = annotation.as_str().unwrap_or_default().trim_start();
     if SECRET_NAME.is_match(name) || text.starts_with(['{', '[']) || text.starts_with("H4sI") {

@@ -15,11 +15,11 @@ use std::path::PathBuf;
 const PAGE: &str = "../../docs/configuration.md";
 /// The generated part of the page follows this line.
 const MARKER: &str = "<!-- Generated from the definitions of the command line. Do not edit below this line. -->\n";
-/// When this variable is set, the test writes the page.
+/// When this environment variable is set, the test rewrites the page instead of checking it.
 const UPDATE: &str = "KYBERN_UPDATE_DOCS";
 /// The commands whose flags are also keys of the configuration file.
 const ROLES: [&str; 2] = ["server", "agent"];
-/// The default of `--eviction-hard`, which is defined in the agent.
+/// A copy of the default for `--eviction-hard`, which is defined in the node agent.
 const DEFAULT_EVICTION_HARD: [&str; 4] =
     ["memory.available<100Mi", "nodefs.available<10%", "nodefs.inodesFree<5%", "imagefs.available<15%"];
 
@@ -107,7 +107,8 @@ fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| !["help", "version"].contains(&arg.get_id().as_str()) && !arg.is_hide_set())
 }
 
-/// Returns the table of a role's flags and their keys, and removes these keys from `remaining_keys`.
+/// Returns the table of flags for one of the `ROLES`, with each flag's key in the configuration file. Removes these
+/// keys from `remaining_keys`.
 fn role_table(command: &Command, all_keys: &BTreeSet<&str>, remaining_keys: &mut BTreeSet<&str>) -> String {
     let defaults = if command.get_name() == "agent" { agent_defaults() } else { Defaults::new() };
     let mut text = format!(
@@ -124,7 +125,7 @@ fn role_table(command: &Command, all_keys: &BTreeSet<&str>, remaining_keys: &mut
     text
 }
 
-/// Appends the description of a command, or of all its subcommands.
+/// Appends a section about a command to `text`. If the command has subcommands, appends their sections instead.
 fn append_command_section(command: &mut Command, text: &mut String) {
     let has_subcommands = command.get_subcommands().next().is_some();
     if !has_subcommands {

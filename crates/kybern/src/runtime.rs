@@ -1,5 +1,5 @@
-//! Tokio runtimes whose `block_on` is compiled only once. Tokio's own is instantiated for every type of future, each
-//! time with the loops of both of its schedulers.
+//! Tokio runtimes whose `block_on` is compiled only once. Tokio's own `block_on` is instantiated for every type of
+//! future, and each copy includes the run loops of both Tokio schedulers.
 
 use futures::FutureExt;
 use std::io;

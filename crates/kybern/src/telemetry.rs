@@ -1,4 +1,4 @@
-//! Logs to standard error, and traces to an OTLP collector if one is configured.
+//! Writes logs to standard error, and sends traces to an OTLP collector if one is configured.
 
 use crate::config::TelemetryConfig;
 use anyhow::{Context, Result};
@@ -45,7 +45,7 @@ impl Drop for Guard {
 
 /// Returns the log filter from `KYBERN_LOG`, or the default filter.
 fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
-    // At level info, the consensus library logs every step, and the DNS library every query.
+    // At the info level, openraft logs every step, and hickory_server every DNS query.
     let default = if is_debug { "debug,openraft=info" } else { "info,openraft=warn,hickory_server=warn" };
     let text = std::env::var(VARIABLES[0]).unwrap_or_else(|_| default.into());
     EnvFilter::try_new(&text).with_context(|| format!("KYBERN_LOG={text}"))

@@ -29,7 +29,7 @@ fn commands_end_quietly_on_a_closed_pipe() {
     }
     let output = kybern(&[]).env("CNI_COMMAND", "VERSION").stdout(closed_pipe()).output().unwrap();
     assert_eq!((output.status.code(), stdout_and_stderr(&output).1), (Some(1), String::new()), "the CNI plugin");
-    // An error is written to the same pipe with `2>&1`.
+    // With `2>&1`, the error message also goes to the closed pipe.
     let failing = ["server", "list", "--kubeconfig", "/nonexistent"];
     let status = kybern(&failing).stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
     assert_eq!(status.code(), Some(1));

@@ -44,7 +44,7 @@ fn initial_state(key: &[u32; 8], input: [u32; 4]) -> [u32; 16] {
     [c0, k0, k1, k2, k3, c1, i0, i1, i2, i3, c2, k4, k5, k6, k7, c3]
 }
 
-/// Returns a block of the Salsa20 stream. `input` is the nonce and the number of the block.
+/// Returns a block of the Salsa20 stream. `input` holds the nonce and the block number.
 fn salsa20(key: &[u32; 8], input: [u32; 4]) -> [u8; BLOCK_SIZE] {
     let initial = initial_state(key, input);
     let mixed = mix(initial);
@@ -72,7 +72,8 @@ fn mix(mut state: [u32; 16]) -> [u32; 16] {
     state
 }
 
-/// Returns the Poly1305 tag of a message: a polynomial modulo 2^130 - 5, in five digits of 26 bits.
+/// Returns the Poly1305 tag of a message by evaluating a polynomial modulo 2^130 - 5. Numbers are represented as five
+/// 26-bit digits.
 fn poly1305(key: &[u8], message: &[u8]) -> [u8; TAG_SIZE] {
     let [factor, summand] = [0, 16].map(|at: usize| u128::from_le_bytes(from_fn(|byte| key[at + byte])));
     let factor = digits(factor & 0x0fff_fffc_0fff_fffc_0fff_fffc_0fff_ffff, 0);
@@ -84,7 +85,8 @@ fn poly1305(key: &[u8], message: &[u8]) -> [u8; TAG_SIZE] {
         let sums: [u64; 5] = from_fn(|digit| sum[digit] + block[digit]);
         sum = multiply(&sums, &factor);
     }
-    // The sum is below 2^130. Subtract the modulus if it is not smaller.
+    // The sum is below 2^130, but may still be greater than or equal to the modulus. In that case, subtract the
+    // modulus.
     let carry = sum.iter().fold(5, |carry, digit| (digit + carry) >> 26);
     sum[0] += 5 * carry;
     let sum = sum.iter().rev().fold(0_u128, |value, digit| (value << 26).wrapping_add(u128::from(*digit)));

@@ -44,8 +44,8 @@ const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
     ("", "services", "kube-system/kube-dns", RECREATED),
 ];
 
-/// Objects of Kubernetes distributions that an import skips, because they would conflict with Kybern's built-in
-/// components.
+/// Objects that Kubernetes distributions install: group, plural name and `NAMESPACE/NAME`. An import skips them,
+/// because they would conflict with Kybern's built-in components.
 const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
     ("", "configmaps", "kube-system/coredns"),
     ("", "configmaps", "kube-system/kube-proxy"),
@@ -69,7 +69,7 @@ const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
 /// The controllers that recreate their EndpointSlices in the new cluster.
 const SLICE_CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
-/// The selection of objects for one migration.
+/// Decides which objects one migration includes, and adapts them to the new cluster.
 pub(super) struct Selection {
     direction: Direction,
     /// True if the service account tokens in Secrets stay valid in the new cluster.
@@ -159,7 +159,7 @@ impl Selection {
     }
 }
 
-/// Returns the reason if all objects of a resource are skipped.
+/// If all objects of a resource are skipped, returns the reason.
 pub(super) fn resource_skip_reason(group: &str, plural: &str) -> Option<&'static str> {
     SKIPPED_RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
 }
@@ -170,7 +170,7 @@ pub(super) fn key_of(object: &Value) -> String {
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
-/// Resets a pod so that it is scheduled again in the new cluster.
+/// Resets a pod so that it is scheduled again in the new cluster, or returns the reason why the pod is skipped.
 fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
     if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
         return Err("static pods belong to their node");

@@ -22,7 +22,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The gRPC method that streams a member's database, followed by its SHA-256.
 const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// Magic bytes of files that are easily mistaken for a snapshot, each with its remedy.
+/// Magic bytes of files that are easily mistaken for a snapshot, each with a message that tells the user what to do.
 const NON_SNAPSHOT_FORMATS: [(&[u8], &str); 2] = [
     (
         b"SQLite format 3\0",
@@ -39,7 +39,7 @@ pub struct Credentials {
     pub cert: Option<PathBuf>,
     /// Its private key.
     pub key: Option<PathBuf>,
-    /// The CA of the server's certificate.
+    /// The CA that signed etcd's server certificate.
     pub cacert: Option<PathBuf>,
 }
 
@@ -79,7 +79,7 @@ struct SnapshotResponse {
     blob: Bytes,
 }
 
-/// Writes a snapshot to a file. Fails if etcd sends nothing for `timeout`.
+/// Downloads a snapshot from the etcd at `url` into `file`. Fails if etcd sends nothing for `timeout`.
 async fn download(url: &str, credentials: &Credentials, file: File, timeout: Duration) -> Result<File> {
     let chunks = with_stall_timeout(timeout, request_snapshot(url, credentials)).await??;
     write_chunks(chunks, file, timeout).await

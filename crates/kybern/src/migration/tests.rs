@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 const WIDGET_CRD_KEY: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.org";
 
-/// Returns the collection path, name and content of the objects that are migrated.
+/// Returns the collection path, name and content of each object to migrate.
 fn objects() -> Vec<(&'static str, &'static str, Value)> {
     let pod = json!({"containers": [{"name": "c", "image": "i", "resources": {"limits": {"cpu": "100m"}}}]});
     let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": pod});
@@ -167,7 +167,7 @@ async fn secrets_are_exported_only_on_request() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
 }
 
-/// Writes an etcd snapshot with these keys.
+/// Writes an etcd snapshot that contains the given keys and values.
 fn write_etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
     let file = File::options().read(true).write(true).create(true).truncate(true).open(path).unwrap();
     let mut snapshot = SnapshotWriter::new(file).unwrap();
@@ -179,7 +179,7 @@ fn write_etcd_snapshot(path: &Path, entries: &[(&str, Vec<u8>)]) {
     snapshot.finish(100).unwrap();
 }
 
-/// Returns the keys of a cluster as kube-apiserver writes them.
+/// Returns the etcd keys and values of a sample cluster, as kube-apiserver writes them.
 fn kubernetes_entries() -> Vec<(&'static str, Vec<u8>)> {
     let mut v1beta1_crd = widget_crd();
     v1beta1_crd["apiVersion"] = "apiextensions.k8s.io/v1beta1".into();

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 
 const RELEASED: &str = include_str!("names.txt");
 
-/// Collects the names of a command and its subcommands. Flags that take a value end with `=`; arguments are represented
-/// by their position in brackets.
+/// Collects the names of a command and its subcommands, in the format of `names.txt`. Flags that take a value end with
+/// `=`; positional arguments are represented by their position in brackets.
 fn collect(command: &Command, path: &str, names: &mut BTreeSet<String>) {
     names.insert(path.to_owned());
     command.get_arguments().for_each(|arg| names.extend(names_of(arg).map(|name| format!("{path} {name}"))));

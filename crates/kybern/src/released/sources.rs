@@ -1,5 +1,6 @@
-//! Searches the source code for released routes, metrics and event reasons that could otherwise only be checked in a
-//! running cluster. The API server's tests check the entries marked `served`, and `resources.txt`.
+//! Tests that released routes, metrics and event reasons still appear in the source code. Otherwise they could only be
+//! checked in a running cluster. They are listed in the text files in this directory. The API server's tests check the
+//! entries that are marked `served` there, and all of `resources.txt`.
 
 use std::path::Path;
 
@@ -49,7 +50,8 @@ fn released_routes_are_in_the_source() {
 fn released_metrics_are_in_the_source() {
     for (metric, crate_name) in entries(include_str!("metrics.txt")) {
         let code = code_of(&[crate_name]);
-        // The registry adds the suffix of counters and the store's prefix.
+        // The metrics registry adds the `_total` suffix and the `kybern_store_` prefix, so the literal in the code has
+        // neither.
         let registered = metric.trim_end_matches("_total");
         let is_registered = match registered.strip_prefix("kybern_store_") {
             Some(rest) => has_literal(&code, "kybern_store") && has_literal(&code, rest),

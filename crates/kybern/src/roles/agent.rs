@@ -29,7 +29,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum time that an agent waits for the server that it joins.
+/// How long a joining agent waits for the server to respond.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an exiting agent waits for its blocking threads, which may be stuck on an unresponsive file server.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Runs a node until the process is stopped. Its containers continue to run.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Returns an error that states the cause and how to fix it.
 pub fn run(args: AgentArgs) -> Result<()> {
     let settings = Settings::resolve(args.clone())?;
     if !nix::unistd::geteuid().is_root() {
@@ -72,7 +72,7 @@ fn record_run_entries(run_dir: &Path) -> Result<()> {
     RUN_ENTRIES.record(run_dir)
 }
 
-/// Reloads the configuration on request, until `stop` is cancelled.
+/// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
 async fn update_settings(args: AgentArgs, mut reloader: Reloader, log_level: LogLevel, stop: CancellationToken) {
     while stop.run_until_cancelled(reloader.requested()).await.is_some() {
         let apply = |settings: Settings| {
@@ -169,12 +169,12 @@ fn parse_taint(text: &str) -> Result<Taint> {
     Ok(Taint { key: key.into(), value: value.into(), effect: effect.into() })
 }
 
-/// Returns the path of the servers' CAs on a node.
+/// Returns the path of the file in which a node stores the CAs that it uses to verify servers.
 fn ca_path(data_dir: &Path) -> PathBuf {
     data_dir.join("agent/server-ca.crt")
 }
 
-/// Returns the servers' CAs from a previous start, or else fetches the CA whose hash is in the token.
+/// Returns the server CAs that a previous run stored, or else fetches the CA whose hash is in the token.
 async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinToken>) -> Result<String> {
     let path = ca_path(data_dir);
     if let Some(stored_ca) = load_ca(&path, token)? {
@@ -199,7 +199,8 @@ async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinTok
     Ok(pem)
 }
 
-/// Returns the CAs from a previous start. A damaged file is ignored if there is a token to fetch the CA again.
+/// Returns the CAs that a previous run stored. A damaged file is ignored if there is a token with which to fetch the CA
+/// again.
 fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
     let bytes = match std::fs::read(path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -243,10 +244,11 @@ struct CaHashMismatch(String);
 )]
 struct ClockMismatch(String);
 
-/// Connects to a server whose CA has the hash in the token.
+/// Connects to a server and verifies that its CA matches the hash in the token.
 ///
 /// # Errors
-/// Fails if the server cannot be reached, belongs to another cluster, or its clock differs too much.
+/// Fails if the server cannot be reached, belongs to another cluster, or has a clock that differs too much from this
+/// machine's.
 pub(crate) async fn connect_pinned(address: &str, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
     let host = address.rsplit_once(':').map_or(address, |(h, _)| h);
     let name = ServerName::try_from(host.to_owned()).with_context(|| format!("--server {address}"))?;

@@ -1,5 +1,5 @@
-//! The objects that a cluster needs before it can be used: default roles and bindings, default classes, and the join
-//! tokens that the first server was started with. The leader writes them through the API.
+//! The objects that a cluster needs before it can be used: default roles and bindings, the default StorageClass and
+//! IngressClass, and the join tokens that the first server was started with. The leader writes them through the API.
 
 use crate::config::Component;
 use futures::future::BoxFuture;
@@ -31,7 +31,7 @@ fn to_rule(r: PolicyRule) -> Rule {
     }
 }
 
-/// Returns the default StorageClass: volumes on the disk of the node on which their pod runs.
+/// Returns the default StorageClass, whose volumes are stored on the node where their pod runs.
 fn storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
@@ -99,7 +99,7 @@ fn is_default(class: &Value) -> bool {
     annotations.into_iter().flatten().any(|(key, value)| key.ends_with("/is-default-class") && value == "true")
 }
 
-/// Maximum number of concurrent writes. One commit can contain many of them.
+/// Maximum number of concurrent writes. The store can batch many of them into one commit.
 const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// Creates missing objects and updates default roles that have changed.

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Returns the authenticators for users of external services, in the order in which they are tried.
+/// Returns the authenticators that rely on external services, in the order in which they are tried.
 ///
 /// # Errors
 /// Fails if a CA or a kubeconfig is invalid.

@@ -1,5 +1,5 @@
-//! Joining a cluster: a new server gets the cluster's keys and the addresses of the members, over a connection that is
-//! verified by the CA hash in its token. This module has both the client and the server side.
+//! Joining a cluster: a new server gets the cluster's keys and the addresses of the members from an existing server,
+//! which it verifies against the CA hash in its token. This module has both the client and the server side.
 
 use super::certificates::CertificateManager;
 use crate::config::ServerConfig;
@@ -45,7 +45,8 @@ pub(super) struct JoinResponse {
     pub(super) member: u64,
     /// The members' peer addresses.
     pub(super) peers: Vec<String>,
-    /// The feature level that the cluster has agreed on. Older servers do not send it.
+    /// The feature level that the cluster has agreed on, which determines the features that servers may use. Older
+    /// servers do not send it.
     #[serde(default)]
     pub(super) level: u32,
 }
@@ -62,8 +63,8 @@ fn peers_file(data_dir: &Path) -> PathBuf {
     keys::dir(data_dir).join("peers.json")
 }
 
-/// Saves the members' addresses, which a server needs if it is stopped before it has become a member. If the file
-/// exists but the store does not, the server can also detect that it has lost its store.
+/// Saves the members' addresses, which a server needs on restart if it was stopped before it became a member. The file
+/// also lets a server detect that it has lost its store: the file then exists, but the store does not.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -77,7 +78,8 @@ pub(super) fn load_peers(data_dir: &Path) -> Vec<String> {
     content.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-/// Sends a join request to the server at `url`. Retries until that server is up, but not after a rejection.
+/// Sends a join request to the server at `url`. Retries until that server is up. A rejected token is only retried for
+/// `TOKEN_TIMEOUT`.
 ///
 /// # Errors
 /// Fails if the token is invalid or rejected, the server belongs to another cluster, or the timeout expires.
@@ -130,7 +132,8 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
     }
 }
 
-/// The server side: returns the keys to authorized clients. Only the role for joining servers allows this request.
+/// The server side of a join: returns the cluster's keys to authorized clients. Only the RBAC role for joining servers
+/// allows this request.
 pub(super) struct JoinHandler {
     cert_manager: Arc<CertificateManager>,
     store: Weak<RaftStore>,

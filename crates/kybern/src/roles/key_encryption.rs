@@ -25,8 +25,8 @@ pub(super) struct KeyEncryptor {
 }
 
 impl KeyEncryptor {
-    /// Encrypts or decrypts the keys on the disk as configured, before anything else is written there. Returns None if
-    /// no service is used.
+    /// Encrypts or decrypts the keys on disk, as configured. This must happen before anything else is written to disk.
+    /// Returns None if no key management service is used.
     ///
     /// # Errors
     /// Fails if the service or the file system returns an error.
@@ -53,7 +53,7 @@ impl KeyEncryptor {
         self.health.subscribe()
     }
 
-    /// Watches the service, and re-encrypts the keys when its key changes.
+    /// Polls the service, and re-encrypts the cluster's keys whenever the service's own key changes.
     pub(super) async fn run(self, cancel: CancellationToken) {
         let mut wait = CHECK_INTERVAL;
         while cancel.run_until_cancelled(tokio::time::sleep(wait)).await.is_some() {

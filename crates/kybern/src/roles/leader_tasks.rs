@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 /// Delay before a failed write is retried while the cluster starts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The tasks of the leader, with their dependencies.
+/// The dependencies of the tasks that run on the leader.
 #[derive(Clone)]
 pub(super) struct LeaderTasks {
     pub(super) api: ApiServer,
@@ -181,8 +181,8 @@ impl LeaderTasks {
         }
     }
 
-    /// Returns a factory of API transports. Components are authorized like other clients: shared informers act as their
-    /// component's user, and each controller as its own service account.
+    /// Returns a factory that creates API transports. Components are authorized like other clients: shared informers
+    /// act as their component's user, and each controller as its own service account.
     fn transports(&self) -> TransportFactory {
         let (api, metrics) = (self.api.clone(), self.metrics.requests.clone());
         Arc::new(move |name| Arc::new(metrics.measure(Arc::new(api.transport(component_user(name), name)))))

@@ -1,4 +1,5 @@
-//! The settings of a server that take effect on a reload, as listed in `config::settings`. All others need a restart.
+//! The server settings that take effect when the configuration is reloaded, as listed in `config::settings`. All others
+//! need a restart.
 
 use super::certificates::CertificateManager;
 use super::reload::Reloader;
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct LiveSettings {
     /// The scheduler's profiles.
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
-    /// Scheduled snapshots. None if they are turned off.
+    /// The settings for scheduled snapshots. None if they are turned off.
     pub(super) snapshots: watch::Receiver<Option<SnapshotConfig>>,
 }
 
@@ -30,17 +31,18 @@ pub(super) struct SettingsUpdater {
     targets: Targets,
 }
 
-/// The consumers of live settings, except the certificate manager.
+/// The places where reloaded settings are applied. The certificate manager is passed separately.
 struct Targets {
     log_level: LogLevel,
-    /// The configured names of the API.
+    /// The configured subject alternative names for the API's certificate.
     sans: Vec<String>,
     scheduler: watch::Sender<kybern_scheduler::Settings>,
     snapshots: watch::Sender<Option<SnapshotConfig>>,
 }
 
 impl SettingsUpdater {
-    /// Creates the updater of a server that was started with these flags and the resulting configuration.
+    /// Creates the updater. `args` are the flags that the server was started with, and `config` is the resulting
+    /// configuration.
     ///
     /// # Errors
     /// Fails if the SIGHUP handler cannot be installed, or if the settings are invalid.
@@ -59,7 +61,7 @@ impl SettingsUpdater {
         LiveSettings { scheduler: self.targets.scheduler.subscribe(), snapshots: self.targets.snapshots.subscribe() }
     }
 
-    /// Reloads the configuration on request, until `stop` is cancelled.
+    /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
     pub(super) async fn run(self, cert_manager: Arc<CertificateManager>, stop: CancellationToken) {
         let Self { args, mut reloader, mut targets } = self;
         while stop.run_until_cancelled(reloader.requested()).await.is_some() {

@@ -1,4 +1,4 @@
-//! The members of the cluster, for `kybern server list` and `kybern server remove`: the messages and the server side.
+//! The API behind `kybern server list` and `kybern server remove`: its message types and its handler.
 
 use super::store_member::{API, LEVEL, VERSION};
 use bytes::Bytes;
@@ -11,10 +11,10 @@ use kybern_raftstore::{MemberInfo, MemberReports, WitnessLog};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 
-/// Path of the requests. Only administrators are allowed to use it.
+/// The URL path of this API. Only administrators are allowed to use it.
 pub(crate) const PATH: &str = "/kybern/v1/servers";
 
-/// A request. The response is always the resulting list of members.
+/// A request to list the servers, optionally after removing one. The response is always the resulting list of members.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ServersRequest {
     /// ID of a server to remove permanently.
@@ -31,14 +31,15 @@ pub(crate) struct ServerEntry {
     pub(crate) name: String,
     /// Address at which the other servers reach it.
     pub(crate) address: String,
-    /// Its Raft role: `leads` (leader), `votes` (follower), `witness` or `joins` (learner).
+    /// Its Raft role: `leads` (leader), `votes` (follower), `witness` (votes, but stores only the log) or `joins`
+    /// (learner).
     #[serde(rename = "part")]
     pub(crate) role: String,
     /// `damaged` if its data is damaged, [`DIFFERS`] if its data differs from another server's and it is unknown which
-    /// is damaged, `members_with_full_disk` if its disk is full, otherwise empty.
+    /// is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
     pub(crate) disk: String,
-    /// The size of a witness's log. Empty for servers.
+    /// For a witness, a description of its log's size. Empty for other members.
     #[serde(default)]
     pub(crate) log: String,
     /// Address of its API. Empty for a witness.
@@ -100,7 +101,7 @@ pub(crate) fn name_of(member: &MemberInfo) -> String {
 /// The disk state of a server whose data differs from another server's, while it is unknown which one is damaged.
 pub(crate) const DIFFERS: &str = "differs";
 
-/// Suffix of a witness's log description if the log lacks entries that a server needs.
+/// Appended to the description of a witness's log if the log lacks entries that a server needs.
 pub(crate) const INCOMPLETE_LOG: &str = "incomplete";
 
 fn describe_log(log: WitnessLog) -> String {

@@ -1,4 +1,5 @@
-//! Metrics of this process, under the names that all Prometheus client libraries use, and its version.
+//! Metrics about this process and its version. The process metrics have the names that all Prometheus client libraries
+//! use.
 
 use kybern_api::environment::{Clock, SystemClock};
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
@@ -57,7 +58,7 @@ impl Collector for ProcessCollector {
     }
 }
 
-/// Returns a value of `/proc/self/status`, or 0 if it is missing.
+/// Returns the field called `name` from `/proc/self/status` in kilobytes, or 0 if it is missing.
 fn kilobytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|value| value.split_whitespace().next()?.parse().ok()).unwrap_or_default()

@@ -31,15 +31,15 @@ impl Reloader {
 
     /// Waits for the next request.
     pub(super) async fn requested(&mut self) {
-        // The signal handler exists as long as the process.
+        // `recv` should never return None, because the signal handler stays installed until the process exits.
         if self.requests.recv().await.is_none() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Passes the configuration from `read` to `apply`, which applies the reloadable settings, and logs the changed
-    /// settings that need a restart. After an error, all settings stay as they are. A panic is logged and counted, and
-    /// the next request is handled as usual.
+    /// Reads the configuration with `read` and passes it to `apply`, which applies the reloadable settings. Then logs
+    /// the changed settings that need a restart. After an error, all settings stay as they are. A panic is logged and
+    /// counted, and the next request is handled as usual.
     pub(super) fn reload<T>(&mut self, read: impl FnOnce() -> Result<T>, apply: impl FnOnce(T) -> Result<()>) {
         catch_unwind("settings-reload", || self.record_outcome(read().and_then(apply)));
     }

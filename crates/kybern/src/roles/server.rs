@@ -52,7 +52,7 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs a server until the process is stopped.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Returns an error that states the cause and how to fix it.
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
     // Client requests run on a separate runtime, so that a flood of them cannot starve the store, the controllers or
@@ -99,7 +99,8 @@ async fn serve(
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     let api_task = server.serve_api(listener, clients, &stop)?;
-    // A recovered server has also created its cluster, but its `--token` is the one that it once joined with.
+    // A server that was recovered or restored has no peers to join either. But its `--token` is the one that it once
+    // joined with, which must not be stored as a token of the first server.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
@@ -207,7 +208,7 @@ impl Server {
         server.start(listener, clients, stop.clone())
     }
 
-    /// Serves the object state metrics, if a port is configured.
+    /// Serves the metrics that kube-state-metrics would export, if a port is configured.
     fn serve_kube_state(
         &self,
         listener: Option<TcpListener>,
@@ -241,7 +242,7 @@ impl Server {
         Ok(supervise::spawn("leader-tasks", stop, move |stop| tasks.clone().run(store.clone(), stop)))
     }
 
-    /// Returns the controller of this server's manifests directory.
+    /// Returns the controller that applies the files in this server's manifests directory.
     fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
         let api = self.transport.clone();
         let writer = Writer::new(api.clone(), manifests::MANAGER, 0);
@@ -268,8 +269,8 @@ impl Server {
     /// the store.
     ///
     /// # Errors
-    /// Stops and fails if this server's data turns out to be damaged, because data that it has already read from its
-    /// store must not be served. After a restart, its store rejects all requests.
+    /// Stops and fails if this server's data turns out to be damaged, because the server must not keep serving what it
+    /// has already read from its store. After a restart, the store rejects all requests.
     async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
         let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
@@ -321,7 +322,7 @@ impl Server {
     }
 }
 
-/// Installs the cluster's current keys, and connects to the other servers with the current certificates.
+/// Installs each new set of keys, and reconnects to the other servers whenever this server's certificates change.
 async fn follow_keys(
     cert_manager: Arc<CertificateManager>,
     api: ApiServer,
@@ -367,7 +368,7 @@ impl AuditOutputs {
         Ok(Self { log, webhook: external::audit_webhook(&config.external, metrics)? })
     }
 
-    /// Returns the audit policy and the sink of the events.
+    /// Returns the audit policy and the sink that receives the audit events.
     fn to_audit(&self) -> Option<Audit> {
         let (policy, log) = self.log.clone()?;
         let sink: Arc<dyn Sink> = match self.webhook.clone() {
@@ -431,7 +432,8 @@ fn api_server(
     }))
 }
 
-/// Returns the connections to other servers, which relay streams to nodes that are not connected to this server.
+/// Returns the connections to the other servers. They are used to relay streams to nodes that are connected to another
+/// server.
 fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64) -> Result<GrpcPeers> {
     let (identity, trust) = cert_manager.relay.clone();
     let tls = Arc::new(tls::client(trust, Some(identity))?);

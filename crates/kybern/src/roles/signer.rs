@@ -13,7 +13,7 @@ use kybern_raftstore::MemberInfo;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Signs certificates for Kubernetes' signer names.
+/// Implements the built-in Kubernetes signers, such as `kubernetes.io/kube-apiserver-client`.
 #[derive(Debug)]
 pub(super) struct ClusterSigner {
     pub(super) cert_manager: Arc<CertificateManager>,
@@ -66,9 +66,9 @@ impl CertificateSigner for ClusterSigner {
     }
 }
 
-/// Returns true if `host` is a server's name or address and `node` is on a different machine. `is_api_name` is true if
-/// `host` is a name of this server's API. If such a name belongs to no single member, as with the virtual IP, all
-/// servers share it.
+/// Returns true if `host` is the name or address of a server, and `node` is not that server's machine. `is_api_name` is
+/// true if `host` is a name in this server's API certificate. An API name that belongs to no single member, such as the
+/// virtual IP, counts as belonging to every server.
 fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, node: &str) -> bool {
     let is_node = |member: &MemberInfo| name_of(member) == node;
     let mut members_at_host = members.iter().filter(|member| has_host(member, host)).peekable();

@@ -1,4 +1,5 @@
-//! Creates snapshots on a server: for `kybern snapshot save`, which receives the file as a stream, and on schedule.
+//! Creates snapshots on a server, both on a schedule and for `kybern snapshot save`, which receives the file as a
+//! stream.
 
 use super::certificates::CertificateManager;
 use crate::config::SnapshotConfig;
@@ -77,7 +78,7 @@ pub(super) struct SnapshotHandler(pub(super) Arc<SnapshotSource>);
 #[async_trait::async_trait]
 impl PathHandler for SnapshotHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
-        // serde's message could contain the key.
+        // Discard serde's error message, because it could contain the key.
         let key: FileKey =
             serde_json::from_slice(&body).map_err(|_| Status::bad_request("the request must contain a file key"))?;
         let pieces = self.0.create(&key).await;
@@ -99,7 +100,7 @@ impl PathHandler for SnapshotHandler {
     }
 }
 
-/// Saves scheduled snapshots in a directory of this server, and copies them to a bucket.
+/// Saves scheduled snapshots in a directory on this server, and copies them to an S3 bucket if one is configured.
 pub(super) struct SnapshotScheduler {
     source: Arc<SnapshotSource>,
     api: Arc<dyn Transport>,
@@ -113,7 +114,7 @@ pub(super) struct SnapshotScheduler {
     saved: Notify,
 }
 
-/// Registers the metric of scheduled snapshots.
+/// Registers the gauge for the time of the last scheduled snapshot.
 pub(super) fn register_metric(registry: &mut Registry) -> Gauge {
     let gauge = Gauge::default();
     let help = "Time of this server's last scheduled snapshot, in seconds since 1970";
@@ -209,7 +210,7 @@ impl SnapshotScheduler {
         work.await.context("the snapshot was not completed")?
     }
 
-    /// Copies the last snapshot to the bucket, and then each new one.
+    /// Copies the latest existing snapshot to the bucket, and then each new one as it is saved.
     async fn copy_to(&self, bucket: &Bucket) {
         loop {
             match self.copy_last(bucket).await {

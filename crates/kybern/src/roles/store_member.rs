@@ -82,9 +82,9 @@ async fn start_store(
     Ok(store)
 }
 
-/// The membership of this server.
+/// Which cluster this server belongs to, and how it becomes a member.
 struct Membership {
-    /// ID of the cluster, if this start creates or joins it. None on a restart.
+    /// ID of the cluster, if the server is creating or joining it now. None on a restart.
     cluster: Option<String>,
     member: Option<u64>,
     /// Members to join. None if this server creates (or has created) the cluster.
@@ -168,7 +168,7 @@ pub(super) async fn ensure_member(config: &ServerConfig, store: &RaftStore, peer
     }
 }
 
-/// Adds the remedy to the error of a damaged store.
+/// If the store is damaged, adds advice on how to recover to the error.
 fn with_remedy(config: &ServerConfig, error: StartError) -> anyhow::Error {
     match error {
         StartError::Damaged { .. } => anyhow!(
@@ -179,8 +179,8 @@ fn with_remedy(config: &ServerConfig, error: StartError) -> anyhow::Error {
     }
 }
 
-/// Checks the token against the data directory. A member no longer needs its token, but the token of another cluster
-/// indicates a wrong directory.
+/// Checks that the token belongs to the cluster whose data is in the data directory. A member no longer needs its
+/// token, but a token for another cluster suggests that the directory is the wrong one.
 fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster: &str) -> Result<()> {
     let Some(token) = &config.token else { return Ok(()) };
     let token: JoinToken = token.parse().context("--token can't be used")?;

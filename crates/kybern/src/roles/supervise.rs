@@ -31,7 +31,7 @@ impl Collector for PanicCollector {
     }
 }
 
-/// Spawns a task that is restarted as in [`restart_until_cancelled`].
+/// Spawns a task that is restarted whenever it panics. See [`restart_until_cancelled`].
 pub(super) fn spawn<F>(
     task: &'static str,
     cancel: &CancellationToken,
@@ -43,7 +43,7 @@ where
     spawn_boxed(task, cancel, Box::new(move |cancel| start(cancel).boxed()))
 }
 
-/// Starts one run of a task.
+/// A function that starts a task. It is called again for each restart.
 type StartTask = Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ()> + Send>;
 
 /// The part of [`spawn`] that is not generic, so that it is compiled once for all tasks.

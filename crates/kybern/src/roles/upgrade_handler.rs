@@ -1,4 +1,4 @@
-//! Handles the requests of `kybern upgrade` on a server: for the server itself, for nodes, and for the witness.
+//! Handles requests from `kybern upgrade` on a server. They may target the server itself, a node, or the witness.
 
 use crate::upgrade::{HostAction, HostProgram, HostRequest, decode};
 use bytes::Bytes;
@@ -28,7 +28,8 @@ impl UpgradeHandler {
         Self { program, nodes: OnceLock::new() }
     }
 
-    /// Sets the nodes. They cannot be passed to `new`, because the API server is created after its handlers.
+    /// Sets the API server's connections to nodes. They cannot be passed to `new`, because the API server is created
+    /// after its handlers.
     pub(super) fn set_nodes(&self, nodes: Arc<Nodes>) {
         self.nodes.set(nodes).ok();
     }
@@ -65,7 +66,8 @@ fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Decodes the request if the user may upgrade hosts. `host` names the target in the log if the request has no node.
+/// Checks that the user may upgrade machines, and decodes the request. `host` is logged as the target if the request
+/// names no node.
 fn check_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostRequest, Status> {
     // A new binary runs as root on the servers, which is more than any RBAC role grants.
     if !user.groups.iter().any(|group| group == MASTERS) {

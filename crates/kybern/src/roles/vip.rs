@@ -1,5 +1,5 @@
-//! The virtual IP of the API, which the Raft leader announces. A majority elects the leader, so only one server holds
-//! the address, and a new leader takes it over within two seconds.
+//! Announces the API's virtual IP from the Raft leader. A leader needs a majority, so only one server holds the
+//! address, and a new leader takes it over within two seconds.
 
 use super::leader_tasks::wait_for_leadership;
 use kybern_node_network::announce::{REFRESH_INTERVAL, VirtualIps};

@@ -1,5 +1,5 @@
 //! A witness: a member of the store that votes and keeps the log, so that two servers survive the loss of either one.
-//! It has no data, API or controllers. The servers forward the requests of `kybern upgrade` to it.
+//! It has no data, API or controllers. The servers forward requests from `kybern upgrade` to it.
 //!
 //! It needs the cluster's keys, like every member, and takes part in their rotation through the servers' APIs.
 
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// Runs a witness until `stop` is cancelled.
 ///
 /// # Errors
-/// Returns an error with the cause and the remedy.
+/// Returns an error that states the cause and how to fix it.
 pub(super) async fn serve(
     config: ServerConfig,
     updater: SettingsUpdater,

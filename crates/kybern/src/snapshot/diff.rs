@@ -1,4 +1,4 @@
-//! Compares the objects of two snapshots. Both are sorted by key, so they can be compared one object at a time.
+//! Compares the objects in two snapshots. Both are sorted by key, so they can be compared one object at a time.
 
 mod lines;
 
@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 /// Resources that change all the time. They are only compared if they are selected.
 const VOLATILE: [(&str, &str); 2] = [("", "events"), ("coordination.k8s.io", "leases")];
 
-/// Selects the objects to compare, and their fields.
+/// Selects which objects and fields to compare.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiffOptions<'a> {
     /// If set, compares only this resource, given as group and plural name.
@@ -24,7 +24,7 @@ pub struct DiffOptions<'a> {
     pub name: Option<&'a str>,
     /// If set, compares only objects in this namespace.
     pub namespace: Option<&'a str>,
-    /// Compares the status too.
+    /// Whether to compare the objects' status too.
     pub status: bool,
 }
 
@@ -35,16 +35,16 @@ impl DiffOptions<'_> {
             Some((group, plural)) => storage_resource(group, plural) == resource,
             None => !VOLATILE.contains(&resource),
         };
-        // Cluster-scoped objects have no namespace.
+        // An object that is selected by name may be cluster-scoped. In that case, the namespace is ignored.
         let is_in_namespace =
             |namespace: &str| namespace == id.namespace || (self.name.is_some() && id.namespace.is_empty());
         is_selected && self.name.is_none_or(|name| name == id.name) && self.namespace.is_none_or(is_in_namespace)
     }
 }
 
-/// An object that only one snapshot has, or that differs.
+/// An object that exists in only one of the snapshots, or differs between them.
 pub struct Difference<'a> {
-    /// The object.
+    /// Identifies the object.
     pub id: ObjectId<'a>,
     /// The object in the old snapshot. None if it was created later.
     pub old: Option<Value>,
@@ -62,7 +62,7 @@ impl Difference<'_> {
         }
     }
 
-    /// Returns the changed lines of the object as YAML. Values of Secrets are hidden.
+    /// Returns a diff of the object's YAML. The values in a Secret are hidden.
     ///
     /// # Errors
     /// Fails if an object cannot be written as YAML.
@@ -111,7 +111,7 @@ pub fn compare(
     }
 }
 
-/// The objects of one snapshot.
+/// Reads the objects in a snapshot one at a time.
 struct Objects {
     reader: SnapshotReader,
     rows: std::vec::IntoIter<Result<KeyValue, Error>>,
@@ -146,7 +146,7 @@ impl Objects {
     }
 }
 
-/// Masks the values of a Secret as `kubectl diff` does: the result only shows whether they differ.
+/// Masks the values in a Secret as `kubectl diff` does: the result only shows whether they differ.
 fn hide_values(old: &mut Option<Value>, new: &mut Option<Value>) {
     for field in ["data", "stringData"] {
         let values = |secret: &Option<Value>| secret.as_ref().and_then(|secret| secret.get(field)).cloned();

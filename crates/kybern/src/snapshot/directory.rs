@@ -20,9 +20,9 @@ pub const NAME: &str = "snapshots";
 pub const DEFAULT_PATH: &str = "/var/lib/kybern/snapshots";
 /// File name prefix of scheduled snapshots.
 pub const SCHEDULED_PREFIX: &str = "scheduled-";
-/// The extension of snapshots.
+/// The file extension for snapshots.
 pub(super) const EXTENSION: &str = "snapshot";
-/// The extension of files that are being written.
+/// The file extension for snapshots that are still being written.
 const UNFINISHED_EXTENSION: &str = "unfinished";
 
 /// Returns the name of a new snapshot. `prefix` must end with a hyphen. Clusters that share a directory or a bucket may
@@ -32,7 +32,7 @@ pub fn new_name(prefix: &str, header: &Header) -> String {
     format!("{prefix}{cluster}-{}.{EXTENSION}", header.created.strftime("%Y%m%dT%H%M%SZ"))
 }
 
-/// Returns the space that snapshots may take without filling the store's disk.
+/// Returns how many bytes snapshots may take up without filling the store's disk.
 ///
 /// # Errors
 /// Fails if the disk cannot be measured.
@@ -72,8 +72,8 @@ impl UnfinishedSnapshot {
             let unfinished = dir.join(format!("{}.{UNFINISHED_EXTENSION}", SystemIdGenerator.uid()));
             let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished);
             let file = file.with_context(error_context)?;
-            // The lock distinguishes files in use from files that interrupted processes left behind. Some file systems
-            // do not support locks.
+            // The lock distinguishes files in use from files that interrupted processes left behind. Errors are
+            // ignored, because some file systems do not support locks.
             let _ = file.lock();
             // `prune` may have deleted the file before it was locked.
             if file.metadata().with_context(error_context)?.nlink() > 0 {
@@ -112,7 +112,7 @@ impl UnfinishedSnapshot {
 
 impl Drop for UnfinishedSnapshot {
     fn drop(&mut self) {
-        // A finished snapshot no longer has this name.
+        // A finished snapshot has been renamed, so this does not remove it.
         let _ = fs::remove_file(&self.unfinished);
     }
 }
@@ -134,7 +134,7 @@ impl Entry {
     }
 }
 
-/// Returns the snapshots in a directory, newest first. A missing directory is empty.
+/// Returns the snapshots in a directory, newest first. A missing directory counts as empty.
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
@@ -165,7 +165,7 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
     for file in
         files_with_extension(dir, UNFINISHED_EXTENSION).with_context(|| format!("cannot read {}", dir.display()))?
     {
-        // The lock is held until the file is deleted, so that no process begins to use it.
+        // The lock is held until the file is deleted, so that no other process can start using the file in between.
         if let Ok(handle) = File::open(&file)
             && handle.try_lock().is_ok()
         {

@@ -1,4 +1,4 @@
-//! Returns a single object from a snapshot.
+//! Extracts a single object from a snapshot.
 
 use super::objects::{ObjectId, find_object};
 use super::restore::open_checked;
@@ -13,7 +13,7 @@ const SYSTEM_FIELDS: [&str; 5] = ["resourceVersion", "uid", "creationTimestamp",
 /// Returns an object as YAML, ready for `kubectl apply`.
 ///
 /// # Errors
-/// Fails if the snapshot or its secret cannot be used, or if it does not contain the object.
+/// Fails if the snapshot cannot be read, cannot be decrypted with `secret`, or does not contain the object.
 pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -> Result<String> {
     let object_in_snapshot = find_object(&mut open_checked(file, secret)?, id)?.object;
     let ObjectId { plural, namespace, name, .. } = id;

@@ -22,16 +22,18 @@ const MAGIC: &[u8; 8] = b"KYBSNAP\n";
 /// The format version. All versions begin with the magic bytes, the version and a header with the same layout.
 const FORMAT_VERSION: u32 = 1;
 const MAX_HEADER_BYTES: usize = 64 << 10;
-/// Maximum number of bytes before the first block.
+/// Maximum number of bytes before the first block: the magic bytes, the format version, and the header with its length
+/// and checksum.
 pub const MAX_START: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
-/// Maximum size of a block's body, and of its content. A chunk of the store is much smaller.
+/// Maximum size of a block in bytes, both as stored and after decompression. Real chunks of the store's data are much
+/// smaller.
 const MAX_BLOCK_BYTES: usize = 8 << 20;
 
 /// The kinds of blocks.
 mod kind {
-    /// The cluster's CAs and keys, the first block.
+    /// The cluster's CAs and keys. This is always the first block.
     pub(super) const KEYS: u8 = b'K';
-    /// A chunk of the store.
+    /// A chunk of the store's key-value pairs (rows).
     pub(super) const ROWS: u8 = b'R';
     /// An empty block that marks the end. A checksum of the whole file follows it.
     pub(super) const END: u8 = b'E';
@@ -59,7 +61,8 @@ pub struct Header {
 /// The bytes of a snapshot file, in consecutive pieces: first the header, then one piece per block.
 pub type Pieces = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
-/// Encodes a snapshot file. The pieces are produced lazily.
+/// Encodes a snapshot file, which is encrypted with `key` and contains the cluster's `keys` and the store's data. The
+/// pieces are produced lazily.
 ///
 /// # Errors
 /// Fails if the key cannot be used.
@@ -116,7 +119,8 @@ fn block_checksum(start: [u8; 5], body: &[u8]) -> u32 {
     checksum.finalize()
 }
 
-/// Encrypts or decrypts the blocks of one file in order. The header, the kinds and the order are authenticated too.
+/// Encrypts or decrypts the blocks of one file in order. The file's header and each block's kind and position are
+/// authenticated too.
 struct BlockCipher {
     key: LessSafeKey,
     header: [u8; SHA256_OUTPUT_LEN],
@@ -152,14 +156,14 @@ impl BlockCipher {
     }
 }
 
-/// A snapshot that is being read. Its errors do not name the file.
+/// A snapshot file that is being read. Error messages refer to the file as "it", so the caller must add its name.
 pub struct SnapshotFile {
     input: Box<dyn Read + Send>,
     /// Offset of the next block.
     position: u64,
     /// The checksum of everything before `position`.
     checksum: digest::Context,
-    /// The first bytes, up to the first block.
+    /// The bytes before the first block.
     start: Vec<u8>,
     header: Header,
 }
@@ -333,7 +337,7 @@ mod tests {
     use super::*;
     use kybern_raftstore::backup::rows;
 
-    /// Returns the number of keys in a snapshot file.
+    /// Reads a snapshot file to its end, and returns the number of rows in it.
     fn read_all(path: &Path, secret: &SnapshotSecret) -> Result<usize> {
         let mut reader = SnapshotFile::open(path)?.decrypt(secret)?;
         let mut count = 0;

@@ -20,7 +20,7 @@ impl LocalServer {
     /// Reads a server's data directory without modifying it.
     ///
     /// # Errors
-    /// Fails if the directory holds no server, or if its data is damaged.
+    /// Fails if the directory holds no server data, or if that data is damaged.
     pub fn read(data_dir: &Path) -> Result<Self> {
         let no_data_error = || {
             let remedy = "run this command on a server, with its --data-dir";
@@ -44,7 +44,7 @@ impl LocalServer {
         key.context("the cluster has no recovery key yet; use --passphrase-file or --key-file")
     }
 
-    /// Returns a snapshot file of the data.
+    /// Encodes the server's data as a snapshot file.
     ///
     /// # Errors
     /// Fails if the key cannot be used.

@@ -1,4 +1,4 @@
-//! The objects in a snapshot.
+//! Finds and decodes the objects in a snapshot.
 
 use super::format::SnapshotReader;
 use anyhow::{Context, Result};
@@ -87,7 +87,7 @@ pub fn remove_noise(object: &mut Value) {
     }
 }
 
-/// An object in a snapshot.
+/// The result of searching a snapshot for an object.
 pub struct FoundObject {
     /// The object as the API shows it, if the snapshot has it.
     pub object: Option<Value>,
@@ -120,7 +120,7 @@ pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<Foun
     Ok(FoundObject { object: Some(object), cluster_uid })
 }
 
-/// Reads a snapshot to its end, and returns the rows of these keys.
+/// Reads a snapshot to its end, and returns the row for each of `keys`.
 fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> Result<[Option<KeyValue>; N]> {
     let mut found: [Option<KeyValue>; N] = std::array::from_fn(|_| None);
     while let Some(chunk) = reader.next_chunk()? {
@@ -134,7 +134,7 @@ fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> R
     Ok(found)
 }
 
-/// Adds `apiVersion` and `kind`, which are not stored with the object.
+/// Decodes a custom object and adds `apiVersion` and `kind`, which are not stored with it.
 fn custom_object(row: &KeyValue, definition: &KeyValue) -> Result<Value> {
     let custom_resource =
         custom_kind(&definition.value)?.context("the definition of this custom resource was not accepted")?;

@@ -1,5 +1,5 @@
-//! The cluster's recovery key, which decrypts its scheduled snapshots. It is stored in a Secret, so that every server
-//! can use it, and has the same format as a key file.
+//! The cluster's recovery key, which decrypts its scheduled snapshots. The key is stored in a Secret, so that every
+//! server can use it. It has the same format as a file passed to `--key-file`.
 
 use super::objects::decode;
 use super::secret::SnapshotSecret;
@@ -40,7 +40,7 @@ pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
     }
 }
 
-/// Returns the recovery key as the secret for new snapshots, and creates it if there is none.
+/// Returns the recovery key as a `SnapshotSecret` for encrypting new snapshots. Creates the key if there is none.
 ///
 /// # Errors
 /// Fails like [`get_or_create`].
@@ -48,7 +48,7 @@ pub async fn secret(api: &dyn Transport) -> Result<SnapshotSecret> {
     Ok(SnapshotSecret::Key(get_or_create(api).await?.into_bytes()))
 }
 
-/// Returns the recovery key as a snapshot secret, if the cluster has one.
+/// Returns the recovery key as a `SnapshotSecret`, if the cluster has one.
 ///
 /// # Errors
 /// Fails if the API returns an error, or if the Secret is malformed.

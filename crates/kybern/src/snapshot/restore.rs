@@ -25,8 +25,8 @@ use std::path::{Path, PathBuf};
 const MIN_REVISION_RAISE: u64 = 1_000_000_000;
 const WRITES_PER_SECOND: u64 = 10_000;
 
-/// The parts of a server's data directory that make it a member of a cluster, in the order in which they are created. A
-/// server refuses to start with the store alone.
+/// The subdirectories that make a server a member of a cluster, in the order in which they are created. A server
+/// refuses to start if it has only the store, so an interrupted restore is detected.
 const PARTS: [&str; 2] = ["store", "tls"];
 
 /// The result of a restore.
@@ -35,15 +35,15 @@ pub struct Restored {
     pub header: Header,
     /// Number of keys in the store.
     pub keys: usize,
-    /// The API addresses of the servers that ran at the time of the snapshot.
+    /// The API addresses of the servers that were running at the time of the snapshot.
     pub old_servers: Vec<SocketAddr>,
 }
 
 /// Restores a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails.
 ///
 /// # Errors
-/// Fails if the directory holds a cluster, if the snapshot or its secret cannot be used, or if the file system returns
-/// an error.
+/// Fails if the directory holds a cluster, if the snapshot cannot be read or cannot be decrypted with `secret`, or if
+/// the file system returns an error.
 pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, now: Timestamp) -> Result<Restored> {
     check_unused(&data_dir.join("server"), data_dir)?;
     let error_context = || format!("cannot restore {}", file.display());
@@ -60,7 +60,8 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
     let server = data_dir.join("server");
     directory::create(&server)?;
     let error_context = || format!("cannot write {}", server.display());
-    // Two concurrent restores would mix their files. Some file systems do not support locks.
+    // Take a lock, because two concurrent restores would mix their files. Other locking errors are ignored, because
+    // some file systems do not support locks.
     let lock = File::open(&server).with_context(error_context)?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
@@ -91,7 +92,7 @@ fn check_unused(server: &Path, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A directory that is removed when this value is dropped. Its parent is removed too if it is then empty.
+/// A directory that is removed when this value is dropped. Its parent is removed too if that leaves it empty.
 struct Staging(PathBuf);
 
 impl Staging {
@@ -140,7 +141,7 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
     while let Some(chunk) = reader.next_chunk()? {
         for row in rows(&chunk) {
             let row = row?;
-            // The old servers would count as live until their leases expire.
+            // Skip the old servers' leases. Otherwise those servers would count as live until the leases expire.
             if let Some(address) = row.key.strip_prefix(SERVER_LEASES) {
                 old_servers.extend(std::str::from_utf8(address).ok().and_then(|text| text.parse::<SocketAddr>().ok()));
                 continue;
@@ -166,7 +167,7 @@ pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
     MIN_REVISION_RAISE + age * WRITES_PER_SECOND
 }
 
-/// Sets `timeAdded` of a node's taints to now. A node that was unreachable at the time of the snapshot may have
+/// Sets `timeAdded` to `now` on a node's taints. A node that was unreachable at the time of the snapshot may have
 /// recovered since, and its pods would otherwise be evicted before it can report its status.
 fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     let Ok(mut node) = serde_json::from_slice::<Value>(&row.value) else { return row };

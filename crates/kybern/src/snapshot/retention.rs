@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A server that saves snapshots on schedule.
+/// Identifies a server that saves scheduled snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOwner {
     /// The cluster's ID.
@@ -21,7 +21,7 @@ pub struct SnapshotOwner {
 }
 
 impl SnapshotOwner {
-    /// Returns the header of a scheduled snapshot of this server.
+    /// Returns the entry's header if the entry is a scheduled snapshot from this server.
     fn header_of<'a>(&self, entry: &'a Entry) -> Option<&'a Header> {
         let header = entry.header.as_ref().ok().filter(|_| entry.name.starts_with(SCHEDULED_PREFIX));
         header.filter(|header| header.cluster == self.cluster && header.server == self.server)
@@ -39,7 +39,7 @@ impl SnapshotOwner {
 /// considered; otherwise the limit applies to each cluster separately. Files that cannot be read are never selected.
 ///
 /// # Errors
-/// Fails if none would be kept.
+/// Fails if `keep` is 0.
 pub fn outdated(
     entries: Vec<Entry>,
     owner: Option<&SnapshotOwner>,
@@ -59,8 +59,8 @@ pub fn outdated(
     }
     let mut names = Vec::new();
     for mut snapshots in clusters.into_values() {
-        // Snapshots of the same revision have the same content. Prefer the latest that is not dated in the future,
-        // because the next snapshot is scheduled from its time.
+        // Snapshots at the same revision have the same content. Among those, prefer the latest that is not dated in the
+        // future, because the next snapshot is scheduled from its time.
         snapshots.sort_by_key(|(header, _)| Reverse((header.revision, header.created <= now, header.created)));
         names.extend(snapshots.into_iter().skip(keep).map(|(_, name)| name));
     }

@@ -17,7 +17,7 @@ const ITERATIONS: u32 = 600_000;
 const MAX_ITERATIONS: u32 = 10_000_000;
 const MIN_PASSPHRASE_BYTES: usize = 8;
 const MIN_KEY_BYTES: usize = 16;
-/// Maximum size of the files with passphrases and keys.
+/// Maximum size of a passphrase file or key file.
 const MAX_SECRET_BYTES: u64 = 64 << 10;
 const SALT_BYTES: usize = 16;
 
@@ -29,7 +29,7 @@ pub enum SnapshotSecret {
     Key(Vec<u8>),
 }
 
-/// The derivation of a file's key, stored in its header.
+/// How a snapshot file's key is derived. This is stored in the file's header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "secret", rename_all = "camelCase")]
 pub enum KeyDerivation {
@@ -58,8 +58,8 @@ impl fmt::Display for KeyDerivation {
     }
 }
 
-/// The key of one file. It is serialised and sent to the server that encrypts the snapshot. It has no `Debug`, because
-/// it is secret.
+/// The key that encrypts one snapshot file. It is serialized and sent to the server that encrypts the snapshot. It has
+/// no `Debug`, because it is secret.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileKey {
@@ -94,7 +94,7 @@ impl SnapshotSecret {
         Ok(Self::Key(key))
     }
 
-    /// Returns the key of a new file.
+    /// Derives the key for a new snapshot file, with a random salt.
     ///
     /// # Errors
     /// Fails if the random number generator fails.
@@ -108,7 +108,7 @@ impl SnapshotSecret {
         })
     }
 
-    /// Returns the key of an existing file.
+    /// Derives the key for an existing snapshot file.
     ///
     /// # Errors
     /// Fails if the file was encrypted with another kind of secret or with another key. A wrong passphrase is not

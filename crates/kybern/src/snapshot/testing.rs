@@ -42,7 +42,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Creates a snapshot of a store with this number of keys, each with 3 KB.
+    /// Creates a snapshot of a store that has `keys` entries of 3 KB each.
     pub async fn new(keys: usize) -> Self {
         let store = MemoryStore::with_retention(Retention::default());
         for n in 0..keys {
@@ -102,7 +102,7 @@ pub async fn put_json(store: &Arc<MemoryStore>, key: &str, object: &Value) {
     store.txn(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();
 }
 
-/// Starts the first server's store on a restored directory.
+/// Starts the store of a cluster's first server in a directory that a restore has created.
 pub async fn start_store(data_dir: &Path, keys: &ClusterKeys) -> Arc<RaftStore> {
     tls::provider().as_ref().clone().install_default().ok();
     let identity = Identity::new(&keys.peer_certificate("a", &[San::host("127.0.0.1")], now()).unwrap()).unwrap();

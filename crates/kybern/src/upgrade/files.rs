@@ -1,4 +1,7 @@
-//! The files of an upgrade on a host: uploaded files, the old program, and the state of the trial.
+//! The files that an upgrade keeps on a host: uploads, the old program, and the state of the trial.
+//!
+//! A newly installed program is on trial until `kybern upgrade` confirms that it works. If it fails, the host rolls
+//! back to the old program.
 
 use super::FileHash;
 use anyhow::{Context, Result, bail};
@@ -9,7 +12,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Number of starts of a new program after which the host rolls back to the old program.
+/// How many times a program on trial may start. At the next start, the host rolls back to the old program.
 const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
 const MAX_UPLOAD_BYTES: u64 = 1 << 30;
@@ -20,7 +23,7 @@ const UPLOAD_PREFIX: &str = "upload-";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct TrialRecord {
-    /// Number of starts of the new program.
+    /// How many times the new program has started.
     starts: u32,
     /// The error with which the new program last exited.
     error: String,
@@ -41,7 +44,7 @@ pub struct FailureRecord {
 /// The upgrade files of one role, such as server or agent.
 #[derive(Debug, Clone)]
 pub struct ProgramFiles {
-    /// Directory of all files except the program.
+    /// The directory that holds all of these files except the program.
     pub directory: PathBuf,
     /// The installed program.
     pub program: PathBuf,
@@ -60,7 +63,8 @@ impl ProgramFiles {
         self.directory.join("failure")
     }
 
-    /// Stores a part of an uploaded file, unless bytes before it are missing. Returns the size of the file.
+    /// Appends a part to an uploaded file, but only if the file is exactly `offset` bytes long. Returns the resulting
+    /// size of the file.
     ///
     /// # Errors
     /// Fails if the file is too large or cannot be written.
@@ -139,10 +143,10 @@ impl ProgramFiles {
         }
     }
 
-    /// Counts a start of the running program. Returns true if it is on trial.
+    /// Records that the running program has started, if it is on trial. Returns true if it is.
     ///
     /// # Errors
-    /// Fails if the program has exited too often, after restoring the old program.
+    /// Restores the old program and fails if the new one has exited too often.
     pub fn count_start(&self, running: &Path) -> Result<bool> {
         let Some(TrialRecord { starts, error, program }) = self.load_record()? else { return Ok(false) };
         let running = FileHash::of_file(running).with_context(|| format!("cannot read {}", running.display()))?;
@@ -197,7 +201,8 @@ impl ProgramFiles {
         if !self.is_on_trial() {
             return Ok(());
         }
-        // The failure may be due to a full disk, so only restoring the old program has to succeed.
+        // The upgrade may have failed because the disk is full, so the other steps may fail too. Only restoring the old
+        // program has to succeed.
         let old = self.old_program();
         let _ = self.remove_uploads();
         if let Err(error) = self.record_failure(reason, &old) {
@@ -247,7 +252,7 @@ fn remove(path: &Path) -> Result<()> {
 /// Replaces a program atomically, even while it is running.
 ///
 /// # Errors
-/// Fails if the file system returns an error, and leaves the program unchanged.
+/// Fails if the file system returns an error. In that case, the program is unchanged.
 pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
     let error_context = || format!("cannot write {}", program.display());
     // A power failure may leave this file behind, so `kybern uninstall` removes files with this name.
@@ -336,7 +341,7 @@ mod tests {
         let (_dir, files) = files();
         files.begin_trial(&files.program).unwrap();
         fs::write(&files.program, "new").unwrap();
-        // The record is written under another name first.
+        // The record is first written to `trial.json.new`, so a directory with that name makes saving it fail.
         fs::create_dir(files.directory.join("trial.json.new")).unwrap();
         assert!(files.save_record(&TrialRecord::default()).is_err());
         assert!(files.count_start(&files.program).unwrap());

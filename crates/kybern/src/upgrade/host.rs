@@ -1,4 +1,6 @@
-//! The program of this host: its status, the installation of a new version, and the trial of the new version.
+//! The `kybern` executable on this host: reports its status, installs a new version, and runs the new version's trial.
+//!
+//! A new version is on trial until `kybern upgrade` confirms that it works. Otherwise the host rolls back.
 
 use super::files::{ProgramFiles, replace_program};
 use super::{FileHash, HostAction, HostStatus, NewVersion, decode};
@@ -28,7 +30,7 @@ pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time after which the process kills itself if it has not shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum time for the package manager, and for a check of the new program.
+/// Timeouts for one run of the package manager, and for one check of the new program.
 const PACKAGE_TIMEOUT: Duration = Duration::from_secs(900);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for an installation: three runs of the package manager, and two checks.
@@ -36,7 +38,7 @@ pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(3 * PACKAGE_TIMEOUT.as
 /// The running program.
 const SELF_EXE: &str = "/proc/self/exe";
 
-/// The program of this host.
+/// The `kybern` executable on this host. Handles upgrade requests.
 #[derive(Clone)]
 pub struct HostProgram(Arc<Inner>);
 
@@ -59,7 +61,7 @@ impl HostProgram {
     /// Starts the trial of this program if it is new. Cancelling `stop` shuts down this process.
     ///
     /// # Errors
-    /// Fails if the new program has used up its starts, after restoring the old program.
+    /// Restores the old program and fails if the new one has been started too often without being confirmed.
     pub fn start(role: &str, data_dir: &Path, stop: CancellationToken) -> Result<Self> {
         let files = ProgramFiles { directory: data_dir.join(role).join("upgrade"), program: installed_program()? };
         let is_on_trial = files.count_start(Path::new(SELF_EXE))?;
@@ -192,7 +194,8 @@ impl HostProgram {
         if self.0.is_installing.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
-        // Reset the flag on error, or the command would wait forever for an installation that has not started.
+        // Reset `is_installing` on error, or `kybern upgrade` would wait forever for an installation that has not
+        // started.
         self.0.files.clear_failure().inspect_err(|_| self.0.is_installing.store(false, Ordering::Release))?;
         let host = self.clone();
         tokio::task::spawn_blocking(move || match host.install(&version) {
@@ -312,7 +315,7 @@ fn package_tool(program: &str, arguments: &[OsString]) -> Command {
     command
 }
 
-/// Checks whether a new program runs on this machine, and accepts the settings of this process.
+/// Checks that a new program can run on this machine and accepts this process's settings.
 fn check_program(program: &Path) -> Result<()> {
     let mut version = Command::new(program);
     version.arg("version");

@@ -10,8 +10,9 @@ use serde_json::json;
 
 /// The highest level that this version supports.
 pub const LEVEL: u32 = 1;
-/// The Secret with the agreed level. If it is missing, the level is 1. The level is not confidential, but a wrong value
-/// keeps servers from starting, and only administrators can write Secrets in this namespace.
+/// The name of the Secret that holds the agreed level. If it is missing, the level is 1. The level is not confidential.
+/// It is in a Secret because a wrong value keeps servers from starting, and only administrators can write Secrets in
+/// this namespace.
 const NAME: &str = "kybern-feature-level";
 const NAMESPACE: &str = "kube-system";
 /// The Secret's only field.
@@ -36,7 +37,7 @@ pub async fn load(api: &dyn Transport) -> Result<u32> {
     level.with_context(|| format!("the field {FIELD} of the Secret {NAMESPACE}/{NAME} must be a number"))
 }
 
-/// Raises the level to one that all servers support.
+/// Raises the agreed level to `level`, which all servers must support.
 ///
 /// # Errors
 /// Fails if the cluster rejects the change.
@@ -63,7 +64,7 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
 /// # Errors
 /// Fails if the cluster has agreed on a higher level.
 pub async fn check(api: &dyn Transport) -> Result<()> {
-    // A server that cannot read the level now must not stop for that reason.
+    // A failure to read the level must not stop the server, so assume that the level is supported.
     let agreed_level = load(api).await.unwrap_or_else(|error| {
         tracing::warn!("{error:#}");
         LEVEL
@@ -71,7 +72,7 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
     check_supported(agreed_level)
 }
 
-/// Checks whether this version supports the level of a cluster.
+/// Checks that this version supports a cluster's feature level.
 ///
 /// # Errors
 /// Fails if it does not.

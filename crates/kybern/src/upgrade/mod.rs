@@ -1,4 +1,4 @@
-//! Replaces the programs of all servers and nodes, for `kybern upgrade`.
+//! Replaces the `kybern` executable on all servers and nodes, for `kybern upgrade`.
 //!
 //! The command upgrades one host after another. It reaches servers through their API, nodes through their connection to
 //! a server, and the witness through a server and its peer port. A host installs the new version and exits, and systemd
@@ -20,12 +20,12 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Path of the requests to servers. Only administrators are allowed to use it.
+/// The URL path for upgrade requests to servers. Only administrators are allowed to use it.
 pub const PATH: &str = "/kybern/v1/upgrade";
-/// Path of the requests that a server forwards to the witness. It is separate because older servers, which do not serve
-/// it, would carry out such a request themselves if it were sent to `PATH`.
+/// The URL path for requests that a server forwards to the witness. It is separate because older servers, which do not
+/// serve it, would carry out such a request themselves if it were sent to `PATH`.
 pub const WITNESS_PATH: &str = "/kybern/v1/upgrade-witness";
-/// Maximum size of a part of a file.
+/// Files are uploaded in parts of at most this many bytes.
 pub const PART_SIZE: usize = 1 << 20;
 
 /// A request to a host. With [`HostAction::Upload`], a part of the file follows it.
@@ -34,7 +34,7 @@ pub struct HostRequest {
     /// The node that the server forwards the request to. None for the server itself.
     #[serde(default)]
     pub node: Option<String>,
-    /// The request itself.
+    /// What the host should do.
     pub action: HostAction,
 }
 
@@ -44,14 +44,14 @@ pub struct HostRequest {
 pub enum HostAction {
     /// Return the status.
     Status,
-    /// Return only the clock and the last failure, because the rest of the status is slow to compute.
+    /// Return only the current time and the last failure, because the rest of the status is slow to compute.
     Health,
-    /// Store a part of a file. Nothing is stored unless the host has exactly `offset` bytes of it. The response
-    /// contains only the size of the file.
+    /// Store a part of a file. Nothing is stored unless the host already has exactly `offset` bytes of the file. The
+    /// response contains only the number of bytes that the host now has.
     Upload {
         /// Hash of the whole file.
         sha256: FileHash,
-        /// Position of the part.
+        /// Offset of the part in the file.
         offset: u64,
     },
     /// Install a new version, and restart.
@@ -68,7 +68,7 @@ pub enum NewVersion {
     Program(FileHash),
     /// An uploaded Debian package.
     Package(FileHash),
-    /// A version of the Debian package that the host's package manager finds.
+    /// A version of the Debian package, which the host's package manager downloads.
     PackageVersion(String),
 }
 
@@ -88,7 +88,7 @@ pub struct HostStatus {
     pub uploaded: u64,
     /// True while a version is being installed, and until the restart.
     pub is_installing: bool,
-    /// True until the command confirms the new version.
+    /// True if the program is new and `kybern upgrade` has not yet confirmed that it works.
     pub is_on_trial: bool,
     /// Why the last upgrade failed, in which case the host runs its old program.
     pub failure: String,

@@ -3,12 +3,12 @@
 
 use anyhow::{Context, Result, bail};
 
-/// The role of a host in the cluster. The variants are in the order of the upgrade.
+/// The role of a host in the cluster. The variants are listed in the order in which hosts are upgraded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HostRole {
     /// A server that is not the leader.
     Follower,
-    /// The leader. It comes last, so that the leadership moves only once.
+    /// The leader. It is the last server to be upgraded, so that leadership moves only once.
     Leader,
     /// The witness. It comes after the servers, because older servers cannot forward requests to it.
     Witness,
@@ -16,7 +16,7 @@ pub enum HostRole {
     Node,
 }
 
-/// A server or a node.
+/// A server, a witness or a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// Its name.
@@ -27,14 +27,14 @@ pub struct Host {
     pub version: String,
     /// True if the host has the new version, or if it is a witness that can only be upgraded manually.
     pub is_done: bool,
-    /// True until its new version is confirmed. A host that is not confirmed soon rolls back.
+    /// True if it runs a new version that has not been confirmed yet. A host that is not confirmed soon rolls back.
     pub is_on_trial: bool,
-    /// The problem that prevents its upgrade, with the remedy. Empty if there is none.
+    /// The problem that prevents its upgrade, and how to fix it. Empty if there is none.
     pub problem: String,
 }
 
 impl Host {
-    /// Returns a text such as `server a`.
+    /// Returns the host's role and name, such as `server a`.
     pub fn describe(&self) -> String {
         let kind = match self.role {
             HostRole::Follower | HostRole::Leader => "server",
@@ -54,8 +54,8 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
         bail!("{}: {}", server.describe(), server.problem);
     }
     let mut remaining: Vec<&Host> = hosts.iter().filter(|host| !host.is_done && host.problem.is_empty()).collect();
-    // Hosts that an interrupted upgrade left on trial come first: they restart soon, and no other server may be down
-    // then.
+    // Hosts that an interrupted upgrade left on trial come first: they will soon restart to roll back, and no other
+    // server may be down at that time.
     remaining.sort_by(|a, b| (!a.is_on_trial, a.role, &a.name).cmp(&(!b.is_on_trial, b.role, &b.name)));
     for host in &remaining {
         check_skew(&host.version, version).with_context(|| host.describe())?;
@@ -64,7 +64,7 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
 }
 
 /// Returns true if no host can still roll back automatically. Until then, older versions must be able to read the
-/// cluster's data: a node and a server on the same machine share the program.
+/// cluster's data. Nodes count too, because a node and a server on the same machine share the program.
 pub fn no_rollback_pending(hosts: &[Host]) -> bool {
     hosts.iter().all(|host| host.is_done || !host.is_on_trial)
 }
@@ -84,7 +84,7 @@ fn check_skew(from: &str, to: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if two texts stand for the same version, as `1.2.3` and `1.2.3-1` do.
+/// Returns true if two strings denote the same version, as `1.2.3` and `1.2.3-1` do.
 pub fn is_same_version(a: &str, b: &str) -> bool {
     parse_version(a) == parse_version(b)
 }

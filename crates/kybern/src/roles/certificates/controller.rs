@@ -1,4 +1,5 @@
-//! The leader's part of a rotation: executes the steps that `plan` returns, one at a time.
+//! The leader's part of a rotation of certificates or keys: executes the steps that the `plan` module chooses, one at a
+//! time.
 
 use super::manager::CertificateManager;
 use super::plan::{PlanInput, RotationStep, next_keys, next_step};
@@ -32,11 +33,13 @@ pub(in crate::roles) struct RotationController {
     pub(in crate::roles) api: Arc<dyn Transport>,
     pub(in crate::roles) members: watch::Receiver<Arc<Vec<MemberInfo>>>,
     pub(in crate::roles) clock: Arc<dyn Clock>,
-    /// Raft term, which fences every write.
+    /// The Raft term in which this server is the leader. It is sent with every write, so that a former leader's writes
+    /// are rejected.
     pub(in crate::roles) term: u64,
 }
 
-/// A watch of the nodes. There may be thousands, so it only runs while a step waits for them.
+/// A watch on all nodes. There may be thousands of them, so the watch only runs while a rotation needs to know their
+/// progress.
 struct NodeWatch {
     informer: Arc<Informer>,
     changes: mpsc::UnboundedReceiver<Delta>,
@@ -52,8 +55,8 @@ impl NodeWatch {
         Self { informer, changes, _stop_informer: cancel.drop_guard() }
     }
 
-    /// Returns each node's name and the generation that it has installed. A node that cannot be decoded counts as
-    /// generation 0.
+    /// Returns each node's name and the generation of keys that it has installed. A node that cannot be decoded counts
+    /// as generation 0.
     fn generations(&self) -> Vec<(String, u64)> {
         let annotated_generation =
             |node: Node| node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
@@ -105,7 +108,7 @@ impl RotationController {
         if let Some(stored_keys) = &stored_keys
             && keys_from_secret(&stored_keys.object, &keys.sealing)?.rotation.generation > keys.rotation.generation
         {
-            // The keys were written by this leader or the previous one, and this server has not installed them yet.
+            // This leader or the previous one has written newer keys, which this server has not installed yet.
             return Ok(RETRY_DELAY);
         }
         let state = informers.state();
@@ -187,7 +190,7 @@ impl RotationController {
     }
 }
 
-/// Returns the request that is created when the CAs expire soon.
+/// Returns the rotation request that the leader creates when the CAs are about to expire.
 fn renewal_request(keys: &ClusterKeys) -> RotationRequest {
     RotationRequest {
         kind: RotationKind::Authorities,

@@ -19,7 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Lifetime of a server's certificates.
 const LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24);
-/// Interval at which certificates are checked. The clock may be changed at any time, for example soon after boot.
+/// How often to check whether the certificates are due for renewal. A single timer would not do, because the clock may
+/// be changed at any time, for example soon after boot.
 const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 /// Certificates are reissued if the clock is set back by more than this. They are backdated by five minutes, but part
 /// of that margin is needed for other machines' slow clocks.
@@ -38,11 +39,11 @@ pub(in crate::roles) struct CertificateConfig {
     pub(in crate::roles) sans: Vec<San>,
     /// The cluster's DNS domain.
     pub(in crate::roles) domain: &'static str,
-    /// The groups in its client certificate for the APIs of other servers.
+    /// The groups in the client certificate that it presents to the APIs of other servers.
     pub(in crate::roles) groups: &'static [&'static str],
     /// Path of the administrator's kubeconfig, or `None` if no kubeconfig is written.
     pub(in crate::roles) kubeconfig: Option<PathBuf>,
-    /// Mode of the kubeconfig. None keeps the mode of an existing file.
+    /// File permissions for the kubeconfig. None keeps those of an existing file.
     pub(in crate::roles) kubeconfig_mode: Option<u32>,
 }
 
@@ -57,7 +58,7 @@ pub(in crate::roles) struct CertificateManager {
     api_clock: Arc<dyn Clock>,
     current: ArcSwap<ClusterKeys>,
     key_store: Arc<KeyStore>,
-    /// The certificate of the API.
+    /// The API's serving certificate.
     pub(in crate::roles) serving: Arc<Identity>,
     /// The certificate for connections between servers, and the CAs that verify the other servers' certificates.
     pub(in crate::roles) peer: (Arc<Identity>, Arc<TrustStore>),
@@ -65,9 +66,9 @@ pub(in crate::roles) struct CertificateManager {
     pub(in crate::roles) relay: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for extension API servers, and the CAs that those servers must trust.
     front_proxy: (Arc<Identity>, watch::Sender<Arc<ClientAuthorities>>),
-    /// The authenticator of client certificates, once it has been set.
+    /// The authenticator that verifies client certificates. None until `set_authenticator` is called.
     authenticator: Mutex<Option<Arc<X509Authenticator>>>,
-    /// The generation that was installed last. Also notifies receivers when certificates are renewed.
+    /// The generation of the current set of keys. Receivers are also notified when certificates are renewed.
     generation: watch::Sender<u64>,
     /// The time at which the server's own certificates were issued.
     issued_at: Mutex<Timestamp>,
@@ -188,7 +189,7 @@ impl CertificateManager {
         self.write_kubeconfig()
     }
 
-    /// Replaces the names and addresses in the certificate of the API.
+    /// Reissues the server's certificates, with `names` as the names and addresses in the API's serving certificate.
     ///
     /// # Errors
     /// Fails if a name is invalid. In that case, the old certificate stays in use.
@@ -236,8 +237,8 @@ impl CertificateManager {
         }
     }
 
-    /// Creates the administrator's kubeconfig, or renews it if it expires soon or has outdated CAs. A kubeconfig left
-    /// by a previous cluster is replaced. A file that cannot be read is left unchanged.
+    /// Creates the administrator's kubeconfig, or renews it if it is about to expire or has outdated CAs. A kubeconfig
+    /// left by a previous cluster is replaced. A file that cannot be read is left unchanged.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

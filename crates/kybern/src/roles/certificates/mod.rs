@@ -1,10 +1,11 @@
 //! Rotation of certificates and keys while the cluster runs.
 //!
-//! The leader executes the steps (`controller`, according to the pure `plan`): it writes an encrypted set of keys to a
-//! Secret. Every server watches that Secret (`receiver`), installs the set (`manager`) and reports its generation in a
-//! ConfigMap. In the same ConfigMap, the leader publishes the CAs that the nodes must trust, and whether they must
-//! renew their certificates. Nodes report their generation in an annotation. The next step starts when all servers and
-//! nodes have completed the current one.
+//! The leader executes the steps of a rotation (`controller`), which a pure function chooses (`plan`). To change the
+//! keys, it writes a new, encrypted set to a Secret. Each set has a sequence number, its generation. Every server
+//! watches that Secret (`receiver`), installs the set (`manager`) and reports its generation in a ConfigMap. In the
+//! same ConfigMap, the leader publishes the CAs that the nodes must trust, and whether they must renew their
+//! certificates. Nodes report their generation in an annotation. The next step starts when all servers and nodes have
+//! completed the current one.
 
 mod controller;
 mod manager;

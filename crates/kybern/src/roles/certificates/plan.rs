@@ -1,4 +1,4 @@
-//! Determines the leader's next step in a rotation, without I/O.
+//! Determines the leader's next step in a rotation of certificates or keys, without I/O.
 
 use super::rotation_state::{RotationKind, RotationRequest, RotationState};
 use jiff::Timestamp;
@@ -16,7 +16,7 @@ pub(super) struct PlanInput<'a> {
     pub(super) state: &'a RotationState,
     /// Names of the cluster's servers.
     pub(super) servers: &'a [String],
-    /// Names of the nodes, and the generation that each has installed. None if the nodes are not watched.
+    /// Names of the nodes, and the generation of keys that each has installed. None if the nodes are not being watched.
     pub(super) nodes: Option<&'a [(String, u64)]>,
 }
 
@@ -25,13 +25,13 @@ pub(super) struct PlanInput<'a> {
 pub(super) enum RotationStep {
     /// Nothing to do until this time.
     Idle(Timestamp),
-    /// Request new CAs, because the current ones expire soon.
+    /// Request new CAs, because the current ones are about to expire.
     RequestRenewal,
-    /// Publish the set of keys that the servers have installed.
+    /// Publish the CAs and the generation that the servers have installed, so that the nodes follow.
     Publish,
     /// Start watching the nodes.
     WatchNodes,
-    /// Wait for servers or nodes that have not completed the current step.
+    /// Wait for servers or nodes that have not completed the current step. Holds a status message that names them.
     Wait(String),
     /// Wait until this time, when the current step has lasted its minimum duration.
     Pause(Timestamp),
@@ -41,7 +41,7 @@ pub(super) enum RotationStep {
     Switch,
     /// Remove the old CAs or the old key.
     DropOld,
-    /// Mark the request as done, or as invalid.
+    /// Mark the request as done. An invalid request is marked as done without being executed.
     Finish,
 }
 
@@ -83,7 +83,7 @@ pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     }
 }
 
-/// Returns the set of keys that results from a step, or None if the step does not change it.
+/// Returns the set of keys that results from a step, or None if the step does not change the keys.
 pub(super) fn next_keys(
     step: &RotationStep,
     keys: &ClusterKeys,

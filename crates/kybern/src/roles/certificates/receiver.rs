@@ -1,4 +1,5 @@
-//! A server's part of a rotation: installs every set of keys that the leader writes, and reports its generation.
+//! Each server's part of a key rotation: installs every set of keys that the leader writes, and reports which
+//! generation it has installed.
 
 use super::manager::CertificateManager;
 use super::rotation_state::{self, RotationState, config_map_target, keys_from_secret, secret_target, selection};
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 /// Delay before a failed operation is retried.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Informers for the ConfigMap and the Secret.
+/// Informers for the ConfigMap that holds the rotation state and the Secret that holds the keys.
 pub(super) struct RotationInformers {
     pub(super) config_map: Arc<Informer>,
     pub(super) secret: Arc<Informer>,
@@ -51,7 +52,7 @@ fn name(target: &Target) -> NamespacedName {
     NamespacedName::new(target.namespace.as_str(), target.name.as_str())
 }
 
-/// Patches the ConfigMap, and creates it if it does not exist.
+/// Merges `data` into the ConfigMap that holds the rotation state. Creates the ConfigMap if it does not exist.
 ///
 /// # Errors
 /// Returns the server's Status.
@@ -73,7 +74,8 @@ pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> 
     }
 }
 
-/// Logs a failed step. NotFound is only logged at debug level, because a new cluster does not have the namespace yet.
+/// Logs a failed step. NotFound is only logged at debug level, because a new cluster does not have the kube-system
+/// namespace yet.
 pub(super) fn log_failure(message: &str, error: &anyhow::Error) {
     if error.downcast_ref::<Status>().is_some_and(|s| s.reason == Reason::NotFound) {
         tracing::debug!(error = format!("{error:#}"), "{message}");
@@ -123,7 +125,8 @@ impl KeyReceiver {
             let current = self.manager.keys();
             let keys =
                 keys_from_secret(&stored_keys.object, &current.sealing).context("cannot decrypt the set of keys")?;
-            // Ignore an older set: either it is a replay, or the server has already loaded a newer one from its disk.
+            // Ignore an older set: either someone has written an old Secret again, or the server has already loaded a
+            // newer set from its disk.
             if keys.rotation.generation > current.rotation.generation {
                 self.manager.install_keys(keys)?;
             }

@@ -80,7 +80,7 @@ impl FromStr for RotationRequest {
 /// The contents of the ConfigMap.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RotationState {
-    /// The published generation. None before the first one.
+    /// The generation (sequence number) of the published set of keys. None until the first set is published.
     pub(crate) generation: Option<u64>,
     pub(crate) leaves: u64,
     pub(crate) ca: String,
@@ -134,12 +134,12 @@ pub(super) fn status_data(text: &str) -> Value {
     json!({ STATUS_KEY: text })
 }
 
-/// Returns the data with which a server reports its generation.
+/// Returns the ConfigMap data with which a server reports the generation of keys that it has installed.
 pub(super) fn server_data(server: &str, generation: u64) -> Value {
     json!({ format!("{SERVER_KEY_PREFIX}{server}"): generation.to_string() })
 }
 
-/// Returns a Secret with this set of keys.
+/// Returns a Secret that holds `keys` in encrypted form. `revision` becomes its `resourceVersion`.
 pub(super) fn keys_to_secret(keys: &ClusterKeys, revision: Option<u64>) -> Result<Value> {
     let sealed = keys.sealing.seal(keys.to_bundle()?.as_bytes(), SECRET_NAME.as_bytes())?;
     let mut secret = json!({
@@ -162,7 +162,7 @@ pub(super) fn keys_from_secret(object: &Object, ring: &KeyRing) -> Result<Cluste
     Ok(ClusterKeys::from_bundle(std::str::from_utf8(&plain)?)?)
 }
 
-/// Returns the target of the ConfigMap or the Secret.
+/// Returns the request target for the ConfigMap or the Secret.
 pub(super) fn target(plural: &str, name: &str) -> Target {
     Target {
         resource: Resource::new("", "v1", plural),

@@ -30,7 +30,7 @@ struct Decision {
 /// Authenticates client certificates, and delegates authorization to the API server.
 pub(super) struct ClusterAccess {
     certificates: Arc<X509Authenticator>,
-    /// The source of the list of revoked certificates.
+    /// Used to look up the list of revoked certificates.
     lister: Arc<dyn Lister>,
     clock: SystemClock,
     api: Arc<dyn Transport>,
@@ -62,7 +62,8 @@ impl ClusterAccess {
         decisions.insert(key, Decision { user: user.clone(), is_allowed, expiry: now + CACHE_TTL });
     }
 
-    /// Sends a SubjectAccessReview to the API server, which first waits until it has caught up with the cluster.
+    /// Sends a SubjectAccessReview to the API server. Before it answers, the server waits until its store has caught up
+    /// with the cluster.
     async fn review(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
         let (verb, resource) = permission.rule();
         let review = json!({
@@ -80,7 +81,7 @@ impl ClusterAccess {
     }
 }
 
-/// Returns the collection of a resource, for creating an object without a namespace.
+/// Returns the request target for creating an object of a cluster-scoped resource.
 fn collection_target(group: &str, plural: &str) -> Target {
     Target {
         resource: Resource::new(group, "v1", plural),

@@ -12,10 +12,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Upper estimate of the ratio between an uncompressed file with the store's data and the compressed store.
+/// Upper estimate of how many times larger the store's data is in an uncompressed file than in the compressed store.
 const MAX_EXPANSION_FACTOR: u64 = 8;
 
-/// The members of the store.
+/// Presents the members of the Raft store as an etcd cluster.
 pub(super) struct StoreCluster {
     pub(super) store: Arc<RaftStore>,
     /// The directory that contains the store's directory and temporary files.
@@ -31,7 +31,7 @@ impl StoreCluster {
     }
 }
 
-/// Returns the size of the files in a directory.
+/// Returns the total size in bytes of the files in a directory.
 fn directory_size(dir: &Path) -> io::Result<u64> {
     // A compaction may delete a file after it has been listed. Such a file counts as empty.
     let sizes = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.metadata().map_or(0, |file| file.len())));

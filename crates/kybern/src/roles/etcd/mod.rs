@@ -26,10 +26,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Metadata key: the address of a member's etcd API.
+/// The key in a member's metadata that holds the address of its etcd API.
 const ADDRESS: &str = "etcd";
 
-/// Opens the port, if the API is turned on.
+/// Listens on the port for the etcd API, if that API is enabled.
 ///
 /// # Errors
 /// Fails if the port is in use.
@@ -39,7 +39,7 @@ pub(super) async fn listen(config: &ServerConfig) -> Result<Option<TcpListener>>
     listener.map(Some).with_context(|| format!("--etcd-listen {address}: cannot listen on this address"))
 }
 
-/// Returns the metadata with which clients find this server's etcd API.
+/// Returns the entry in this server's member metadata that tells clients where to find its etcd API.
 pub(super) fn metadata(config: &ServerConfig) -> Option<(String, String)> {
     let address = config.etcd_listen?;
     let ip = if address.ip().is_unspecified() { IpAddr::from(config.address) } else { address.ip() };
@@ -52,7 +52,7 @@ pub(super) struct EtcdServer {
     pub(super) store: Arc<RaftStore>,
     pub(super) api: ApiServer,
     pub(super) clock: SystemClock,
-    /// The directory of the server's data, which has the store and temporary files.
+    /// The server's data directory, which holds the store and temporary files.
     pub(super) dir: PathBuf,
 }
 

@@ -23,13 +23,13 @@ struct CustomNames {
     first_api_version: String,
 }
 
-/// The objects in the store.
+/// Presents the objects in the store as kube-apiserver would store them in etcd.
 pub(super) struct StoredObjects {
     encryptor: Arc<dyn Encryptor>,
     /// Finds the definitions of custom resources.
     lister: Arc<dyn Lister>,
-    /// Maps the name of a CustomResourceDefinition to its revision and names. Entries outlive the definition, because
-    /// watches may still report its objects.
+    /// Maps the name of a CustomResourceDefinition to its revision and `CustomNames`. Entries outlive the definition,
+    /// because watches may still report its objects.
     custom: Mutex<HashMap<String, (u64, CustomNames)>>,
 }
 
@@ -38,7 +38,8 @@ impl StoredObjects {
         Self { encryptor, lister, custom: Mutex::default() }
     }
 
-    /// Returns the names of a custom resource, or `None` if it has never had a definition.
+    /// Returns the `kind` and `apiVersion` of a custom resource, or `None` if its CustomResourceDefinition has never
+    /// been seen.
     fn custom_names(&self, group: &str, plural: &str) -> Option<CustomNames> {
         let name = format!("{plural}.{group}");
         let cached = || self.custom.lock().get(&name).cloned();
@@ -56,7 +57,8 @@ impl StoredObjects {
     }
 }
 
-/// Returns true for kinds that are stored under their own resource, unlike reviews and `events.k8s.io` Events.
+/// Returns true for kinds that are stored under their own resource name. Reviews such as TokenReview are not stored at
+/// all, and `events.k8s.io` Events are stored as core Events.
 fn is_stored(def: &KindDef) -> bool {
     def.storage_resource.is_none() && def.verbs.iter().any(|verb| verb == "watch")
 }

@@ -1,11 +1,12 @@
-//! Compares two YAML texts line by line.
+//! Compares two YAML documents line by line.
 
-/// Number of unchanged lines before and after a difference.
+/// Number of unchanged lines that are shown before and after a difference.
 const CONTEXT: usize = 3;
-/// Maximum number of line pairs that are compared, which takes a few milliseconds. Above this limit, all lines between
-/// the first and the last difference count as changed.
+/// Maximum number of line pairs to compare. Comparing this many takes a few milliseconds. Above this limit, all lines
+/// between the first and the last difference count as changed.
 const MAX_PAIRS: usize = 4 << 20;
-/// Maximum length of a list item's first field in a path.
+/// A path identifies a list item by its first line, as in `containers[name: a]`. That text is cut to this many
+/// characters.
 const MAX_ITEM_LENGTH: usize = 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +57,7 @@ fn compare<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
     lines
 }
 
-/// Appends the diff of both texts to `lines`, based on their longest common subsequence.
+/// Appends the diff between `old` and `new` to `lines`, based on their longest common subsequence.
 fn compare_middle<'a>(old: &[&'a str], new: &[&'a str], lines: &mut Vec<Line<'a>>) {
     let (mut i, mut j) = (0, 0);
     if old.len().saturating_mul(new.len()) <= MAX_PAIRS {
@@ -95,7 +96,8 @@ impl FieldPath {
     /// Updates the path for the next line.
     fn enter(&mut self, line: &str) {
         let content = line.trim_start();
-        // The items of a list may have the indentation of the field that contains them.
+        // A list item may have the same indentation as the field that contains it, so a leading `-` also counts as
+        // deeper.
         let depth = 2 * (line.len() - content.len()) + usize::from(content.starts_with('-'));
         while self.0.last().is_some_and(|(parent_depth, _)| *parent_depth >= depth) {
             self.0.pop();

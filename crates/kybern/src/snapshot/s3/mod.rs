@@ -1,4 +1,4 @@
-//! Copies of snapshots in a bucket of S3 or a compatible service.
+//! Stores copies of snapshots in a bucket on S3 or a compatible service.
 
 mod signature;
 
@@ -30,11 +30,11 @@ use tokio_util::io::ReaderStream;
 
 /// Timeout for the response to a request, and for each part of a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of an upload, whose response arrives only when it is complete.
+/// Timeout for an upload. It is longer, because the response only arrives once the whole file has been sent.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Number of snapshot headers that are read concurrently.
 const CONCURRENT_READS: usize = 8;
-/// Maximum size of a list or an error message in bytes.
+/// Maximum size in bytes of an XML response: a bucket listing or an error message.
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
 /// The offered ALPN protocols.
 const PROTOCOLS: [&[u8]; 1] = [b"http/1.1"];
@@ -50,12 +50,12 @@ pub struct S3Config {
     #[serde(default = "default_region")]
     region: String,
     bucket: String,
-    /// Prefix of the snapshots' names in the bucket.
+    /// Prefix for the snapshots' keys in the bucket.
     #[serde(default)]
     folder: String,
     access_key: String,
     secret_key: String,
-    /// File with the CAs of the service. If None, the system's CAs are trusted.
+    /// File with the CAs that verify the service's certificate. If None, the system's CAs are trusted.
     certificate_authority: Option<PathBuf>,
 }
 
@@ -104,7 +104,7 @@ pub struct Bucket {
 /// A request to the service.
 struct S3Request<'a> {
     method: Method,
-    /// The object, or empty for the bucket.
+    /// The object's key, or empty for a request to the bucket itself.
     key: &'a str,
     /// The encoded parameters in alphabetical order.
     query: &'a str,
@@ -144,11 +144,11 @@ impl Bucket {
         Ok(Self { config, host, client })
     }
 
-    /// Uploads a snapshot under the name of its file.
+    /// Uploads a snapshot file under its file name.
     ///
     /// # Errors
-    /// Fails if the file cannot be read, if the bucket has another cluster's snapshot of this name, or if the service
-    /// returns an error.
+    /// Fails if the file cannot be read, if the bucket already has a snapshot with this name from another cluster, or
+    /// if the service returns an error.
     pub async fn upload(&self, file: &Path) -> Result<()> {
         let error_context = || format!("cannot upload {}", file.display());
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -227,7 +227,7 @@ impl Bucket {
         let key = self.key(name);
         let request = S3Request { first_bytes: Some(MAX_START), ..S3Request::new(Method::GET, &key, "") };
         let (mut body, mut start) = (self.request(request).await?.into_body(), Vec::new());
-        // The service may ignore the `Range` header.
+        // Stop after `MAX_START` bytes, because the service may ignore the `Range` header and send the whole file.
         while start.len() < MAX_START
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
         {
@@ -238,7 +238,7 @@ impl Bucket {
         Ok(SnapshotFile::from_reader(Cursor::new(start))?.header().clone())
     }
 
-    /// Deletes all but the newest snapshots, see [`outdated`]. Returns the deleted names.
+    /// Deletes all but the newest snapshots (see [`outdated`]). Returns the names of the deleted snapshots.
     ///
     /// # Errors
     /// Fails if the service returns an error.
@@ -301,7 +301,7 @@ impl Bucket {
     }
 }
 
-/// Returns an error with the code and the message of the service.
+/// Returns an error with the code and message from the service's response.
 fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
     let text = |name| xml_elements(document, name).first().map(|text| unescape(text).replace(char::is_control, ""));
     let reason: Vec<String> = [text("Code"), text("Message")].into_iter().flatten().collect();

@@ -1,4 +1,4 @@
-//! Signatures of requests to S3: AWS Signature Version 4.
+//! Signs requests to S3 with AWS Signature Version 4.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac;
@@ -16,7 +16,8 @@ pub(super) struct Credentials<'a> {
     pub(super) region: &'a str,
 }
 
-/// The signed parts of a request. Path and query are encoded as they are sent, the parameters in alphabetical order.
+/// The signed parts of a request. The path and query are encoded exactly as they are sent, with the query parameters in
+/// alphabetical order.
 pub(super) struct SignedRequest<'a> {
     pub(super) method: &'a str,
     pub(super) host: &'a str,
@@ -24,7 +25,7 @@ pub(super) struct SignedRequest<'a> {
     pub(super) query: &'a str,
     /// SHA-256 of the body, or [`UNSIGNED_PAYLOAD`].
     pub(super) payload: &'a str,
-    /// The time as in `x-amz-date`, `20130524T000000Z`.
+    /// The time in the format of `x-amz-date`, such as `20130524T000000Z`.
     pub(super) time: &'a str,
 }
 
@@ -53,7 +54,7 @@ fn sign(key: &[u8], text: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The example "GET Bucket (List Objects)" of the S3 API reference.
+    /// The "GET Bucket (List Objects)" example from the S3 API reference.
     #[test]
     fn a_snapshot_request_is_signed_as_in_the_reference() {
         let credentials = Credentials {
