@@ -1,6 +1,6 @@
 //! The API behind `kybern server list` and `kybern server remove`: its message types and its handler.
 
-use super::store_member::{API, LEVEL, VERSION};
+use super::store_member::{API, LEVEL_KEY, VERSION};
 use bytes::Bytes;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
@@ -84,7 +84,7 @@ impl ServerEntry {
             name: name_of(&member),
             api: metadata(API),
             version: metadata(VERSION),
-            level: metadata(LEVEL).parse().unwrap_or(1),
+            level: metadata(LEVEL_KEY).parse().unwrap_or(1),
             address: member.member.peer,
             role: role.to_owned(),
             disk: disk.to_owned(),

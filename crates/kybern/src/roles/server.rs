@@ -99,8 +99,8 @@ async fn serve(
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     let api_task = server.serve_api(listener, clients, &stop)?;
-    // A server that was recovered or restored has no peers to join either. But its `--token` is the one that it once
-    // joined with, which must not be stored as a token of the first server.
+    // After `kybern server recover`, a server has no peers to join either. But its `--token` is the one that it once
+    // joined with, so it must not store that token as if it were creating the cluster.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {

@@ -34,7 +34,7 @@ pub(super) const API: &str = "api";
 pub(super) const VERSION: &str = "version";
 
 /// Metadata key for the highest feature level that a member supports.
-pub(super) const LEVEL: &str = "level";
+pub(super) const LEVEL_KEY: &str = "level";
 
 /// The parts that a server and a witness have in common: the cluster's keys, and a member of the store.
 pub(super) struct StoreMember {
@@ -207,7 +207,7 @@ fn store_config(
     let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
     advertise.meta.insert("name".to_owned(), config.name.clone());
     advertise.meta.insert(VERSION.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
-    advertise.meta.insert(LEVEL.to_owned(), level::LEVEL.to_string());
+    advertise.meta.insert(LEVEL_KEY.to_owned(), level::LEVEL.to_string());
     let log = if config.is_witness {
         advertise = advertise.into_witness();
         node::LogLimits::for_witness(kybern_raftstore::disk_usage(&config.data_dir)?)

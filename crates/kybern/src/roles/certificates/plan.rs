@@ -138,7 +138,7 @@ mod tests {
             let keys = ClusterKeys::create(at(0)).unwrap();
             Self { keys, state, nodes: vec![("n1".into(), 0), ("n2".into(), 0)], now: at(0) }
         }
-        fn planned_step(&self) -> RotationStep {
+        fn plan(&self) -> RotationStep {
             let servers = ["s1".to_owned(), "s2".to_owned()];
             let input = PlanInput {
                 now: self.now,
@@ -150,7 +150,7 @@ mod tests {
             next_step(&input)
         }
         fn expect_and_apply(&mut self, expected: &RotationStep) {
-            let step = self.planned_step();
+            let step = self.plan();
             assert_eq!(step, *expected);
             match &step {
                 RotationStep::Publish => {
@@ -164,7 +164,7 @@ mod tests {
         fn install_on_servers(&mut self) {
             for server in ["s1", "s2"] {
                 assert!(
-                    matches!(self.planned_step(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
+                    matches!(self.plan(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
                 );
                 self.state.servers.insert(server.into(), self.keys.rotation.generation);
             }
@@ -177,7 +177,7 @@ mod tests {
             for i in [1, 0] {
                 let name = self.nodes[i].0.clone();
                 assert!(
-                    matches!(self.planned_step(), RotationStep::Wait(text) if text.contains("nodes") && text.contains(&name))
+                    matches!(self.plan(), RotationStep::Wait(text) if text.contains("nodes") && text.contains(&name))
                 );
                 self.nodes[i].1 = generation;
             }
@@ -188,7 +188,7 @@ mod tests {
     fn cas_are_replaced_in_three_steps_on_all_servers_and_nodes() {
         let mut cluster = FakeCluster::new();
         cluster.expect_and_apply(&RotationStep::Publish);
-        assert_eq!(cluster.planned_step(), RotationStep::Idle(cluster.keys.renew_at()));
+        assert_eq!(cluster.plan(), RotationStep::Idle(cluster.keys.renew_at()));
         cluster.state.request = "authorities/a/60".into();
         let original_ca = cluster.keys.server_ca.fingerprint();
         cluster.expect_and_apply(&RotationStep::Start("authorities/a/60".parse().unwrap()));
@@ -197,18 +197,18 @@ mod tests {
             (RotationPhase::Announced, original_ca.clone())
         );
         cluster.install_everywhere();
-        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(60)));
+        assert_eq!(cluster.plan(), RotationStep::Pause(at(60)));
         cluster.now = at(60);
         cluster.expect_and_apply(&RotationStep::Switch);
         assert_ne!(cluster.keys.server_ca.fingerprint(), original_ca);
         cluster.install_everywhere();
-        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.plan(), RotationStep::Pause(at(120)));
         cluster.now = at(121);
         cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_everywhere();
         cluster.expect_and_apply(&RotationStep::Finish);
         assert_eq!(cluster.keys.phase(), RotationPhase::Idle);
-        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
         cluster.install_everywhere();
         cluster.expect_and_apply(&RotationStep::Finish);
-        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
     }
 
     #[test]
@@ -233,19 +233,19 @@ mod tests {
         cluster.now = at(60);
         cluster.expect_and_apply(&RotationStep::Switch);
         cluster.install_on_servers();
-        assert_eq!(cluster.planned_step(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.plan(), RotationStep::Pause(at(120)));
         cluster.now = at(120);
         cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_on_servers();
         cluster.expect_and_apply(&RotationStep::Finish);
-        assert!(matches!(cluster.planned_step(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
     }
 
     #[test]
     fn a_stopped_server_blocks_the_rotation_and_a_removed_one_does_not() {
         let mut cluster = FakeCluster::new();
         cluster.state.servers.remove("s2");
-        assert!(matches!(cluster.planned_step(), RotationStep::Wait(text) if text.ends_with("s2")));
+        assert!(matches!(cluster.plan(), RotationStep::Wait(text) if text.ends_with("s2")));
         let servers = ["s1".to_owned()];
         let input =
             PlanInput { now: cluster.now, keys: &cluster.keys, state: &cluster.state, servers: &servers, nodes: None };
@@ -257,9 +257,9 @@ mod tests {
         let mut cluster = FakeCluster::new();
         cluster.expect_and_apply(&RotationStep::Publish);
         cluster.now = cluster.keys.renew_at() - SignedDuration::from_secs(1);
-        assert_eq!(cluster.planned_step(), RotationStep::Idle(cluster.keys.renew_at()));
+        assert_eq!(cluster.plan(), RotationStep::Idle(cluster.keys.renew_at()));
         cluster.now = cluster.keys.renew_at();
-        assert_eq!(cluster.planned_step(), RotationStep::RequestRenewal);
+        assert_eq!(cluster.plan(), RotationStep::RequestRenewal);
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         let mut cluster = FakeCluster::new();
         cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "everything".into();
-        assert_eq!(cluster.planned_step(), RotationStep::Finish);
+        assert_eq!(cluster.plan(), RotationStep::Finish);
         cluster.state.request = "leaves/b".into();
         let step_without_node_watch = |cluster: &FakeCluster| {
             let servers = ["s1".to_owned(), "s2".to_owned()];

@@ -82,12 +82,19 @@ impl FromStr for RotationRequest {
 pub(crate) struct RotationState {
     /// The generation (sequence number) of the published set of keys. None until the first set is published.
     pub(crate) generation: Option<u64>,
+    /// The generation in which leaf certificates were last invalidated. Nodes must replace older certificates.
     pub(crate) leaves: u64,
+    /// The CAs that the nodes must trust, as PEM.
     pub(crate) ca: String,
+    /// When the current step was published.
     pub(crate) since: Option<Timestamp>,
+    /// The latest request.
     pub(crate) request: String,
+    /// The last completed request.
     pub(crate) done: String,
+    /// What the current step is waiting for, as a message to users.
     pub(crate) status: String,
+    /// The generation that each server has installed, by server name.
     pub(crate) servers: BTreeMap<String, u64>,
 }
 

@@ -120,9 +120,9 @@ mod tests {
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]},
         });
         call(cluster, "POST", definitions, definition).await;
-        let condition = |condition_type: &str| {
+        let condition = |name: &str| {
             let time = "2026-01-01T00:00:00Z";
-            json!({"type": condition_type, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": time})
+            json!({"type": name, "status": "True", "reason": "Test", "message": "", "lastTransitionTime": time})
         };
         let conditions = [condition("NamesAccepted"), condition("Established")];
         let status = json!({"status": {"acceptedNames": names, "conditions": conditions}});

@@ -36,7 +36,8 @@ pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedReque
     let date = time.split('T').next().unwrap_or_default();
     let scope = format!("{date}/{region}/s3/aws4_request");
     let canonical = format!(
-        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n{SIGNED_HEADERS}\n{payload}"
+        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n\
+         {SIGNED_HEADERS}\n{payload}"
     );
     let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
