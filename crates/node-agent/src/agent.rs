@@ -120,7 +120,7 @@ impl Agent {
         let Some(startup) = cancel.run_until_cancelled(startup).await else { return Ok(()) };
         let (credential, engine) = startup?;
         let version = engine.runtime().version().await?;
-        let features = self.runtime_features(&version, &components::runtime_status(&*engine.runtime()).await?);
+        let features = self.runtime_features(&version, &components::wait_for_runtime_status(&*engine.runtime()).await?);
         let node_tls = self.new_node_tls(Some(&credential))?;
         let tls_config = {
             let node_tls = node_tls.clone();
@@ -135,7 +135,7 @@ impl Agent {
         if let Some(rewriter) = rewriter {
             tasks.spawn_once("image-rewriter", rewriter.run(tasks.cancel.clone()));
         }
-        self.rotate_certificate(credential, &api, &node_tls, &tasks);
+        self.start_certificate_tasks(credential, &api, &node_tls, &tasks);
         let components = Components {
             node_pods: self.pod_informer(&api, &tasks.cancel),
             stats: Arc::new(self.stats_provider(engine.runtime())),
@@ -152,7 +152,7 @@ impl Agent {
             mirror,
             policies,
         };
-        self.serve_node(&engine, &components, &tasks);
+        self.serve_node_requests(&engine, &components, &tasks);
         let outcome = self.run_components(engine, components, &tasks).await;
         if outcome.is_err() {
             tasks.cancel.cancel();
@@ -267,7 +267,7 @@ impl Agent {
 
     /// Keeps a reverse stream open to every server for logs, exec, attach and port-forward. Also serves the kubelet API
     /// if it is enabled.
-    fn serve_node(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
+    fn serve_node_requests(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
         let (runtime, paths) = (components.runtime.clone(), self.config.paths());
         let services = Arc::new(StreamServices {
             containers: Arc::new(RuntimeContainerLookup::new(runtime.clone(), paths, components.node_pods.clone())),
@@ -294,7 +294,7 @@ impl Agent {
     }
 
     /// Renews the certificate before it expires, and performs the node's part of a cluster CA rotation.
-    fn rotate_certificate(
+    fn start_certificate_tasks(
         &self,
         credential: Credential,
         api: &ApiConnection,
@@ -304,8 +304,8 @@ impl Agent {
         let transport: Arc<dyn Transport> = Arc::new(api.clone());
         let on_renewed = {
             let (api, node_tls) = (api.clone(), node_tls.clone());
-            move |c: &Credential| {
-                node_tls.set_credential(c)?;
+            move |renewed: &Credential| {
+                node_tls.set_credential(renewed)?;
                 api.reconnect();
                 Ok(())
             }

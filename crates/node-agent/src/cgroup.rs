@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-const MOUNT: &str = "/sys/fs/cgroup";
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 /// The scheduling period of CPU quotas, in microseconds.
 pub const CPU_PERIOD: i64 = 100_000;
 /// The smallest quota that the kernel accepts, in microseconds.
@@ -103,7 +103,7 @@ pub fn cpu_quota(milli: i64) -> i64 {
 
 /// Returns true if this process can create cgroups.
 pub fn is_writable() -> bool {
-    hierarchies(Path::new(MOUNT)).first().is_some_and(|h| can_create_cgroups(&h.path))
+    hierarchies(Path::new(CGROUP_MOUNT)).first().is_some_and(|h| can_create_cgroups(&h.path))
 }
 
 fn can_create_cgroups(hierarchy: &Path) -> bool {
@@ -147,7 +147,7 @@ pub struct Cgroups {
 impl Cgroups {
     /// Returns the tree below `root` (`/kybern/n1`) in every mounted hierarchy.
     pub fn new(root: &str) -> Self {
-        Self::with_mount(Path::new(MOUNT), root)
+        Self::with_mount(Path::new(CGROUP_MOUNT), root)
     }
     /// Like `new`, but looks for the hierarchies in `mount` instead of `/sys/fs/cgroup`.
     pub(crate) fn with_mount(mount: &Path, root: &str) -> Self {
@@ -265,15 +265,15 @@ impl Cgroups {
         self.read_bytes(cgroup, "memory.current", "memory.usage_in_bytes")
     }
 
-    /// Reads a byte count from a cgroup's file, which is named `v2` or `v1` depending on the cgroup version.
-    fn read_bytes(&self, cgroup: &str, v2: &str, v1: &str) -> Option<i64> {
-        self.read(cgroup, v2, v1)?.trim().parse().ok()
+    /// Reads a byte count from a cgroup's file, which is named `v2_file` or `v1_file` depending on the cgroup version.
+    fn read_bytes(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<i64> {
+        self.read(cgroup, v2_file, v1_file)?.trim().parse().ok()
     }
 
-    /// Reads a cgroup's file, which is named `v2` or `v1` depending on the cgroup version.
-    pub(crate) fn read(&self, cgroup: &str, v2: &str, v1: &str) -> Option<String> {
+    /// Reads a cgroup's file, which is named `v2_file` or `v1_file` depending on the cgroup version.
+    pub(crate) fn read(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<String> {
         self.hierarchies.iter().find_map(|hierarchy| {
-            let file = if hierarchy.controller.is_empty() { v2 } else { v1 };
+            let file = if hierarchy.controller.is_empty() { v2_file } else { v1_file };
             std::fs::read_to_string(cgroup_dir(&hierarchy.path, cgroup).join(file)).ok()
         })
     }
@@ -373,9 +373,9 @@ fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
     if has("memory") {
         create_dir(path)?;
         // A parent's accounting must include its children.
-        let hierarchy = path.join("memory.use_hierarchy");
-        if std::fs::read_to_string(&hierarchy).is_ok_and(|v| v.trim() == "0") {
-            write(hierarchy, 1)?;
+        let use_hierarchy_file = path.join("memory.use_hierarchy");
+        if std::fs::read_to_string(&use_hierarchy_file).is_ok_and(|v| v.trim() == "0") {
+            write(use_hierarchy_file, 1)?;
         }
         if let Some(memory) = limits.memory {
             write(path.join("memory.limit_in_bytes"), memory)?;
@@ -476,8 +476,8 @@ mod tests {
         let pod = cgroups.pod_cgroup(QosClass::Burstable, "u1");
         assert_eq!(pod, "/kybern/n1/kubepods/burstable/podu1");
         assert!(cgroups.has_hugetlb());
-        let huge = [("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)].into();
-        let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), huge_pages: huge };
+        let huge_pages = [("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)].into();
+        let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), huge_pages };
         cgroups.ensure(&pod, &limits).unwrap();
         let read = |p: &str| std::fs::read_to_string(mount.path().join(p)).unwrap();
         assert_eq!(read("cpu/kybern/n1/kubepods/burstable/podu1/cpu.cfs_quota_us"), "50000");
@@ -509,8 +509,8 @@ mod tests {
         std::fs::write(&control, "cpu memory hugetlb pids\n").unwrap();
         let cgroups = Cgroups::with_mount(mount.path(), "x");
         assert!(cgroups.has_hugetlb());
-        let huge = [("2MB".to_owned(), 4 << 20)].into();
-        cgroups.ensure("/x/p", &Limits { huge_pages: huge, ..Limits::default() }).unwrap();
+        let huge_pages = [("2MB".to_owned(), 4 << 20)].into();
+        cgroups.ensure("/x/p", &Limits { huge_pages, ..Limits::default() }).unwrap();
         assert_eq!(std::fs::read_to_string(mount.path().join("x/p/hugetlb.2MB.max")).unwrap(), "4194304");
     }
 
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn supported_limits_are_read_from_a_cgroups_files() {
+    fn supported_memory_settings_are_detected_from_the_cgroup_files() {
         let mount = tempfile::tempdir().unwrap();
         std::fs::write(mount.path().join("cgroup.controllers"), "memory\n").unwrap();
         let cgroups = Cgroups::with_mount(mount.path(), "x");

@@ -247,7 +247,7 @@ mod tests {
     fn only_pods_that_may_run_twice_are_checkpointed() {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(dir.path());
-        let checkpoint = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
+        let is_checkpointed = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
             let (eligible, typed_pod) = pod(|_| {});
             store.save(&eligible, &typed_pod, &[], BTreeMap::new()).unwrap();
             let (object, typed_pod) = pod(change);
@@ -263,17 +263,23 @@ mod tests {
                 p["metadata"]["ownerReferences"] = json!([owner]);
             }
         };
-        let none = BTreeMap::new;
-        assert!(checkpoint(&owner("ReplicaSet"), none()) && !checkpoint(&owner("StatefulSet"), none()));
-        assert!(!checkpoint(&|p| p["status"]["phase"] = "Succeeded".into(), none()));
-        assert!(!checkpoint(&|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(), none()));
+        let no_volumes = BTreeMap::new;
+        assert!(is_checkpointed(&owner("ReplicaSet"), none()) && !is_checkpointed(&owner("StatefulSet"), none()));
+        assert!(!is_checkpointed(&|p| p["status"]["phase"] = "Succeeded".into(), none()));
+        assert!(!is_checkpointed(&|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(), none()));
         assert!(
-            checkpoint(&claim, volume(&["ReadWriteMany"]))
-                && checkpoint(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
+            is_checkpointed(&claim, volume(&["ReadWriteMany"]))
+                && is_checkpointed(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
         );
-        assert!(!checkpoint(&claim, volume(&["ReadWriteOnce"])) && !checkpoint(&claim, volume(&["ReadWriteOncePod"])));
-        assert!(!checkpoint(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"])) && !checkpoint(&claim, volume(&[])));
-        assert!(!checkpoint(&claim, none()), "an unknown volume");
+        assert!(
+            !is_checkpointed(&claim, volume(&["ReadWriteOnce"]))
+                && !is_checkpointed(&claim, volume(&["ReadWriteOncePod"]))
+        );
+        assert!(
+            !is_checkpointed(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"]))
+                && !is_checkpointed(&claim, volume(&[]))
+        );
+        assert!(!is_checkpointed(&claim, none()), "an unknown volume");
     }
 
     #[test]

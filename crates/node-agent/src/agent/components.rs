@@ -53,9 +53,9 @@ const EVENT_QUEUE_SIZE: usize = 256;
 const COMMAND_QUEUE_SIZE: usize = 16;
 
 /// How long to wait for the runtime to load its containers after it has started.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
+const RUNTIME_STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between requests for the runtime's status.
-const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+const RUNTIME_STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that the components share once the node's network has started.
 struct NodeState {
@@ -119,7 +119,7 @@ impl Agent {
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = self.cgroups(&*components.runtime).await;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);
-        let (resources, handlers) = self.start_resource_managers(&mut components, commands.clone(), tasks);
+        let (resources, plugin_handlers) = self.start_resource_managers(&mut components, commands.clone(), tasks);
         let node = NodeState {
             informers,
             writer: Writer::new(transport, "kubelet", 0),
@@ -132,16 +132,17 @@ impl Agent {
         };
         let (container_events, container_event_receiver) = mpsc::channel(EVENT_QUEUE_SIZE);
         let runtime_events = RuntimeEvents { container_events, images_changed: Arc::default() };
-        let object = self.publish_node(&components, &node, &runtime_events, tasks);
-        self.watch_node(&node, &object, tasks);
-        components.csi.report_to_api(&object.nodes);
-        self.register_plugins(&components, handlers, node.managers.commands.clone(), tasks);
+        let node_object = self.publish_node(&components, &node, &runtime_events, tasks);
+        self.watch_node(&node, &node_object, tasks);
+        components.csi.report_to_api(&node_object.nodes);
+        self.start_plugin_manager(&components, plugin_handlers, node.managers.commands.clone(), tasks);
         self.serve_ingress(&components, &node, tasks);
-        self.serve_images(&engine, &mut components, &object.nodes, &runtime_events, tasks);
+        self.serve_images(&engine, &mut components, &node_object.nodes, &runtime_events, tasks);
         tasks.spawn_once("container-runtime", engine.supervise(runtime_events, cancel.clone()));
-        let context = self.pod_context(components, &node, object, cancel);
-        let sources = StaticPodSource::new(&self.config.static_pod_path, &self.config.name, self.clock.clone());
-        let static_pods = sources.start(cancel.clone());
+        let context = self.pod_context(components, &node, node_object, cancel);
+        let static_pod_source =
+            StaticPodSource::new(&self.config.static_pod_path, &self.config.name, self.clock.clone());
+        let static_pods = static_pod_source.start(cancel.clone());
         let workers = PodWorkers::new(Arc::new(context));
         tasks.spawn_once(
             "pod-workers",
@@ -267,9 +268,9 @@ impl Agent {
             warning: node.warning(),
         };
         let (uid_sender, uid) = watch::channel(None);
-        let leases = (node.writer.clone(), self.config.name.clone(), self.clock.clone());
-        tasks.spawn("node-status", (status, leases, uid_sender), |(status, leases, uid_sender), cancel| {
-            register_and_report(status, leases, uid_sender, cancel)
+        let lease_args = (node.writer.clone(), self.config.name.clone(), self.clock.clone());
+        tasks.spawn("node-status", (status, lease_args, uid_sender), |(status, lease_args, uid_sender), cancel| {
+            register_and_report(status, lease_args, uid_sender, cancel)
         });
         let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
         let events = EventRecorder::start(node.writer.clone(), &self.config.name, self.clock.clone(), self.ids.clone());
@@ -277,13 +278,13 @@ impl Agent {
     }
 
     /// Watches the Node object to remove the local volumes that it lists for removal, and to record node events.
-    fn watch_node(&self, node: &NodeState, object: &NodeObject, tasks: &AgentTasks) {
-        let (nodes, name) = (&object.nodes, self.config.name.clone());
+    fn watch_node(&self, node: &NodeState, node_object: &NodeObject, tasks: &AgentTasks) {
+        let (nodes, name) = (&node_object.nodes, self.config.name.clone());
         let state = (nodes.clone(), node.writer.clone(), self.config.paths(), name.clone());
         tasks.spawn("local-volumes", state, |(nodes, writer, paths, name), cancel| async move {
             cancel.run_until_cancelled(local::reclaim_volumes(nodes, writer, paths, name)).await;
         });
-        let state = (nodes.clone(), name.clone(), object.events.clone());
+        let state = (nodes.clone(), name.clone(), node_object.events.clone());
         tasks.spawn("node-events", state, |(nodes, name, recorder), cancel| async move {
             cancel.run_until_cancelled(events::record_node_events(nodes, name, recorder)).await;
         });
@@ -291,12 +292,12 @@ impl Agent {
             tracing::warn!("{warning}");
             // The kubelet's events about its node use the node's name as the uid.
             let subject = InvolvedObject { kind: "Node", uid: name.clone(), name, ..InvolvedObject::default() };
-            object.events.warn(&subject, "MissingMemoryController", warning.into());
+            node_object.events.warn(&subject, "MissingMemoryController", warning.into());
         }
     }
 
     /// Starts the plugin manager, which registers CSI drivers and other plugins. Each plugin type has a handler.
-    fn register_plugins(
+    fn start_plugin_manager(
         &self,
         components: &Components,
         mut handlers: Vec<Arc<dyn PluginHandler>>,
@@ -352,7 +353,7 @@ impl Agent {
         &self,
         components: Components,
         node: &NodeState,
-        object: NodeObject,
+        node_object: NodeObject,
         cancel: &CancellationToken,
     ) -> PodContext {
         let has_hugetlb = node.cgroups.has_hugetlb();
@@ -368,7 +369,7 @@ impl Agent {
             checkpoints,
             tokens: TokenManager::new(node.writer.clone()),
             csi: components.csi,
-            events: object.events,
+            events: node_object.events,
             writer: node.writer.clone(),
             status_writer: Writer::new(Arc::new(components.api.fail_fast()), "kubelet", 0),
             runtime: components.runtime,
@@ -379,7 +380,7 @@ impl Agent {
             node_pods: components.node_pods,
             capacity: node.capacity.clone(),
             allocatable: node.allocatable.clone(),
-            nodes: object.nodes,
+            nodes: node_object.nodes,
             huge_page_sizes: node.capacity.huge_pages.keys().copied().filter(|_| has_hugetlb).collect(),
             commands: node.managers.commands.clone(),
             admitted_pods: Default::default(),
@@ -391,7 +392,7 @@ impl Agent {
             network_ready: node.network_ready.clone(),
             shutting_down: node.managers.shutting_down.clone(),
             pressures: node.managers.pressures.clone(),
-            node_uid: object.uid,
+            node_uid: node_object.uid,
             mirror_pods: Default::default(),
             start_permits: pods::start_permits(),
             sandbox_creations: Default::default(),
@@ -404,12 +405,14 @@ impl Agent {
 /// Returns the runtime's status as soon as it has loaded its containers.
 ///
 /// # Errors
-/// When the runtime returns an error, or is still unavailable after `STATUS_TIMEOUT`.
-pub(super) async fn runtime_status(runtime: &dyn Runtime) -> Result<StatusResponse> {
-    let deadline = Instant::now() + STATUS_TIMEOUT;
+/// When the runtime returns an error, or is still unavailable after `RUNTIME_STATUS_TIMEOUT`.
+pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<StatusResponse> {
+    let deadline = Instant::now() + RUNTIME_STATUS_TIMEOUT;
     loop {
         match runtime.status().await {
-            Err(e) if e.is_unavailable() && Instant::now() < deadline => tokio::time::sleep(STATUS_INTERVAL).await,
+            Err(e) if e.is_unavailable() && Instant::now() < deadline => {
+                tokio::time::sleep(RUNTIME_STATUS_INTERVAL).await
+            }
             status => return status,
         }
     }

@@ -49,10 +49,10 @@ impl Agent {
         commands: mpsc::Sender<Command>,
         tasks: &AgentTasks,
     ) -> (Arc<ResourceManagers>, Vec<Arc<dyn PluginHandler>>) {
-        let (paths, pods) = (self.config.paths(), PodNotifier::new(commands));
+        let (paths, notifier) = (self.config.paths(), PodNotifier::new(commands));
         let api: Arc<dyn Transport> = Arc::new(components.api.clone());
-        let claims = ClaimManager::new(api, &self.config.name, StateFile::new(&paths.claim_state()), pods.clone());
-        let devices = DeviceManager::new(paths.clone(), StateFile::new(&paths.device_state()), pods);
+        let claims = ClaimManager::new(api, &self.config.name, StateFile::new(&paths.claim_state()), notifier.clone());
+        let devices = DeviceManager::new(paths.clone(), StateFile::new(&paths.device_state()), notifier);
         let (claims, devices) = (Arc::new(claims), Arc::new(devices));
         let policies = std::mem::take(&mut components.policies);
         let file = StateFile::new(&paths.resource_state());

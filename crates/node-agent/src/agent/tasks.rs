@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_panic_of_a_task_that_cannot_restart_stops_the_agent() {
+    async fn a_panic_in_a_task_that_cannot_restart_stops_the_agent() {
         let tasks = AgentTasks::new(CancellationToken::new());
         tasks.spawn("test-always-panics", (), |(), _| async { panic!("injected") });
         tasks.spawn_once("test-once", async { panic!("injected") });

@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 pub type ConnectFn = Arc<dyn Fn(&str) -> Option<Channel> + Send + Sync>;
 
 /// The time limit for the TCP and TLS handshakes.
-const CONNECT_DEADLINE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The HTTP/2 keep-alive interval and timeout. A server that disappears without closing the connection is detected
 /// after about twice this time.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ pub(super) fn endpoint(address: &str) -> Option<Endpoint> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
     Some(
         endpoint
-            .connect_timeout(CONNECT_DEADLINE)
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)

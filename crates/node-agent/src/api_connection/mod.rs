@@ -37,11 +37,11 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
 /// The time limit of a call, including the wait for a connected server.
-const CALL_DEADLINE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of attempts for a read. A read is retried when the connection to the server is lost.
 const READ_ATTEMPTS: u32 = 4;
 /// The maximum size of a response in bytes. The largest responses are pages of a list.
-const MAX_MESSAGE: usize = 64 << 20;
+const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 /// The servers and credentials of a connection.
 #[derive(Clone)]
@@ -137,19 +137,19 @@ impl ApiConnection {
         let Some(ip) = server_ip(address) else { return };
         self.state.unreachable.send_if_modified(|unreachable| {
             // The stream to a removed server may still report its failure.
-            if reachable { unreachable.remove(&ip) } else { self.is_server(ip) && unreachable.insert(ip) }
+            if reachable { unreachable.remove(&ip) } else { self.is_known_server(ip) && unreachable.insert(ip) }
         });
     }
     /// Drops the servers that have left the cluster from the unreachable servers. Their addresses may be reused.
     pub(crate) fn forget_removed_servers(&self) {
         self.state.unreachable.send_if_modified(|unreachable| {
             let count = unreachable.len();
-            unreachable.retain(|ip| self.is_server(*ip));
+            unreachable.retain(|ip| self.is_known_server(*ip));
             unreachable.len() != count
         });
     }
 
-    fn is_server(&self, ip: IpAddr) -> bool {
+    fn is_known_server(&self, ip: IpAddr) -> bool {
         let servers = self.servers().borrow().clone();
         servers.iter().any(|address| server_ip(address) == Some(ip))
     }
@@ -161,12 +161,12 @@ impl ApiConnection {
     pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<Bytes, Status> {
         let request = CallRequest { method: method.into(), path: path.into(), content_type: content_type.into(), body };
         let attempts = if method == "GET" { READ_ATTEMPTS } else { 1 };
-        let mut last_disconnect = None;
+        let mut last_disconnect_token = None;
         let call_with_retries = async {
             let mut last_error = Status::new(Reason::ServiceUnavailable, "no server is connected");
             for _ in 0..attempts {
                 let server = wait_for_server(&mut self.state.current.subscribe()).await;
-                let disconnect = last_disconnect.insert(server.disconnect);
+                let disconnect = last_disconnect_token.insert(server.disconnect);
                 match self.state.call(server.channel, request.clone()).await {
                     Err(e) if e.details().is_empty() => last_error = transport_error(&e),
                     Err(e) => return Err(grpc_error(&e)),
@@ -182,9 +182,9 @@ impl ApiConnection {
             }
             Err(last_error)
         };
-        let result = tokio::time::timeout(CALL_DEADLINE, call_with_retries).await;
+        let result = tokio::time::timeout(CALL_TIMEOUT, call_with_retries).await;
         result.unwrap_or_else(|_| {
-            if let Some(disconnect) = last_disconnect {
+            if let Some(disconnect) = last_disconnect_token {
                 disconnect.cancel();
             }
             Err(Status::new(Reason::Timeout, "no server responded in time"))
@@ -194,7 +194,7 @@ impl ApiConnection {
 
 impl ConnectionState {
     fn client(&self, channel: Channel) -> NodeClient<Channel> {
-        NodeClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
+        NodeClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE)
     }
 
     fn request<T>(&self, message: T) -> tonic::Request<T> {

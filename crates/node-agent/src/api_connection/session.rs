@@ -10,7 +10,7 @@ use tonic::transport::Channel;
 /// The time limit for a server to start the feed, the stream that carries all of the node's watches.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and maximum delay after all servers have failed.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl ApiConnection {
     /// Keeps a server connected until cancelled.
@@ -25,14 +25,14 @@ impl ApiConnection {
 
 impl ConnectionState {
     async fn run_sessions(&self) {
-        let (mut attempt, mut failures, mut backoff) = (0, 0, BACKOFF.0);
+        let (mut attempt, mut failures, mut backoff) = (0, 0, BACKOFF_RANGE.0);
         loop {
             if let Some(address) = self.servers.for_attempt(attempt)
                 && let Some(channel) = (self.connect)(&address)
             {
                 match self.run_session(channel, &address).await {
                     // The session had been established, so the next server is tried immediately.
-                    Ok(()) => (failures, backoff) = (0, BACKOFF.0),
+                    Ok(()) => (failures, backoff) = (0, BACKOFF_RANGE.0),
                     Err(status) => {
                         tracing::debug!(address, %status, "cannot connect to the server");
                         failures += 1;
@@ -44,7 +44,7 @@ impl ConnectionState {
             attempt += 1;
             if failures >= self.servers.count() {
                 tokio::time::sleep(backoff).await;
-                (failures, backoff) = (0, (backoff * 2).min(BACKOFF.1));
+                (failures, backoff) = (0, (backoff * 2).min(BACKOFF_RANGE.1));
             }
         }
     }

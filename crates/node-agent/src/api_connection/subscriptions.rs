@@ -108,7 +108,7 @@ impl Subscription {
     /// # Errors
     /// Returns the error that ends the watch.
     fn handle_event(&mut self, event: FeedEvent) -> Result<(), Status> {
-        let kind = match event.r#type() {
+        let event_type = match event.r#type() {
             Type::Added => EventType::Added,
             Type::Modified => EventType::Modified,
             Type::Deleted => EventType::Deleted,
@@ -132,7 +132,7 @@ impl Subscription {
         if self.synced {
             self.subscribe.resource_version = event.revision;
         }
-        self.events.send(Ok(WatchEvent::Object(kind, object))).ok();
+        self.events.send(Ok(WatchEvent::Object(event_type, object))).ok();
         Ok(())
     }
 }

@@ -117,7 +117,7 @@ async fn serve(server: FakeServer) -> (String, Process) {
     (address.await.expect("bound"), Process(Some(runtime)))
 }
 
-fn fake(name: &'static str, peers: &Arc<Mutex<Vec<String>>>) -> FakeServer {
+fn fake_server(name: &'static str, peers: &Arc<Mutex<Vec<String>>>) -> FakeServer {
     FakeServer { name, peers: peers.clone(), subscriptions: Arc::default() }
 }
 
@@ -153,7 +153,7 @@ async fn next(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> (St
 async fn a_watch_continues_on_the_next_server() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
-    let (one, two) = (fake("one", &peers), fake("two", &peers));
+    let (one, two) = (fake_server("one", &peers), fake_server("two", &peers));
     let ((first, process), (second, _process)) = (serve(one).await, serve(two.clone()).await);
     // Only the first server is configured. It reports the second.
     peers.lock().extend([first.clone(), second]);
@@ -172,7 +172,8 @@ async fn a_watch_continues_on_the_next_server() {
 async fn connection_fails_over_when_the_server_has_no_quorum() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
-    let ((first, _one), (second, _two)) = (serve(fake("one", &peers)).await, serve(fake("two", &peers)).await);
+    let ((first, _one), (second, _two)) =
+        (serve(fake_server("one", &peers)).await, serve(fake_server("two", &peers)).await);
     let (connection, _running) = start_connection(vec![first, second], &dir, None);
     let mut watch = connection.watch(&Resource::new("", "v1", "pods"), &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
@@ -189,7 +190,7 @@ async fn connection_fails_over_when_the_server_has_no_quorum() {
 #[tokio::test]
 async fn watches_and_calls_continue_on_a_new_connection() {
     let dir = tempfile::tempdir().expect("dir");
-    let server = fake("one", &Arc::default());
+    let server = fake_server("one", &Arc::default());
     let (address, _process) = serve(server.clone()).await;
     let (connection, _running) = start_connection(vec![address], &dir, Some("abc.def"));
     let pods = Resource::new("", "v1", "pods");
@@ -221,7 +222,7 @@ async fn fail_fast_write_fails_immediately_without_a_server() {
     };
     assert_eq!(write(&disconnected).await.expect_err("no server").reason, Reason::ServiceUnavailable);
 
-    let (address, _process) = serve(fake("one", &Arc::default())).await;
+    let (address, _process) = serve(fake_server("one", &Arc::default())).await;
     let (connected, _running) = start_connection(vec![address], &dir, None);
     connected.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     write(&connected).await.expect("written");
@@ -230,8 +231,8 @@ async fn fail_fast_write_fails_immediately_without_a_server() {
 #[tokio::test]
 async fn an_expired_watch_returns_the_error_and_ends() {
     let dir = tempfile::tempdir().expect("dir");
-    let server = fake("one", &Arc::default());
-    let (address, _task) = serve(server.clone()).await;
+    let server = fake_server("one", &Arc::default());
+    let (address, _process) = serve(server.clone()).await;
     let (connection, _running) = start_connection(vec![address], &dir, None);
     let mut watch =
         connection.watch(&Resource::new("", "v1", "expired"), &Selection::default(), 7).await.expect("watch");
@@ -243,7 +244,7 @@ async fn an_expired_watch_returns_the_error_and_ends() {
 #[tokio::test]
 async fn calls_send_the_token_and_return_the_status() {
     let dir = tempfile::tempdir().expect("dir");
-    let (address, _task) = serve(fake("one", &Arc::default())).await;
+    let (address, _process) = serve(fake_server("one", &Arc::default())).await;
     let (connection, _running) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
     let body = connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     assert_eq!(body, "one GET /api/v1/nodes Bearer abc.def");

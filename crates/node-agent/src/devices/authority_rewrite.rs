@@ -24,7 +24,7 @@ const PREFACE_LENGTH: usize = 24;
 /// The length of a frame without its payload.
 const FRAME_HEADER_LENGTH: usize = 9;
 /// The longest payload that the server accepts.
-const PAYLOAD_MAX: usize = 16_384;
+const MAX_PAYLOAD_LENGTH: usize = 16_384;
 /// The type of the frames that begin requests.
 const HEADERS: u8 = 1;
 /// The HEADERS flag for padding. The pad length precedes the headers.
@@ -32,7 +32,7 @@ const PADDED: u8 = 0x8;
 /// The HEADERS flag for priority fields, which precede the headers.
 const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in the HPACK static table.
-const AUTHORITY: usize = 1;
+const AUTHORITY_INDEX: usize = 1;
 
 /// How often to check whether another kubelet still uses the socket.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -130,14 +130,14 @@ impl AsyncWrite for ClientStream {
 #[derive(Debug)]
 struct AuthorityRewriter {
     /// The number of bytes to pass through unchanged before the next frame starts.
-    unchanged: usize,
+    pass_through_bytes: usize,
     /// The received part of the next frame.
     frame: Vec<u8>,
 }
 
 impl Default for AuthorityRewriter {
     fn default() -> Self {
-        Self { unchanged: PREFACE_LENGTH, frame: Vec::new() }
+        Self { pass_through_bytes: PREFACE_LENGTH, frame: Vec::new() }
     }
 }
 
@@ -145,11 +145,11 @@ impl AuthorityRewriter {
     /// Appends received bytes to `ready`. A HEADERS frame is held back until it is complete.
     fn receive(&mut self, mut received: &[u8], ready: &mut BytesMut) {
         while !received.is_empty() {
-            let needed = if self.unchanged > 0 { self.unchanged } else { self.missing_bytes() };
+            let needed = if self.pass_through_bytes > 0 { self.pass_through_bytes } else { self.missing_bytes() };
             let (next, rest) = received.split_at(needed.min(received.len()));
             received = rest;
-            if self.unchanged > 0 {
-                self.unchanged -= next.len();
+            if self.pass_through_bytes > 0 {
+                self.pass_through_bytes -= next.len();
                 ready.extend_from_slice(next);
                 continue;
             }
@@ -160,7 +160,7 @@ impl AuthorityRewriter {
             if self.is_headers_frame() {
                 replace_authority(&mut self.frame);
             } else {
-                self.unchanged = self.payload_length();
+                self.pass_through_bytes = self.payload_length();
             }
             ready.extend_from_slice(&self.frame);
             self.frame.clear();
@@ -176,7 +176,9 @@ impl AuthorityRewriter {
     /// Returns true for a HEADERS frame, which must be buffered whole. Oversized frames don't count, because the server
     /// rejects them.
     fn is_headers_frame(&self) -> bool {
-        self.frame.len() >= FRAME_HEADER_LENGTH && self.frame[3] == HEADERS && self.payload_length() <= PAYLOAD_MAX
+        self.frame.len() >= FRAME_HEADER_LENGTH
+            && self.frame[3] == HEADERS
+            && self.payload_length() <= MAX_PAYLOAD_LENGTH
     }
 
     fn payload_length(&self) -> usize {
@@ -206,7 +208,7 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
         }
         let length_offset = offset;
         let value = read_string(headers, &mut offset)?;
-        if index == AUTHORITY {
+        if index == AUTHORITY_INDEX {
             // Clear the Huffman flag, because the new value is plain text.
             headers[length_offset] &= 0x7f;
             headers[value].fill(b'a');
@@ -256,15 +258,15 @@ pub(super) mod tests {
     }
 
     /// Returns a literal header with incremental indexing whose name has this table index.
-    pub(in crate::devices) fn header(name: u8, value: &str) -> Vec<u8> {
-        [&[0x40 | name, u8::try_from(value.len()).unwrap()][..], value.as_bytes()].concat()
+    pub(in crate::devices) fn header(name_index: u8, value: &str) -> Vec<u8> {
+        [&[0x40 | name_index, u8::try_from(value.len()).unwrap()][..], value.as_bytes()].concat()
     }
 
     #[test]
     fn only_the_authority_is_replaced() {
-        let others = [vec![0x3f, 0xe1, 0x1f, 0x83], header(0, "te"), b"\x08trailers".to_vec()].concat();
+        let other_headers = [vec![0x3f, 0xe1, 0x1f, 0x83], header(0, "te"), b"\x08trailers".to_vec()].concat();
         let requests = |authority: &[u8]| {
-            let headers = [&*others, authority, &header(4, "/path")].concat();
+            let headers = [&*other_headers, authority, &header(4, "/path")].concat();
             let padded = [&[2, 0, 0, 0, 0, 9][..], &headers, &[0, 0]].concat();
             let frames = [
                 frame(4, 0, &[]),

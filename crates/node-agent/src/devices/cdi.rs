@@ -9,7 +9,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The maximum size of a specification in bytes.
-const SPEC_MAX: u64 = 4 << 20;
+const MAX_SPEC_SIZE: u64 = 4 << 20;
 
 /// A specification: the devices of one kind.
 #[derive(Debug, Default, Deserialize)]
@@ -33,14 +33,14 @@ struct SpecDevice {
 #[serde(default, rename_all = "camelCase")]
 struct SpecEdits {
     env: Vec<String>,
-    device_nodes: Vec<SpecNode>,
+    device_nodes: Vec<SpecDeviceNode>,
     mounts: Vec<SpecMount>,
     hooks: Vec<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct SpecNode {
+struct SpecDeviceNode {
     path: String,
     host_path: String,
     permissions: String,
@@ -71,7 +71,7 @@ impl SpecEdits {
             container_path: mount.container_path.clone(),
             read_only: mount.options.iter().any(|option| option == "ro"),
         };
-        let node = |node: &SpecNode| DeviceFile {
+        let node = |node: &SpecDeviceNode| DeviceFile {
             host_path: or_default(&node.host_path, &node.path),
             container_path: node.path.clone(),
             permissions: or_default(&node.permissions, "rwm"),
@@ -120,7 +120,7 @@ fn read_specs(dir: &Path) -> Vec<Spec> {
     files.sort();
     let read = |path: &PathBuf| {
         let mut text = String::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(SPEC_MAX).read_to_string(&mut text));
+        let read = std::fs::File::open(path).and_then(|file| file.take(MAX_SPEC_SIZE).read_to_string(&mut text));
         let spec = read.map_err(|e| e.to_string()).and_then(|_| parse(&text));
         spec.inspect_err(|error| tracing::warn!(file = %path.display(), error, "cannot read a CDI specification")).ok()
     };

@@ -69,17 +69,17 @@ impl DeviceInventory {
     }
 
     /// Returns a container's allocation for a resource.
-    pub fn allocation(&self, uid: &str, container: &str, resource: &str) -> Option<&DeviceAllocation> {
-        let pod_allocations = self.allocations.get(uid)?;
+    pub fn allocation(&self, pod_uid: &str, container: &str, resource: &str) -> Option<&DeviceAllocation> {
+        let pod_allocations = self.allocations.get(pod_uid)?;
         pod_allocations.iter().find(|a| a.container == container && a.resource == resource)
     }
 
     /// Removes a container's allocation for a resource.
-    pub fn remove_allocation(&mut self, uid: &str, container: &str, resource: &str) {
-        let Some(pod_allocations) = self.allocations.get_mut(uid) else { return };
+    pub fn remove_allocation(&mut self, pod_uid: &str, container: &str, resource: &str) {
+        let Some(pod_allocations) = self.allocations.get_mut(pod_uid) else { return };
         pod_allocations.retain(|a| a.container != container || a.resource != resource);
         if pod_allocations.is_empty() {
-            self.allocations.remove(uid);
+            self.allocations.remove(pod_uid);
         }
     }
 
@@ -100,8 +100,8 @@ impl DeviceInventory {
     }
 
     /// Returns the devices of the pod's init containers that its next container can reuse.
-    fn reusable_devices(&self, uid: &str, resource: &str) -> DeviceIds {
-        let pod_allocations = self.allocations.get(uid).into_iter().flatten().filter(|a| a.resource == resource);
+    fn reusable_devices(&self, pod_uid: &str, resource: &str) -> DeviceIds {
+        let pod_allocations = self.allocations.get(pod_uid).into_iter().flatten().filter(|a| a.resource == resource);
         let (init, others): (Vec<_>, Vec<_>) = pod_allocations.partition(|a| a.is_init);
         let is_free = |id: &&String| others.iter().all(|a| !a.devices.contains(*id));
         init.iter().flat_map(|a| &a.devices).filter(is_free).cloned().collect()
@@ -115,12 +115,12 @@ impl DeviceInventory {
     }
 
     /// Returns topology hints for allocating `count` devices to a container. None if no device has NUMA affinity.
-    pub fn hints(&self, machine: &Machine, uid: &str, resource: &str, count: usize) -> Option<Vec<TopologyHint>> {
+    pub fn hints(&self, machine: &Machine, pod_uid: &str, resource: &str, count: usize) -> Option<Vec<TopologyHint>> {
         let devices = self.resources.get(resource)?;
         if devices.values().all(|d| d.nodes.count() == 0) {
             return None;
         }
-        let reusable = self.reusable_devices(uid, resource);
+        let reusable = self.reusable_devices(pod_uid, resource);
         let units = ResourceUnits {
             all: devices.values().map(|d| d.nodes).collect(),
             available: self.free_devices(resource).into_iter().map(|(_, d)| d.nodes).collect(),
@@ -135,13 +135,13 @@ impl DeviceInventory {
     /// When there are not enough healthy devices.
     pub fn choose(
         &self,
-        uid: &str,
+        pod_uid: &str,
         resource: &str,
         count: usize,
         nodes: Option<NodeMask>,
     ) -> Result<DeviceChoice, String> {
         self.check_health(resource, &DeviceIds::new())?;
-        let mut fixed: DeviceIds = self.reusable_devices(uid, resource).into_iter().take(count).collect();
+        let mut fixed: DeviceIds = self.reusable_devices(pod_uid, resource).into_iter().take(count).collect();
         let (free, missing) = (self.free_devices(resource), count - fixed.len());
         if free.len() < missing {
             let available = free.len();
@@ -182,7 +182,7 @@ impl DeviceInventory {
 
     /// Returns the health of a container's devices by resource. If a plugin has not registered again since the agent
     /// started, its devices keep their health from `reported`, the container's current status.
-    pub fn statuses(&self, uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
+    pub fn statuses(&self, pod_uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;
             let devices = self.resources.get(name);
@@ -200,7 +200,7 @@ impl DeviceInventory {
             };
             ResourceStatus { name: name.clone(), resources: Some(allocation.devices.iter().map(health).collect()) }
         };
-        let pod_allocations = self.allocations.get(uid).into_iter().flatten();
+        let pod_allocations = self.allocations.get(pod_uid).into_iter().flatten();
         pod_allocations.filter(|a| a.container == container).map(status).collect()
     }
 }
@@ -246,7 +246,7 @@ mod tests {
         ];
         DeviceInventory { resources: [(GPU.to_owned(), devices.into())].into(), ..DeviceInventory::default() }
     }
-    fn allocate(inventory: &mut DeviceInventory, uid: &str, container: &str, is_init: bool, devices: &[&str]) {
+    fn allocate(inventory: &mut DeviceInventory, pod_uid: &str, container: &str, is_init: bool, devices: &[&str]) {
         let allocation = DeviceAllocation {
             container: container.into(),
             is_init,
@@ -254,7 +254,7 @@ mod tests {
             devices: ids(devices),
             edits: None,
         };
-        inventory.allocations.entry(uid.into()).or_default().push(allocation);
+        inventory.allocations.entry(pod_uid.into()).or_default().push(allocation);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_reuse_the_devices_of_init_containers() {
+    fn later_containers_reuse_devices_allocated_to_init_containers() {
         let mut inventory = inventory();
         allocate(&mut inventory, "p", "init", true, &["d1", "e"]);
         allocate(&mut inventory, "p", "sidecar", false, &["e"]);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_health_of_devices_is_shown_for_each_container() {
+    fn device_health_is_reported_per_container() {
         let mut inventory = inventory();
         allocate(&mut inventory, "p", "c", false, &["a0", "f0", "gone"]);
         let summary = |status: &[ResourceStatus]| {

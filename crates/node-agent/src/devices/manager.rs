@@ -24,7 +24,7 @@ const API_VERSION: &str = "v1beta1";
 /// The value of a device's `health` field when it is healthy.
 const HEALTHY: &str = "Healthy";
 /// The maximum number of devices per plugin. A longer list would not fit into the agent's gRPC messages.
-const DEVICES_MAX: usize = 65_536;
+const MAX_DEVICES: usize = 65_536;
 
 /// The stored part of the state.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -152,10 +152,10 @@ impl DeviceManager {
     }
 
     /// Applies `change` if this is the resource's latest connection, and notifies the pods that use the resource.
-    fn change(&self, resource: &str, connection: u64, change: impl FnOnce(&mut State)) {
+    fn change(&self, resource: &str, connection_id: u64, change: impl FnOnce(&mut State)) {
         let (affected_pods, is_added_or_removed) = {
             let mut state = self.state.lock();
-            if state.plugins.get(resource).is_none_or(|plugin| plugin.id != connection) {
+            if state.plugins.get(resource).is_none_or(|plugin| plugin.id != connection_id) {
                 return;
             }
             let before = state.inventory.resources.get(resource).cloned();
@@ -185,29 +185,29 @@ impl DeviceManager {
     }
 
     /// Replaces a resource's devices with the list that its plugin has sent.
-    pub(super) fn update_devices(&self, resource: &str, connection: u64, devices: &[pb::Device]) {
-        if devices.len() > DEVICES_MAX {
+    pub(super) fn update_devices(&self, resource: &str, connection_id: u64, devices: &[pb::Device]) {
+        if devices.len() > MAX_DEVICES {
             tracing::warn!(resource, devices = devices.len(), "a device plugin has too many devices; ignoring some");
         }
         let device = |d: &pb::Device| {
             let nodes = d.topology.iter().flat_map(|t| &t.nodes).filter_map(|node| u32::try_from(node.id).ok());
             (d.id.clone(), Device { healthy: d.health == HEALTHY, nodes: nodes.collect() })
         };
-        let devices = devices.iter().take(DEVICES_MAX).map(device).collect();
-        self.change(resource, connection, |state| drop(state.inventory.resources.insert(resource.into(), devices)));
+        let devices = devices.iter().take(MAX_DEVICES).map(device).collect();
+        self.change(resource, connection_id, |state| drop(state.inventory.resources.insert(resource.into(), devices)));
     }
 
     /// Marks all devices of a plugin that is gone as unhealthy.
-    pub(super) fn mark_unhealthy(&self, resource: &str, connection: u64) {
-        self.change(resource, connection, |state| {
+    pub(super) fn mark_unhealthy(&self, resource: &str, connection_id: u64) {
+        self.change(resource, connection_id, |state| {
             let devices = state.inventory.resources.get_mut(resource);
             devices.into_iter().flat_map(BTreeMap::values_mut).for_each(|d| d.healthy = false);
         });
     }
 
     /// Removes a resource whose plugin has not come back. The node then reports a capacity of zero for it.
-    pub(super) fn remove_resource(&self, resource: &str, connection: u64) {
-        self.change(resource, connection, |state| {
+    pub(super) fn remove_resource(&self, resource: &str, connection_id: u64) {
+        self.change(resource, connection_id, |state| {
             state.inventory.resources.remove(resource);
             state.removed.insert(resource.to_owned());
         });

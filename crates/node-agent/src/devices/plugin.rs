@@ -18,9 +18,9 @@ use tonic::{Code, Status};
 /// The time limit for quick calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for preparing devices before each start of a container. It is the same as the kubelet's.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an `Allocate` call may take before a warning is logged.
-const SLOW_ALLOCATION: Duration = Duration::from_secs(30);
+const SLOW_ALLOCATION_THRESHOLD: Duration = Duration::from_secs(30);
 /// How long a newly registered plugin may take to start serving on its socket.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between connection attempts.
@@ -99,7 +99,7 @@ impl PluginClient {
             pb::AllocateRequest { container_requests: vec![pb::ContainerAllocateRequest { device_ids: devices }] };
         let mut client = self.client.clone();
         let mut response = std::pin::pin!(client.allocate(request));
-        let response = match tokio::time::timeout(SLOW_ALLOCATION, &mut response).await {
+        let response = match tokio::time::timeout(SLOW_ALLOCATION_THRESHOLD, &mut response).await {
             Ok(response) => response,
             Err(_) => {
                 tracing::warn!(devices = names, "a device plugin is slow to allocate devices; a pod is waiting");
@@ -117,7 +117,7 @@ impl PluginClient {
             return Ok(());
         }
         let request = pb::PreStartContainerRequest { device_ids: devices };
-        let response = call(PREPARE_TIMEOUT, self.client.clone().pre_start_container(request)).await;
+        let response = call(PRE_START_TIMEOUT, self.client.clone().pre_start_container(request)).await;
         response.map(drop).map_err(|e| rpc_error("PreStartContainer", &e))
     }
 }

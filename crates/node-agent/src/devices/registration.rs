@@ -14,7 +14,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
 /// The socket on which plugins register. It is in the same directory as the plugins' sockets.
-const SOCKET: &str = "kubelet.sock";
+const REGISTRATION_SOCKET: &str = "kubelet.sock";
 
 impl DeviceManager {
     /// Accepts the registration of plugins until cancelled.
@@ -27,7 +27,7 @@ impl DeviceManager {
     /// again.
     async fn accept_registrations(self: Arc<Self>) {
         let dir = self.paths.device_plugins();
-        let socket = dir.join(SOCKET);
+        let socket = dir.join(REGISTRATION_SOCKET);
         wait_until_free(&socket).await;
         let listener = match remove_sockets(&dir).and_then(|()| listen(&socket)) {
             Ok(listener) => listener,

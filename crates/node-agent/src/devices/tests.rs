@@ -232,7 +232,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
 
 /// This happens, for example, when someone tries Kybern on a node of another cluster.
 #[tokio::test]
-async fn sockets_of_another_kubelet_are_kept_while_it_runs() {
+async fn another_kubelets_sockets_are_kept_while_it_runs() {
     let dir = tempfile::tempdir().unwrap();
     let sockets = dir.path().join("k/device-plugins");
     std::fs::create_dir_all(&sockets).unwrap();

@@ -14,7 +14,7 @@ const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 /// The size limit for manifests, indexes and configurations, in bytes.
-const MAX_JSON: u64 = 8 << 20;
+const MAX_JSON_SIZE: u64 = 8 << 20;
 
 /// The location of a blob's bytes.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ impl Blob {
         Ok(format!("sha256:{}", hex::encode(hash.finalize())))
     }
     fn json(&self) -> std::io::Result<Value> {
-        if self.size > MAX_JSON {
+        if self.size > MAX_JSON_SIZE {
             return Err(std::io::Error::other("too large for a manifest"));
         }
         Ok(serde_json::from_reader(self.open()?)?)
@@ -139,7 +139,7 @@ impl ImageArchive {
     }
     /// Creates an image from uncompressed layers and the `config` part of its configuration.
     pub fn add_image(&mut self, name: &str, layers: Vec<Descriptor>, config: Value) {
-        let diffs: Vec<&str> = layers.iter().map(|l| l.digest.as_str()).collect();
+        let diff_ids: Vec<&str> = layers.iter().map(|l| l.digest.as_str()).collect();
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -147,7 +147,7 @@ impl ImageArchive {
         };
         let config = json!({
             "architecture": architecture, "os": "linux", "config": config,
-            "rootfs": { "type": "layers", "diff_ids": diffs },
+            "rootfs": { "type": "layers", "diff_ids": diff_ids },
         });
         let config = Blob::from_bytes(config.to_string().into_bytes());
         // Reading memory cannot fail.
@@ -399,8 +399,8 @@ mod tests {
         let (name, root) = &archive.images()[0];
         assert_eq!(name, "docker.io/library/web:1");
         let nodes = archive.walk(root).unwrap();
-        let kinds: Vec<&str> = nodes.iter().map(|n| n.descriptor.media_type.as_str()).collect();
-        assert_eq!(kinds, [OCI_CONFIG, OCI_LAYER, OCI_MANIFEST], "children come before the manifest");
+        let media_types: Vec<&str> = nodes.iter().map(|n| n.descriptor.media_type.as_str()).collect();
+        assert_eq!(media_types, [OCI_CONFIG, OCI_LAYER, OCI_MANIFEST], "children come before the manifest");
         for node in &nodes {
             let blob = archive.blob(&node.descriptor.digest).unwrap();
             assert_eq!(blob.digest().unwrap(), node.descriptor.digest);

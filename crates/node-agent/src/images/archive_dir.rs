@@ -40,12 +40,12 @@ pub struct ArchiveDirectory {
 
 /// Returns the images that the record file lists as imported from archives. Registries may not have them. An unreadable
 /// record counts as empty.
-pub fn imported_images(record: &Path) -> impl Iterator<Item = String> {
-    load_record(record).into_values().flat_map(|archive| archive.images)
+pub fn imported_images(record_file: &Path) -> impl Iterator<Item = String> {
+    load_record(record_file).into_values().flat_map(|archive| archive.images)
 }
 
-fn load_record(record: &Path) -> BTreeMap<String, ImportedArchive> {
-    std::fs::read(record).ok().and_then(|b| serde_json::from_slice(&b).ok()).unwrap_or_default()
+fn load_record(record_file: &Path) -> BTreeMap<String, ImportedArchive> {
+    std::fs::read(record_file).ok().and_then(|b| serde_json::from_slice(&b).ok()).unwrap_or_default()
 }
 
 impl ArchiveDirectory {
@@ -86,7 +86,7 @@ impl ArchiveDirectory {
             let Ok(stamp) = file_stamp(&path) else { continue };
             if let Some(old) = previous.get(&name)
                 && old.stamp == stamp
-                && self.has_all(&old.images).await
+                && self.runtime_has_images(&old.images).await
             {
                 current.insert(name, old.clone());
                 continue;
@@ -108,7 +108,7 @@ impl ArchiveDirectory {
         imported_any
     }
 
-    async fn has_all(&self, images: &[String]) -> bool {
+    async fn runtime_has_images(&self, images: &[String]) -> bool {
         for image in images {
             if !matches!(self.runtime.image(image).await, Ok(Some(_))) {
                 return false;

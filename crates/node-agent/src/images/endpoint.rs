@@ -22,7 +22,7 @@ impl RegistryEndpoint {
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let scheme = match scheme {
-            "" if is_plain_loopback(host) => "http",
+            "" if defaults_to_http(host) => "http",
             "" => "https",
             scheme => scheme,
         };
@@ -66,7 +66,7 @@ impl RegistryEndpoint {
 }
 
 /// Returns true for a loopback host with a port other than 443.
-fn is_plain_loopback(host: &str) -> bool {
+fn defaults_to_http(host: &str) -> bool {
     let Some((name, port)) = host.rsplit_once(':') else { return false };
     let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     let is_loopback = name == "localhost" || address.is_ok_and(|address| address.is_loopback());

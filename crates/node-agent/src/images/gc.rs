@@ -140,18 +140,21 @@ mod tests {
     fn least_recently_used_images_are_removed_until_enough_space_is_free() {
         let images = [image("old", 10), image("older", 10), image("used", 10), image("new", 10)];
         let in_use = BTreeSet::from(["r.x/used:1".to_owned()]);
-        let mut last = LastUsed::default();
-        last.update(&images[1..2], &in_use, at(0));
-        last.update(&images[..3], &in_use, at(100));
-        last.update(&images, &in_use, at(500));
+        let mut last_used = LastUsed::default();
+        last_used.update(&images[1..2], &in_use, at(0));
+        last_used.update(&images[..3], &in_use, at(100));
+        last_used.update(&images, &in_use, at(500));
         let chosen = |needed| {
-            select_images(&images, &in_use, &last, needed, at(501)).iter().map(|i| i.id.as_str()).collect::<Vec<_>>()
+            select_images(&images, &in_use, &last_used, needed, at(501))
+                .iter()
+                .map(|i| i.id.as_str())
+                .collect::<Vec<_>>()
         };
         assert_eq!(chosen(1), ["older"]);
         assert_eq!(chosen(11), ["older", "old"]);
         assert_eq!(chosen(1000), ["older", "old"], "images in use and new images stay");
         assert!(chosen(0).is_empty());
-        let unused = select_images(&images, &BTreeSet::new(), &last, 1000, at(501));
+        let unused = select_images(&images, &BTreeSet::new(), &last_used, 1000, at(501));
         assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age counts from first detection");
     }
 
@@ -167,10 +170,10 @@ mod tests {
         let with_digest =
             pb::Image { id: "digest".into(), repo_digests: vec![format!("r.x/digest@{digest}")], ..Default::default() };
         let images = [image("volume", 10), image("waits", 10), image("init", 10), image("other", 10), with_digest];
-        let mut last = LastUsed::default();
-        last.update(&images, &BTreeSet::new(), at(0));
+        let mut last_used = LastUsed::default();
+        last_used.update(&images, &BTreeSet::new(), at(0));
         let chosen: Vec<_> =
-            select_images(&images, &in_use, &last, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+            select_images(&images, &in_use, &last_used, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -181,10 +184,10 @@ mod tests {
         std::fs::write(record.path(), content.to_string()).unwrap();
         let in_use: BTreeSet<String> = crate::images::archive_dir::imported_images(record.path()).collect();
         let images = [image("archive", 10), image("other", 10)];
-        let mut last = LastUsed::default();
-        last.update(&images, &BTreeSet::new(), at(0));
+        let mut last_used = LastUsed::default();
+        last_used.update(&images, &BTreeSet::new(), at(0));
         let chosen: Vec<_> =
-            select_images(&images, &in_use, &last, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+            select_images(&images, &in_use, &last_used, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -194,9 +197,9 @@ mod tests {
         images[0].repo_digests.clear();
         images[2].repo_tags.clear();
         images[3].repo_tags.push("r.x:5000/imported/too:1".into());
-        let mut last = LastUsed::default();
-        last.update(&images, &BTreeSet::new(), at(0));
-        let chosen = select_images(&images, &BTreeSet::new(), &last, i64::MAX, at(999));
+        let mut last_used = LastUsed::default();
+        last_used.update(&images, &BTreeSet::new(), at(0));
+        let chosen = select_images(&images, &BTreeSet::new(), &last_used, i64::MAX, at(999));
         assert_eq!(chosen.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["pulled", "replaced"]);
     }
 
@@ -212,8 +215,8 @@ mod tests {
         let mut pause = image("pause", 1);
         pause.repo_tags = vec![crate::runtime::pause::IMAGE.into()];
         let images = [pause, pb::Image { pinned: true, ..image("pinned", 1) }];
-        let mut last = LastUsed::default();
-        last.update(&images, &BTreeSet::new(), at(0));
-        assert!(select_images(&images, &BTreeSet::new(), &last, 99, at(9999)).is_empty());
+        let mut last_used = LastUsed::default();
+        last_used.update(&images, &BTreeSet::new(), at(0));
+        assert!(select_images(&images, &BTreeSet::new(), &last_used, 99, at(9999)).is_empty());
     }
 }

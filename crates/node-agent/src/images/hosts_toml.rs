@@ -77,9 +77,9 @@ fn tls_toml(tls: &TlsConfig) -> String {
 mod tests {
     use super::*;
 
-    const MIRROR: &str = "capabilities = [\"pull\", \"resolve\"]\n";
+    const MIRROR_CAPABILITIES: &str = "capabilities = [\"pull\", \"resolve\"]\n";
 
-    fn toml_of(settings: &str, registry: &str) -> String {
+    fn hosts_toml_for(settings: &str, registry: &str) -> String {
         let registries = Registries::parse(settings).unwrap();
         registries.with_servers(None, Some("http://127.0.0.1:2")).hosts_toml(registry)
     }
@@ -102,35 +102,35 @@ configs:
             (
                 "docker.io",
                 format!(
-                    "server = \"https://registry-1.docker.io\"\n{client}\n[host.\"https://m.example:5000\"]\n{MIRROR}ca = \"/m.pem\"\n"
+                    "server = \"https://registry-1.docker.io\"\n{client}\n[host.\"https://m.example:5000\"]\n{MIRROR_CAPABILITIES}ca = \"/m.pem\"\n"
                 ),
             ),
             (
                 "renamed.example",
                 format!(
-                    "server = \"https://renamed.example\"\n{client}\n[host.\"http://127.0.0.1:2/0\"]\n{MIRROR}{client}\n[host.\"http://127.0.0.1:2/1\"]\n{MIRROR}{client}"
+                    "server = \"https://renamed.example\"\n{client}\n[host.\"http://127.0.0.1:2/0\"]\n{MIRROR_CAPABILITIES}{client}\n[host.\"http://127.0.0.1:2/1\"]\n{MIRROR_CAPABILITIES}{client}"
                 ),
             ),
             (
                 "path.example",
                 format!(
-                    "server = \"https://path.example\"\n{client}\n[host.\"https://h.example/v2/hub\"]\n{MIRROR}override_path = true\n{client}\n[host.\"https://h.example/api\"]\n{MIRROR}{client}"
+                    "server = \"https://path.example\"\n{client}\n[host.\"https://h.example/v2/hub\"]\n{MIRROR_CAPABILITIES}override_path = true\n{client}\n[host.\"https://h.example/api\"]\n{MIRROR_CAPABILITIES}{client}"
                 ),
             ),
             (
                 "private.example",
                 format!(
-                    "server = \"https://private.example\"\nskip_verify = true\n\n[host.\"http://any.example\"]\n{MIRROR}skip_verify = true\n"
+                    "server = \"https://private.example\"\nskip_verify = true\n\n[host.\"http://any.example\"]\n{MIRROR_CAPABILITIES}skip_verify = true\n"
                 ),
             ),
-            ("*", format!("{client}\n[host.\"http://any.example\"]\n{MIRROR}{client}")),
+            ("*", format!("{client}\n[host.\"http://any.example\"]\n{MIRROR_CAPABILITIES}{client}")),
         ];
         for (registry, expected) in cases {
-            assert_eq!(toml_of(settings, registry), expected, "{registry}");
+            assert_eq!(hosts_toml_for(settings, registry), expected, "{registry}");
         }
-        let without_mirrors = toml_of("configs: {a.b: {tls: {ca_file: /x}}}", "a.b");
+        let without_mirrors = hosts_toml_for("configs: {a.b: {tls: {ca_file: /x}}}", "a.b");
         assert_eq!(without_mirrors, "server = \"https://a.b\"\nca = \"/x\"\n\n[host]\n");
-        let local = toml_of("configs: {'127.0.0.1:5443': {tls: {ca_file: /x}}}", "127.0.0.1:5443");
+        let local = hosts_toml_for("configs: {'127.0.0.1:5443': {tls: {ca_file: /x}}}", "127.0.0.1:5443");
         assert_eq!(local, "server = \"https://127.0.0.1:5443\"\nca = \"/x\"\n\n[host]\n", "TLS settings mean HTTPS");
     }
 
@@ -142,7 +142,7 @@ mirrors:
   docker.io: {endpoint: [m.example, 'https://m.example/v2/', n.example, m.example]}
   'https://index.docker.io/v1/': {endpoint: [late.example]}
 ";
-        let text = toml_of(settings, "docker.io");
+        let text = hosts_toml_for(settings, "docker.io");
         let hosts: Vec<&str> = text.lines().filter(|line| line.starts_with("[host.")).collect();
         assert_eq!(hosts, ["[host.\"https://m.example\"]", "[host.\"https://n.example\"]"]);
     }

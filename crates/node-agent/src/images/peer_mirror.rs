@@ -292,8 +292,8 @@ mod tests {
 
     #[test]
     fn head_requests_are_left_to_the_registry() {
-        for kind in ["manifests", "blobs"] {
-            let path = format!("/s3cret/v2/library/web/{kind}/sha256:{}?ns=docker.io", "0a".repeat(32));
+        for endpoint in ["manifests", "blobs"] {
+            let path = format!("/s3cret/v2/library/web/{endpoint}/sha256:{}?ns=docker.io", "0a".repeat(32));
             assert!(lookup_for("HEAD", &path, None).is_none() && lookup_for("GET", &path, None).is_some(), "{path}");
         }
     }
@@ -318,7 +318,7 @@ mod tests {
         let parts: Vec<Bytes> = whole.map(io::Result::unwrap).collect().await;
         assert_eq!(parts.concat(), b"abc");
         let stuck = with_idle_timeout(Bytes::new(), stream::iter([chunk("b")]).chain(stream::pending()));
-        let kinds: Vec<_> = stuck.map(|p| p.map_err(|e| e.kind())).collect().await;
-        assert_eq!(kinds[2..], [Err(io::ErrorKind::TimedOut)]);
+        let results: Vec<_> = stuck.map(|p| p.map_err(|e| e.kind())).collect().await;
+        assert_eq!(results[2..], [Err(io::ErrorKind::TimedOut)]);
     }
 }

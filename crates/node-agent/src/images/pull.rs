@@ -21,7 +21,7 @@ const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest backoff.
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
 /// How long a finished pull satisfies `Always`. The container may still be waiting for other images or volumes.
-const FRESH_PULL: SignedDuration = SignedDuration::from_mins(5);
+const PULL_VALIDITY: SignedDuration = SignedDuration::from_mins(5);
 
 /// A container's `imagePullPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl ImagePuller {
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
     /// already on the node is pulled again if the pod's credentials have not been verified.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
-        let PullRequest { pod, image, policy, .. } = request;
+        let PullRequest { pod: pod_uid, image, policy, .. } = request;
         let Some(full_name) = reference::normalise(image) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
@@ -160,7 +160,7 @@ impl ImagePuller {
         if policy != PullPolicy::Always {
             match self.runtime.image(&full_name).await {
                 Ok(Some(found)) => {
-                    let pulled = self.last_pull(pod, image);
+                    let pulled = self.last_pull(pod_uid, image);
                     if pulled.is_some() || self.may_use(&request, &full_name, &found.id) {
                         return ImageReadiness::Ready { image: Some(found), pulled };
                     }
@@ -190,14 +190,14 @@ impl ImagePuller {
     }
 
     /// Removes the state of a pod's images.
-    pub fn forget(&self, pod: &str) {
-        self.pulls.lock().retain(|(p, _), _| p != pod);
+    pub fn forget(&self, pod_uid: &str) {
+        self.pulls.lock().retain(|(p, _), _| p != pod_uid);
     }
 
     /// Marks the finished pull of an image as used. Called when a container of the pod starts with the image, so that
     /// `Always` pulls again before the next start.
-    pub fn mark_pull_used(&self, pod: &str, image: &str) {
-        let key = (pod.to_owned(), image.to_owned());
+    pub fn mark_pull_used(&self, pod_uid: &str, image: &str) {
+        let key = (pod_uid.to_owned(), image.to_owned());
         let mut pulls = self.pulls.lock();
         if let Some(PullState::Done { .. }) = pulls.get(&key) {
             pulls.remove(&key);
@@ -205,19 +205,19 @@ impl ImagePuller {
     }
 
     /// Returns this pod's finished pull of an image, if no container has started with the image yet.
-    fn last_pull(&self, pod: &str, image: &str) -> Option<PulledImage> {
-        match self.pulls.lock().get(&(pod.to_owned(), image.to_owned())) {
+    fn last_pull(&self, pod_uid: &str, image: &str) -> Option<PulledImage> {
+        match self.pulls.lock().get(&(pod_uid.to_owned(), image.to_owned())) {
             Some(PullState::Done { pulled, .. }) => Some(*pulled),
             _ => None,
         }
     }
 
     fn pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
-        let PullRequest { pod, image, policy, notify, .. } = request;
-        let key = (pod.to_owned(), image.to_owned());
+        let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
+        let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
         // With the other policies, a finished pull only reaches this point if the image has since been removed.
-        let valid_for = if policy == PullPolicy::Always { FRESH_PULL } else { MIN_BACKOFF };
+        let valid_for = if policy == PullPolicy::Always { PULL_VALIDITY } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
         match pulls.get_mut(&key) {
@@ -403,7 +403,7 @@ mod tests {
         fake.state.lock().password = Some("right".into());
         let credentials = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
         let (no_credentials, image) = (Keyring::default(), "a.b/c:1");
-        let request = |pod, policy, keyring| PullRequest { pod, image, policy, notify: &notify, keyring };
+        let request = |pod_uid, policy, keyring| PullRequest { pod: pod_uid, image, policy, notify: &notify, keyring };
         assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), "Pulling");
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn default_policies() {
+    fn default_policy_is_always_only_for_the_latest_tag() {
         assert_eq!(PullPolicy::from_spec(None, "busybox"), PullPolicy::Always);
         assert_eq!(PullPolicy::from_spec(None, "busybox:1"), PullPolicy::IfNotPresent);
         assert_eq!(PullPolicy::from_spec(Some("Never"), "busybox"), PullPolicy::Never);

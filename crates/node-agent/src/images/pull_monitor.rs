@@ -26,13 +26,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_IDLE_CHECKS: u32 = 20;
 
 /// The prefix of a snapshotter's directory name. The snapshotter's name follows it.
-const SNAPSHOTTER_DIR: &str = "io.containerd.snapshotter.v1.";
+const SNAPSHOTTER_DIR_PREFIX: &str = "io.containerd.snapshotter.v1.";
 /// The filter for the snapshots into which containerd is unpacking layers.
-const UNPACKING: &str = "kind==active,name~=\"^extract-\"";
+const UNPACKING_FILTER: &str = "kind==active,name~=\"^extract-\"";
 /// The prefix of the labels that link a manifest to its config and layers.
-const REFERENCE_LABEL: &str = "containerd.io/gc.ref.content";
+const REFERENCE_LABEL_PREFIX: &str = "containerd.io/gc.ref.content";
 /// The resource type of finished downloads in a lease.
-const CONTENT: &str = "content";
+const CONTENT_RESOURCE_TYPE: &str = "content";
 /// The time after which containerd removes a lease that its pull left behind. This is containerd's default.
 const LEASE_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 
@@ -142,7 +142,7 @@ impl PullMonitor {
         let mut client = pb::image_service_client::ImageServiceClient::new(self.channel.clone());
         let response = client.image_fs_info(pb::ImageFsInfoRequest {}).await.map_err(Error::runtime("ImageFsInfo"))?;
         let mut dirs = response.into_inner().image_filesystems.into_iter().filter_map(|f| Some(f.fs_id?.mountpoint));
-        let name = dirs.find_map(|dir| Some(dir.rsplit_once(SNAPSHOTTER_DIR)?.1.to_owned()));
+        let name = dirs.find_map(|dir| Some(dir.rsplit_once(SNAPSHOTTER_DIR_PREFIX)?.1.to_owned()));
         name.ok_or_else(|| Error::Runtime {
             call: "ImageFsInfo",
             code: Code::Unimplemented,
@@ -163,7 +163,7 @@ impl PullMonitor {
             return Ok(all);
         }
         let mut referenced = BTreeSet::new();
-        for resource in resources.iter().filter(|resource| resource.r#type == CONTENT) {
+        for resource in resources.iter().filter(|resource| resource.r#type == CONTENT_RESOURCE_TYPE) {
             referenced.extend(self.references(&resource.id).await?);
         }
         Ok(all.filter_for_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
@@ -176,7 +176,11 @@ impl PullMonitor {
             response => response.map_err(Error::runtime("ContentInfo"))?,
         };
         let labels = response.into_inner().info.map(|info| info.labels).unwrap_or_default();
-        Ok(labels.into_iter().filter(|(name, _)| name.starts_with(REFERENCE_LABEL)).map(|(_, digest)| digest).collect())
+        Ok(labels
+            .into_iter()
+            .filter(|(name, _)| name.starts_with(REFERENCE_LABEL_PREFIX))
+            .map(|(_, digest)| digest)
+            .collect())
     }
 
     /// Returns the unfinished downloads of all pulls, with their sizes in bytes.
@@ -189,7 +193,7 @@ impl PullMonitor {
     async fn unpacking_layers(&self, snapshotter: &str) -> Result<BTreeMap<String, i64>> {
         let mut client = snapshots::snapshots_client::SnapshotsClient::new(self.channel.clone());
         let request =
-            snapshots::ListSnapshotsRequest { snapshotter: snapshotter.into(), filters: vec![UNPACKING.into()] };
+            snapshots::ListSnapshotsRequest { snapshotter: snapshotter.into(), filters: vec![UNPACKING_FILTER.into()] };
         let response = client.list(cri_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
         let (mut parts, mut layers) = (response.into_inner(), BTreeMap::new());
         while let Some(part) = parts.message().await.map_err(Error::runtime("ListSnapshots"))? {

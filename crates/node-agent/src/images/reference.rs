@@ -13,7 +13,7 @@ pub fn normalise(text: &str) -> Option<String> {
         None => (rest, None),
     };
     let (registry, repository) = split_registry(path);
-    let valid = valid_repository(&repository)
+    let valid = is_valid_repository(&repository)
         && tag.is_none_or(valid_tag)
         && digest
             .is_none_or(|d| d.strip_prefix("sha256:").is_some_and(|h| h.len() == 64 && h.bytes().all(is_lower_hex)));
@@ -65,7 +65,7 @@ fn is_lower_hex(b: u8) -> bool {
     b.is_ascii_digit() || (b'a'..=b'f').contains(&b)
 }
 
-fn valid_repository(repository: &str) -> bool {
+fn is_valid_repository(repository: &str) -> bool {
     let part = |p: &str| {
         let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
         p.bytes().next().is_some_and(alphanumeric)

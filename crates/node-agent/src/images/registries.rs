@@ -197,7 +197,10 @@ mod tests {
     /// Returns the users and hosts of an image's credentials, in order.
     fn describe_credentials(settings: &str, image: &str) -> Vec<String> {
         let credentials = Registries::parse(settings).unwrap().credentials(image);
-        credentials.into_iter().map(|l| format!("{}{} {}", l.username, l.auth, l.server_address)).collect()
+        credentials
+            .into_iter()
+            .map(|credential| format!("{}{} {}", credential.username, credential.auth, credential.server_address))
+            .collect()
     }
 
     #[test]
@@ -228,7 +231,7 @@ mod tests {
     fn a_runtime_with_its_own_mirrors_gets_the_registrys_credentials() {
         let settings = "mirrors: {'*': {endpoint: [m.example]}}\nconfigs: {'*': {auth: {username: u}}}";
         let credentials = Registries::parse(settings).unwrap().without_mirrors().credentials("reg.example/web:1");
-        let hosts: Vec<&str> = credentials.iter().map(|l| l.server_address.as_str()).collect();
+        let hosts: Vec<&str> = credentials.iter().map(|credential| credential.server_address.as_str()).collect();
         assert_eq!(hosts, ["https://reg.example"]);
     }
 

@@ -98,8 +98,8 @@ fn location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<
     let (endpoint, rewrites) = mirrors.get(index.parse::<usize>().ok()?)?;
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
     let mut parts = rest.rsplitn(3, '/');
-    let (object, kind, repository) = (parts.next()?, parts.next()?, parts.next()?);
-    Some(format!("{}/{}/{kind}/{object}{query}", endpoint.api_root(), rewrites.apply(repository)))
+    let (object, collection, repository) = (parts.next()?, parts.next()?, parts.next()?);
+    Some(format!("{}/{}/{collection}/{object}{query}", endpoint.api_root(), rewrites.apply(repository)))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ const DENIED_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of results in a cache.
 const CACHE_LIMIT: usize = 1024;
 /// Maximum number of concurrent reviews, because unauthenticated clients can cause them.
-const MAX_REVIEWS: usize = 16;
+const MAX_CONCURRENT_REVIEWS: usize = 16;
 
 /// Authenticates and authorizes requests.
 pub(super) struct AccessChecker {
@@ -58,7 +58,7 @@ impl AccessChecker {
             revoked_certificates,
             users: ReviewCache::default(),
             permissions: ReviewCache::default(),
-            review_permits: Semaphore::new(MAX_REVIEWS),
+            review_permits: Semaphore::new(MAX_CONCURRENT_REVIEWS),
         })
     }
 

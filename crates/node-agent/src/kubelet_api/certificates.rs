@@ -102,7 +102,7 @@ impl KubeletApi {
     pub(super) async fn request_certificate(&self, sources: &CertificateSources) -> Credential {
         loop {
             // The request is only approved automatically if the Node has all these names.
-            sources.node.wait_until(|nodes| nodes.iter().any(|node| has_names(&node.object, &self.names))).await;
+            sources.node.wait_until(|nodes| nodes.iter().any(|node| has_addresses(&node.object, &self.names))).await;
             let request = request_serving_certificate(self.transport.clone(), &self.node, &self.names, &*self.ids);
             match tokio::time::timeout(APPROVAL_TIMEOUT, request).await {
                 Ok(Ok(credential)) => {
@@ -140,7 +140,7 @@ impl KubeletApi {
 }
 
 /// Returns true if all names are among the Node's addresses.
-fn has_names(node: &Object, names: &[String]) -> bool {
+fn has_addresses(node: &Object, names: &[String]) -> bool {
     let addresses = node.deserialize::<Node>().ok().and_then(|node| node.status?.addresses).unwrap_or_default();
     names.iter().all(|name| addresses.iter().any(|entry| entry.address == *name))
 }
@@ -151,14 +151,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn has_names_requires_every_name_among_the_node_addresses() {
+    fn has_addresses_requires_every_name_among_the_node_addresses() {
         let node = |addresses: &[&str]| {
             let addresses: Vec<_> = addresses.iter().map(|a| json!({ "type": "InternalIP", "address": a })).collect();
             let tree = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses } });
             Object { metadata: Arc::default(), revision: 1, bytes: tree.to_string().into() }
         };
         let names = ["10.0.0.2".to_owned(), "n1".to_owned()];
-        assert!(has_names(&node(&["n1", "10.0.0.2", "fd00::2"]), &names));
-        assert!(!has_names(&node(&["n1"]), &names) && !has_names(&node(&[]), &names));
+        assert!(has_addresses(&node(&["n1", "10.0.0.2", "fd00::2"]), &names));
+        assert!(!has_addresses(&node(&["n1"]), &names) && !has_addresses(&node(&[]), &names));
     }
 }

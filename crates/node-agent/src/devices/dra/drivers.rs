@@ -22,14 +22,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 /// How long a driver may be absent before its ResourceSlices are deleted. The same as in the kubelet.
-const REMOVAL_DELAY: Duration = Duration::from_secs(30);
+const SLICE_DELETION_DELAY: Duration = Duration::from_secs(30);
 /// The delay before the first retry. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
 /// A registered instance of a driver. There may be two during an update.
-struct Driver {
+struct DriverInstance {
     /// The driver's registration socket.
     socket: PathBuf,
     client: DriverClient,
@@ -41,10 +41,10 @@ struct Driver {
 #[derive(Default)]
 struct State {
     /// The instances by driver name, oldest first.
-    drivers: BTreeMap<String, Vec<Driver>>,
+    drivers: BTreeMap<String, Vec<DriverInstance>>,
     health: HashMap<String, DriverHealth>,
     /// The scheduled deletions of ResourceSlices, by driver name.
-    removals: HashMap<String, AbortOnDropHandle<()>>,
+    slice_deletions: HashMap<String, AbortOnDropHandle<()>>,
 }
 
 /// Called with a driver's name and the devices whose health has changed.
@@ -79,7 +79,7 @@ impl Drivers {
             ))
         })?;
         let client = DriverClient::new(endpoint, service)?;
-        let watch = DriverWatch {
+        let monitor = DriverMonitor {
             drivers: Arc::downgrade(self),
             name: name.clone(),
             socket: plugin.socket.clone(),
@@ -89,16 +89,16 @@ impl Drivers {
         {
             // Holding the lock keeps the tasks from reporting before the driver is in the map.
             let mut state = self.state.lock();
-            let health_watch = watch.clone();
+            let health_monitor = monitor.clone();
             let tasks = [
-                tokio::spawn(restart_on_panic("dra-connection", move || watch.clone().monitor_connection())),
-                tokio::spawn(restart_on_panic("dra-health", move || health_watch.clone().monitor_health())),
+                tokio::spawn(restart_on_panic("dra-connection", move || monitor.clone().monitor_connection())),
+                tokio::spawn(restart_on_panic("dra-health", move || health_monitor.clone().monitor_health())),
             ];
             let tasks = tasks.map(AbortOnDropHandle::new);
-            let driver = Driver { socket: plugin.socket.clone(), client, is_connected: false, _tasks: tasks };
+            let driver = DriverInstance { socket: plugin.socket.clone(), client, is_connected: false, _tasks: tasks };
             state.drivers.entry(name.clone()).or_default().push(driver);
         }
-        self.schedule_removal(name);
+        self.update_slice_deletion(name);
         Ok(())
     }
 
@@ -112,7 +112,7 @@ impl Drivers {
                 state.drivers.remove(&plugin.name);
             }
         }
-        self.schedule_removal(&plugin.name);
+        self.update_slice_deletion(&plugin.name);
     }
 
     /// Returns the client for a driver, preferring an instance that is connected.
@@ -136,7 +136,7 @@ impl Drivers {
         if let Some(instances) = self.state.lock().drivers.get_mut(name) {
             instances.iter_mut().filter(|d| d.socket == socket).for_each(|d| d.is_connected = is_connected);
         }
-        self.schedule_removal(name);
+        self.update_slice_deletion(name);
     }
 
     /// Applies `change` to a driver's health records, and passes the devices whose health changed to the callback.
@@ -148,25 +148,25 @@ impl Drivers {
     }
 
     /// Schedules the deletion of a driver's ResourceSlices if no instance is connected, and cancels it otherwise.
-    fn schedule_removal(self: &Arc<Self>, name: &str) {
+    fn update_slice_deletion(self: &Arc<Self>, name: &str) {
         let mut state = self.state.lock();
         let is_running = state.drivers.get(name).into_iter().flatten().any(|driver| driver.is_connected);
         if is_running {
-            state.removals.remove(name);
-        } else if !state.removals.contains_key(name) {
+            state.slice_deletions.remove(name);
+        } else if !state.slice_deletions.contains_key(name) {
             let (drivers, selector) = (Arc::downgrade(self), format!(",spec.driver={name}"));
-            let removal = tokio::spawn(async move {
-                tokio::time::sleep(REMOVAL_DELAY).await;
+            let deletion = tokio::spawn(async move {
+                tokio::time::sleep(SLICE_DELETION_DELAY).await;
                 delete_resource_slices(drivers, || selector.clone()).await;
             });
-            state.removals.insert(name.to_owned(), AbortOnDropHandle::new(removal));
+            state.slice_deletions.insert(name.to_owned(), AbortOnDropHandle::new(deletion));
         }
     }
 
-    /// Waits for `REMOVAL_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the agent
+    /// Waits for `SLICE_DELETION_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the agent
     /// started.
     pub(super) async fn delete_slices_of_absent_drivers(self: Arc<Self>) {
-        tokio::time::sleep(REMOVAL_DELAY).await;
+        tokio::time::sleep(SLICE_DELETION_DELAY).await;
         let drivers = Arc::downgrade(&self);
         let not_registered = || -> String {
             let state = self.state.lock();
@@ -202,7 +202,7 @@ async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> S
 
 /// Monitors one instance of a driver.
 #[derive(Clone)]
-struct DriverWatch {
+struct DriverMonitor {
     drivers: Weak<Drivers>,
     name: String,
     socket: PathBuf,
@@ -210,7 +210,7 @@ struct DriverWatch {
     client: DriverClient,
 }
 
-impl DriverWatch {
+impl DriverMonitor {
     /// Keeps a connection open to track whether the driver is running.
     async fn monitor_connection(self) {
         let mut backoff = MIN_BACKOFF;

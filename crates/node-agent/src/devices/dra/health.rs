@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// The time after which a device's health is unknown unless its driver reports it again.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum length of a health message in characters.
-const MESSAGE_MAX: usize = 1024;
+const MAX_MESSAGE_LENGTH: usize = 1024;
 
 /// The health of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -70,8 +70,9 @@ impl DriverHealth {
 }
 
 fn truncate_message(message: String) -> Option<String> {
-    let is_long = message.chars().nth(MESSAGE_MAX).is_some();
-    let message = if is_long { message.chars().take(MESSAGE_MAX - 3).chain("...".chars()).collect() } else { message };
+    let is_long = message.chars().nth(MAX_MESSAGE_LENGTH).is_some();
+    let message =
+        if is_long { message.chars().take(MAX_MESSAGE_LENGTH - 3).chain("...".chars()).collect() } else { message };
     Some(message).filter(|message| !message.is_empty())
 }
 
@@ -104,6 +105,6 @@ mod tests {
         let long = vec![report("b", Unhealthy, &"ä".repeat(2000), -1)];
         records.update(long, start);
         let message = records.get("n", "b").message.unwrap();
-        assert!(message.chars().count() == MESSAGE_MAX && message.ends_with("ä..."));
+        assert!(message.chars().count() == MAX_MESSAGE_LENGTH && message.ends_with("ä..."));
     }
 }

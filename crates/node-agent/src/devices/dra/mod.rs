@@ -129,7 +129,7 @@ impl ClaimManager {
     }
 
     /// Records that a pod uses a claim. Returns true if the claim is prepared.
-    fn add_consumer(&self, required: &RequiredClaim, pod: &str) -> bool {
+    fn add_consumer(&self, required: &RequiredClaim, pod_uid: &str) -> bool {
         let mut claims = self.claims.lock();
         let state = claims.entry(required.request.uid.clone()).or_insert_with(|| ClaimState {
             namespace: required.request.namespace.clone(),
@@ -137,7 +137,7 @@ impl ClaimManager {
             drivers: required.drivers.keys().map(|name| (name.clone(), Vec::new())).collect(),
             ..ClaimState::default()
         });
-        state.pods.insert(pod.to_owned());
+        state.pods.insert(pod_uid.to_owned());
         state.is_prepared
     }
 
@@ -157,10 +157,10 @@ impl ClaimManager {
     ///
     /// # Errors
     /// When a driver is not registered or returns an error. The pod cannot finish terminating yet.
-    pub async fn unprepare(&self, pod: &str) -> Result<()> {
-        self.waiting.lock().remove(pod);
+    pub async fn unprepare(&self, pod_uid: &str) -> Result<()> {
+        self.waiting.lock().remove(pod_uid);
         let claims_of_pod = |claims: &Claims| -> BTreeSet<String> {
-            claims.iter().filter(|(_, claim)| claim.pods.contains(pod)).map(|(uid, _)| uid.clone()).collect()
+            claims.iter().filter(|(_, claim)| claim.pods.contains(pod_uid)).map(|(uid, _)| uid.clone()).collect()
         };
         let claim_uids = claims_of_pod(&self.claims.lock());
         if claim_uids.is_empty() {
@@ -173,7 +173,7 @@ impl ClaimManager {
                 self.unprepare_claim(uid, &claim).await?;
                 self.claims.lock().remove(uid);
             } else if let Some(claim) = self.claims.lock().get_mut(uid) {
-                claim.pods.remove(pod);
+                claim.pods.remove(pod_uid);
             }
         }
         self.save();

@@ -31,7 +31,7 @@ type HealthReport = std::result::Result<health_pb::NodeWatchResourcesResponse, S
 /// An API that sends the field selector of each delete-collection request to the test.
 struct TestApi {
     objects: MemoryApi,
-    removals: mpsc::UnboundedSender<String>,
+    deletions: mpsc::UnboundedSender<String>,
 }
 
 #[async_trait::async_trait]
@@ -56,7 +56,7 @@ impl Transport for TestApi {
         }
         let (name, selector) = target.query[0].clone();
         assert_eq!((name.as_str(), target.resource.plural.as_str()), ("fieldSelector", "resourceslices"));
-        self.removals.send(selector).ok();
+        self.deletions.send(selector).ok();
         Ok(Bytes::new())
     }
 }
@@ -176,8 +176,8 @@ impl TestNode {
 }
 
 fn test_api() -> (Arc<TestApi>, mpsc::UnboundedReceiver<String>) {
-    let (removals, receiver) = mpsc::unbounded_channel();
-    (Arc::new(TestApi { objects: MemoryApi::default(), removals }), receiver)
+    let (deletions, receiver) = mpsc::unbounded_channel();
+    (Arc::new(TestApi { objects: MemoryApi::default(), deletions }), receiver)
 }
 
 /// Creates a claim that has one of the driver's devices allocated and is reserved for the pods `p` and `q`.
@@ -204,7 +204,7 @@ fn cdi_devices(manager: &ClaimManager, pod: &Pod) -> Vec<String> {
 
 #[tokio::test]
 async fn shared_claims_are_released_after_their_last_pod() {
-    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
+    let (dir, (api, _deletions)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
     let (p, q) = (pod("p", "shared"), pod("q", "shared"));
@@ -233,8 +233,8 @@ async fn shared_claims_are_released_after_their_last_pod() {
 }
 
 #[tokio::test]
-async fn a_claim_is_prepared_again_after_it_could_not_be_released() {
-    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
+async fn a_claim_is_prepared_again_after_unpreparing_it_failed() {
+    let (dir, (api, _deletions)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -249,8 +249,8 @@ async fn a_claim_is_prepared_again_after_it_could_not_be_released() {
 }
 
 #[tokio::test]
-async fn a_claim_that_failed_to_prepare_is_still_unprepared() {
-    let (dir, (api, _removals)) = (tempfile::tempdir().unwrap(), test_api());
+async fn unprepare_is_called_even_if_prepare_failed() {
+    let (dir, (api, _deletions)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "broken").await;
     let node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -265,7 +265,7 @@ async fn a_claim_that_failed_to_prepare_is_still_unprepared() {
 
 #[tokio::test]
 async fn pods_are_notified_when_device_health_changes() {
-    let (dir, (api, mut removals)) = (tempfile::tempdir().unwrap(), test_api());
+    let (dir, (api, mut deletions)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
@@ -290,5 +290,5 @@ async fn pods_are_notified_when_device_health_changes() {
         node.next_synced_pod().await;
     }
     tokio::time::pause();
-    assert_eq!(removals.recv().await.unwrap(), format!("spec.nodeName=n1,spec.driver={DRIVER}"));
+    assert_eq!(deletions.recv().await.unwrap(), format!("spec.nodeName=n1,spec.driver={DRIVER}"));
 }
