@@ -73,8 +73,8 @@ pub struct Agent {
     clock: Arc<dyn Clock>,
     ids: Arc<dyn IdGenerator>,
     /// The metrics of the Ingress proxy.
-    ingress: Arc<kybern_ingress::Metrics>,
-    host: Option<Arc<dyn HostHandler>>,
+    ingress_metrics: Arc<kybern_ingress::Metrics>,
+    host_handler: Option<Arc<dyn HostHandler>>,
 }
 
 impl Agent {
@@ -86,17 +86,17 @@ impl Agent {
         clock: Arc<dyn Clock>,
         ids: Arc<dyn IdGenerator>,
     ) -> Self {
-        Self { config, join, networks, clock, ids, ingress: Arc::default(), host: None }
+        Self { config, join, networks, clock, ids, ingress_metrics: Arc::default(), host_handler: None }
     }
 
     /// Sets the handler for requests about the `kybern` binary on this host, such as upgrades.
     #[must_use]
     pub fn with_host_handler(mut self, handler: Arc<dyn HostHandler>) -> Self {
-        self.host = Some(handler);
+        self.host_handler = Some(handler);
         self
     }
 
-    /// Runs the node until it is cancelled. The containers keep running after it returns.
+    /// Runs the node until `cancel` is cancelled. The containers keep running after this function returns.
     ///
     /// # Errors
     /// When the runtime does not start, the cluster rejects the node, or a task that cannot be restarted panics.
@@ -140,7 +140,7 @@ impl Agent {
             node_pods: self.pod_informer(&api, &tasks.cancel),
             stats: Arc::new(self.stats_provider(engine.runtime())),
             csi: self.csi_volumes(&api, &tasks.cancel),
-            check: self.net_check(&api),
+            net_check: self.net_check(&api),
             connect: tls_connect(tls_config),
             runtime: engine.runtime(),
             registry_credentials: engine.pull_credentials(registries),
@@ -160,7 +160,7 @@ impl Agent {
         tasks.wait().await.and(outcome)
     }
 
-    /// Creates the node's directories, and sets up the kernel for its network.
+    /// Creates the node's directories, and configures the kernel for the pod network.
     fn prepare_machine(&self) -> Result<()> {
         let paths = self.config.paths();
         for dir in [paths.data_dir(), paths.state_dir()] {
@@ -214,8 +214,8 @@ impl Agent {
         NodeTls::new(&self.join.ca, &self.join.ca_file, credential)
     }
 
-    /// Returns the stored credential if it is valid, else requests a new one. An expired certificate still
-    /// authenticates this request, so a node can return after a long time offline.
+    /// Returns the stored credential if it is valid, and otherwise requests a new one. The servers accept an expired
+    /// certificate for this request, so a node can rejoin after a long time offline.
     async fn load_or_request_credential(&self, cancel: &CancellationToken) -> Result<Credential> {
         let store = CertificateStore::new(&self.config.paths().pki());
         let stored = store.load().unwrap_or_else(|error| {
@@ -265,8 +265,8 @@ impl Agent {
         Ok(ApiConnection::new(config)?)
     }
 
-    /// Keeps a reverse stream open to every server for logs, exec, attach and port-forward. Also serves the kubelet API
-    /// if it is enabled.
+    /// Keeps a reverse stream open to every server: the node opens the stream, and the server sends requests over it
+    /// for logs, exec, attach and port-forward. Also serves the kubelet API if it is enabled.
     fn serve_node_requests(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
         let (runtime, paths) = (components.runtime.clone(), self.config.paths());
         let services = Arc::new(StreamServices {
@@ -276,9 +276,9 @@ impl Agent {
             stats: components.stats.clone(),
             volumes: components.csi.clone(),
             content_store: engine.content_store().filter(|_| self.config.share_images),
-            net_check: components.check.clone(),
-            ingress_metrics: self.ingress.clone(),
-            host: self.host.clone(),
+            net_check: components.net_check.clone(),
+            ingress_metrics: self.ingress_metrics.clone(),
+            host: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());
         let streams = (ReverseStreams { node, connect, services: services.clone() }, components.api.clone());
@@ -293,7 +293,8 @@ impl Agent {
         }
     }
 
-    /// Renews the certificate before it expires, and performs the node's part of a cluster CA rotation.
+    /// Starts the tasks that renew the certificate before it expires and perform the node's part of a cluster CA
+    /// rotation.
     fn start_certificate_tasks(
         &self,
         credential: Credential,
@@ -359,7 +360,7 @@ struct Components {
     /// The informer for the node's pods.
     node_pods: Arc<Informer>,
     /// Checks the node's network connectivity.
-    check: Arc<NetCheck>,
+    net_check: Arc<NetCheck>,
     /// The policies of the CPU, memory and topology managers.
     policies: ResourcePolicies,
 }

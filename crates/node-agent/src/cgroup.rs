@@ -11,7 +11,7 @@ const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 pub const CPU_PERIOD: i64 = 100_000;
 /// The smallest quota that the kernel accepts, in microseconds.
 const MIN_QUOTA: i64 = 1_000;
-/// Version 1 reports "no limit" as a number close to `i64::MAX`. Anything above this value counts as unlimited.
+/// cgroup v1 reports "no limit" as a number close to `i64::MAX`. Anything above this value counts as unlimited.
 const UNLIMITED: i64 = i64::MAX / 2;
 /// The controller for huge pages.
 const HUGETLB: &str = "hugetlb";
@@ -20,7 +20,7 @@ const MIN_SHARES: i64 = 2;
 /// The largest number of CPU shares.
 const MAX_SHARES: i64 = 262_144;
 
-/// The message for a kernel that cannot limit memory.
+/// The message that is reported when the kernel cannot limit memory.
 pub const NO_MEMORY_CONTROLLER: &str = "the kernel's cgroups have no memory controller: pods with memory limits cannot \
      start; add cgroup_memory=1 cgroup_enable=memory to the kernel's command line and reboot";
 
@@ -67,7 +67,7 @@ pub enum QosClass {
 }
 
 impl QosClass {
-    /// Returns the name used in the pod's status.
+    /// Returns the class's name as it appears in a pod's status.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",
@@ -77,7 +77,7 @@ impl QosClass {
     }
 }
 
-/// Limits of a cgroup. None means unlimited.
+/// A cgroup's limits. None means unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
     /// CPU shares.
@@ -117,7 +117,7 @@ fn can_create_cgroups(hierarchy: &Path) -> bool {
 /// A mounted hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hierarchy {
-    /// The controllers of a version 1 hierarchy (its directory's name); empty for version 2.
+    /// The name of a cgroup v1 hierarchy's directory, which lists its controllers (`cpu,cpuacct`). Empty for cgroup v2.
     controller: String,
     path: PathBuf,
 }
@@ -155,7 +155,7 @@ impl Cgroups {
         Self { root, driver: CgroupDriver::default(), hierarchies: hierarchies(mount) }
     }
 
-    /// Returns the same tree for a runtime with this driver.
+    /// Returns the same tree, laid out for this cgroup driver.
     #[must_use]
     pub fn with_driver(self, driver: CgroupDriver) -> Self {
         Self { driver, ..self }
@@ -166,7 +166,7 @@ impl Cgroups {
         self.driver == CgroupDriver::Systemd
     }
 
-    /// Returns true if the machine uses version 2.
+    /// Returns true if the machine uses cgroup v2.
     pub(crate) fn is_version_2(&self) -> bool {
         self.hierarchies.iter().any(|hierarchy| hierarchy.controller.is_empty())
     }
@@ -180,7 +180,7 @@ impl Cgroups {
         }
     }
 
-    /// Returns the parent cgroup of a QoS class.
+    /// Returns the cgroup that contains the pods of a QoS class.
     pub fn qos_cgroup(&self, qos: QosClass) -> String {
         self.path(qos_path(qos))
     }
@@ -250,7 +250,7 @@ impl Cgroups {
 
     /// Returns the CPU quota of a cgroup in microseconds per [`CPU_PERIOD`]. None means unlimited.
     fn cpu_quota(&self, cgroup: &str) -> Option<i64> {
-        // Version 2 writes quota and period, or `max`. Version 1 writes -1 for no limit.
+        // In cgroup v2, the file has the quota (`max` for no limit) and the period. In v1, -1 means no limit.
         let text = self.read(cgroup, "cpu.max", "cpu.cfs_quota_us")?;
         text.split_whitespace().next()?.parse().ok().filter(|quota| *quota > 0)
     }
@@ -265,12 +265,12 @@ impl Cgroups {
         self.read_bytes(cgroup, "memory.current", "memory.usage_in_bytes")
     }
 
-    /// Reads a byte count from a cgroup's file, which is named `v2_file` or `v1_file` depending on the cgroup version.
+    /// Like `read`, but parses the file's content as a number of bytes.
     fn read_bytes(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<i64> {
         self.read(cgroup, v2_file, v1_file)?.trim().parse().ok()
     }
 
-    /// Reads a cgroup's file, which is named `v2_file` or `v1_file` depending on the cgroup version.
+    /// Reads one of a cgroup's files: `v2_file` on cgroup v2, or `v1_file` on cgroup v1.
     pub(crate) fn read(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<String> {
         self.hierarchies.iter().find_map(|hierarchy| {
             let file = if hierarchy.controller.is_empty() { v2_file } else { v1_file };
@@ -278,8 +278,8 @@ impl Cgroups {
         })
     }
 
-    /// Removes a cgroup and its descendants from every hierarchy. A cgroup that still has processes stays and causes
-    /// an error.
+    /// Removes a cgroup and its descendants from every hierarchy. A cgroup that still has processes cannot be removed,
+    /// which is an error.
     ///
     /// # Errors
     /// When a directory cannot be removed.
@@ -290,7 +290,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Removes the whole tree, and the parents of its root that are then empty.
+    /// Removes the whole tree, and any ancestors of its root that this leaves empty.
     ///
     /// # Errors
     /// When a directory cannot be removed.

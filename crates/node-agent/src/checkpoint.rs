@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
-/// A ConfigMap or Secret: its resource and the object.
+/// A ConfigMap or Secret that a pod refers to, paired with its resource name (`configmaps` or `secrets`).
 pub type ReferencedObject = (&'static str, Object);
 
 /// The stored form of a pod.
@@ -48,7 +48,7 @@ type Fingerprint = (i64, String, Vec<u64>);
 pub struct CheckpointStore {
     dir: PathBuf,
     fingerprints: Mutex<HashMap<String, Fingerprint>>,
-    /// Pods that run from a checkpoint, by uid.
+    /// The pods that were started from a checkpoint, by uid.
     restored: Mutex<HashMap<String, RestoredPod>>,
 }
 
@@ -58,7 +58,7 @@ impl CheckpointStore {
         Self { dir: dir.into(), fingerprints: Mutex::default(), restored: Mutex::default() }
     }
 
-    /// Saves a pod with everything that it refers to if it may restart offline. Removes its checkpoint otherwise.
+    /// If the pod may restart offline, saves it with everything that it refers to. Otherwise, removes its checkpoint.
     ///
     /// # Errors
     /// When the checkpoint cannot be written.
@@ -106,8 +106,8 @@ impl CheckpointStore {
         private_file::remove(&file).map_err(Error::file("remove", &file))
     }
 
-    /// Reads all checkpoints and returns their pods, which run until the pod list from the API replaces them. Damaged
-    /// checkpoints are skipped.
+    /// Reads all checkpoints and returns their pods. The node runs these pods until it gets the real pod list from the
+    /// API. Damaged checkpoints are skipped.
     pub fn restore(&self) -> Vec<Object> {
         let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path());
         let json_files = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
@@ -121,12 +121,13 @@ impl CheckpointStore {
         restored.values().map(|r| r.pod.clone()).collect()
     }
 
-    /// Returns the UIDs of the pods that run from a checkpoint, and clears the list. Called once the API is reachable.
+    /// Returns the UIDs of the pods that were started from a checkpoint, and clears the list. Called once the API is
+    /// reachable.
     pub fn take_restored(&self) -> Vec<String> {
         self.restored.lock().drain().map(|(uid, _)| uid).collect()
     }
 
-    /// Returns true if the pod runs from a checkpoint.
+    /// Returns true if the pod was started from a checkpoint and the API has not been reachable since.
     pub fn is_restored(&self, uid: &str) -> bool {
         self.restored.lock().contains_key(uid)
     }
@@ -140,7 +141,7 @@ impl CheckpointStore {
         referenced.find(is_match).map(|(_, o)| o.clone())
     }
 
-    /// Returns the volume that a claim of a restored pod is bound to.
+    /// Returns the PersistentVolume that is bound to one of a restored pod's claims.
     pub fn bound_volume(&self, uid: &str, claim: &str) -> Option<PersistentVolume> {
         self.restored.lock().get(uid)?.volumes.get(claim).cloned()
     }
@@ -163,7 +164,7 @@ fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) 
     !is_stateful && !is_terminated && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
 }
 
-/// Returns the names of a pod's claims.
+/// Returns the names of a pod's PersistentVolumeClaims.
 fn claim_names(pod: &Pod) -> Vec<String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());

@@ -46,7 +46,7 @@ pub struct Config {
     pub node_ip6: Option<Ipv6Addr>,
     /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
     pub cgroup_root: String,
-    /// The socket of an external container runtime. None starts the agent's own containerd.
+    /// The socket of an external container runtime. If None, the agent starts its own containerd.
     pub runtime_endpoint: Option<PathBuf>,
     /// Labels to register with, in addition to the well-known ones.
     pub labels: BTreeMap<String, String>,
@@ -58,8 +58,8 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// The cluster's DNS domain.
     pub cluster_domain: String,
-    /// DNS servers for names outside the cluster. None uses the servers in the machine's resolv.conf. With an empty
-    /// list, queries for such names are refused immediately.
+    /// DNS servers for names outside the cluster. If None, the servers in the machine's resolv.conf are used. With an
+    /// empty list, queries for such names are refused immediately.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// The file with registry settings (mirrors, CAs, credentials) in k3s's format. It need not exist.
     pub registries_file: PathBuf,
@@ -77,7 +77,7 @@ pub struct Config {
     pub eviction_thresholds: Thresholds,
     /// Image garbage collection starts when disk usage exceeds the first percentage and stops below the second.
     pub image_gc_thresholds: (u8, u8),
-    /// Selects the images on the node that a pod may use only after its pull credentials are verified.
+    /// Determines which of the images already on the node a pod may use only after its pull credentials are verified.
     pub image_verification: VerificationPolicy,
     /// True if pods start again after a reboot while no server can be reached.
     pub offline_restart: bool,
@@ -133,8 +133,9 @@ impl Config {
     /// Returns the paths of the node's files.
     pub fn paths(&self) -> Paths {
         let mut paths = Paths::new(&self.data_dir, &self.state_dir).with_kubelet_dir(&self.kubelet_dir);
-        // A node with a private kubelet directory shares its machine with other nodes, whose drivers write CDI files
-        // with the same names. An external runtime only reads the machine's CDI directories.
+        // A kubelet directory inside the data directory means that the node shares its machine with other nodes. Their
+        // drivers write CDI files with the same names, so each node needs its own CDI directory. This is not possible
+        // with an external runtime, which reads only the machine's CDI directories.
         if self.kubelet_dir.starts_with(&self.data_dir) && self.runtime_endpoint.is_none() {
             paths.own_cdi_dir = Some(self.state_dir.join("cdi"));
         }
@@ -216,11 +217,12 @@ impl Paths {
     pub fn kubelet_volumes(&self, uid: &str) -> PathBuf {
         self.kubelet_dir.join("pods").join(uid).join("volumes")
     }
-    /// The file that records the mount on the kubelet's directory. Neither the file nor the mount survives a reboot.
+    /// The file that records what the agent has mounted on the kubelet's directory. Neither the file nor the mount
+    /// survives a reboot.
     pub fn kubelet_mount(&self) -> PathBuf {
         self.state_dir.join("kubelet-mount")
     }
-    /// The file that records which devices of device plugins are allocated to containers.
+    /// The file that records which device-plugin devices are allocated to containers.
     pub fn device_state(&self) -> PathBuf {
         self.data_dir.join("devices.json")
     }
@@ -289,7 +291,7 @@ impl Paths {
     pub fn cni(&self) -> cni::PluginDirs {
         cni::PluginDirs { bin_dir: self.cni_bin(), conf_dir: self.cni_conf() }
     }
-    /// The directory of the pods' allocated addresses.
+    /// The directory that records the IP addresses allocated to pods.
     pub fn pod_addresses(&self) -> PathBuf {
         self.data_dir.join("cni/addresses")
     }
@@ -309,7 +311,7 @@ impl Paths {
     pub fn csi_volumes(&self) -> PathBuf {
         self.data_dir.join("csi")
     }
-    /// The checkpoints of pods that may start without a server.
+    /// The checkpoints of pods that may start while no server is reachable.
     pub fn pod_checkpoints(&self) -> PathBuf {
         self.data_dir.join("offline")
     }

@@ -3,10 +3,10 @@
 use kybern_api::error::{Reason, Status};
 use std::path::Path;
 
-/// containerd's error message while it loads its containers.
+/// The error message that containerd returns while it is still loading its containers.
 const NOT_INITIALIZED: &str = "server is not initialized yet";
 
-/// Errors of the node agent.
+/// An error in the node agent.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The process lacks the privileges to run containers.
@@ -119,8 +119,8 @@ impl Error {
         let path = path.display().to_string();
         move |source| Self::File { action, path, source }
     }
-    /// Wraps an error from the runtime. A status that has a source was created by the client, which means that the
-    /// runtime did not respond.
+    /// Wraps an error from the runtime. If the status has an error source, the gRPC client created it locally, which
+    /// means that the runtime did not respond.
     pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |s| {
             let is_unavailable = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
@@ -130,7 +130,7 @@ impl Error {
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
     pub(crate) fn plugin(status: &tonic::Status) -> Self {
-        // A status that has a source was created by the client. The innermost source is the cause.
+        // If the status has an error source, the gRPC client created it locally. The innermost source is the cause.
         let mut source = std::error::Error::source(status);
         let mut cause = None;
         while let Some(inner) = source {

@@ -19,7 +19,7 @@ pub struct InvolvedObject {
     pub name: String,
     /// The uid.
     pub uid: String,
-    /// The part of the object, for example `spec.containers{web}`. Empty for the whole object.
+    /// The part of the object that the event is about, for example `spec.containers{web}`. Empty for the whole object.
     pub field_path: String,
 }
 
@@ -30,7 +30,7 @@ impl std::fmt::Display for InvolvedObject {
     }
 }
 
-/// Records events without blocking. They are aggregated and rate-limited like those of controllers.
+/// Records events without blocking. They are aggregated and rate-limited in the same way as the controllers' events.
 #[derive(Debug, Clone)]
 pub struct EventRecorder(Option<events::EventRecorder>);
 

@@ -27,7 +27,7 @@ const TOKEN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 /// The lifetime of a token, in seconds.
 const TOKEN_LIFETIME: i64 = 3600;
 
-/// Runs the Ingress proxy of a node.
+/// Runs a node's Ingress proxy.
 #[derive(Clone)]
 pub(crate) struct IngressRunner {
     /// The node's name.
@@ -85,8 +85,8 @@ impl IngressRunner {
         self.informers.all(&Resource::new("", "v1", "nodes"))
     }
 
-    /// Opens an API connection with the service account's first token. Waits for as long as the node's label disables
-    /// Ingress.
+    /// Requests the first token for the service account, and opens an API connection with it. If the Node's label
+    /// disables Ingress, waits until it no longer does.
     async fn connect_as_proxy(&self) -> Result<(ApiConnection, Token)> {
         let node_key = NamespacedName::new("", self.node.as_str());
         self.nodes()
@@ -106,8 +106,8 @@ impl IngressRunner {
         Ok((ApiConnection::new(config)?, token))
     }
 
-    /// Requests a token, and retries until it succeeds. The service account does not exist while Ingress is disabled in
-    /// the cluster.
+    /// Requests a token, and retries until it succeeds. Requests fail while Ingress is disabled in the cluster, because
+    /// the service account does not exist then.
     async fn request_token_with_retry(&self) -> Token {
         let mut backoff = TOKEN_BACKOFF.0;
         loop {

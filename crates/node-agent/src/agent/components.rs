@@ -49,7 +49,7 @@ use tokio_util::sync::CancellationToken;
 /// The capacity of the queue of container events. The runtime may buffer more.
 const EVENT_QUEUE_SIZE: usize = 256;
 
-/// The capacity of the queue of commands to pods.
+/// The capacity of the queue of commands for the pod workers.
 const COMMAND_QUEUE_SIZE: usize = 16;
 
 /// How long to wait for the runtime to load its containers after it has started.
@@ -81,9 +81,9 @@ impl NodeState {
     }
 }
 
-/// The channels between the managers and the rest of the agent.
+/// The channels that connect the shutdown manager and the housekeeper to the rest of the agent.
 struct ManagerChannels {
-    /// Sends commands to pods.
+    /// Sends commands to the pod workers.
     commands: mpsc::Sender<Command>,
     /// The resources under pressure.
     pressures: watch::Receiver<Vec<Pressure>>,
@@ -105,7 +105,7 @@ impl Agent {
     /// Starts the components, and runs the node's pods until the agent is cancelled.
     ///
     /// # Errors
-    /// When the pod network cannot start. Then the agent has to stop, because the node would never be registered.
+    /// When the pod network cannot start. The agent then has to stop, because the node would never be registered.
     pub(super) async fn run_components(
         &self,
         engine: ContainerEngine,
@@ -175,7 +175,7 @@ impl Agent {
             program,
             external_runtime: self.config.runtime_endpoint.is_some(),
             upstream: self.config.upstream_dns.as_deref().map(Upstream::from_addresses),
-            check: components.check.clone(),
+            check: components.net_check.clone(),
             proxy_health: ProxyHealth::new(
                 self.config.proxy_healthz_address,
                 self.networks.pod_cidrs.v6.is_some(),
@@ -195,7 +195,7 @@ impl Agent {
         node_features.with_status(status).with_version(&version.runtime_name, &version.runtime_version)
     }
 
-    /// Returns the node's cgroups for the runtime's cgroup driver.
+    /// Returns the node's cgroup tree, laid out for the cgroup driver that the runtime uses.
     async fn cgroups(&self, runtime: &dyn Runtime) -> Cgroups {
         let driver = runtime.cgroup_driver().await.unwrap_or_else(|e| {
             tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs");
@@ -225,7 +225,8 @@ impl Agent {
             volumes: components.csi.clone(),
             shutting_down,
         };
-        // The manager gets the agent's own token, because it stops the agent on a power failure.
+        // The shutdown manager gets the whole agent's cancellation token, because it stops the agent on a power
+        // failure.
         tasks.spawn("shutdown", (shutdown, tasks.cancel.clone()), |(shutdown, stop), _| shutdown.run(stop));
         let housekeeper = Housekeeper {
             paths: self.config.paths(),
@@ -277,7 +278,8 @@ impl Agent {
         NodeObject { uid, nodes, events }
     }
 
-    /// Watches the Node object to remove the local volumes that it lists for removal, and to record node events.
+    /// Starts two tasks that watch the Node object. One removes the local volumes that the object lists for removal,
+    /// and the other records node events.
     fn watch_node(&self, node: &NodeState, node_object: &NodeObject, tasks: &AgentTasks) {
         let (nodes, name) = (&node_object.nodes, self.config.name.clone());
         let state = (nodes.clone(), node.writer.clone(), self.config.paths(), name.clone());
@@ -321,7 +323,7 @@ impl Agent {
             informers: node.informers.clone(),
             writer: node.writer.clone(),
             clock: self.clock.clone(),
-            metrics: self.ingress.clone(),
+            metrics: self.ingress_metrics.clone(),
         };
         tasks.spawn("ingress", runner, IngressRunner::run);
     }
@@ -418,7 +420,8 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
     }
 }
 
-/// Registers the node, then keeps its status and its lease up to date. Static pods do not wait for this.
+/// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the
+/// registration.
 async fn register_and_report(
     status: NodeStatusUpdater,
     (writer, name, clock): (Writer, String, Arc<dyn Clock>),

@@ -42,7 +42,8 @@ impl Agent {
         ResourcePolicies::new(self.config.resource_managers.clone(), machine, reservation)
     }
 
-    /// Starts the managers. Returns them with the handlers for their plugins.
+    /// Starts the resource managers. Returns them together with the handlers that register device plugins and DRA
+    /// drivers.
     pub(super) fn start_resource_managers(
         &self,
         components: &mut Components,

@@ -1,4 +1,5 @@
-//! Supervises the agent's tasks. A panic is logged and counted. Then the task restarts, or the agent stops.
+//! Supervises the agent's tasks. When a task panics, the panic is logged and counted, and then either the task restarts
+//! or the agent stops.
 
 use crate::error::{Error, Result};
 use kybern_node_support::supervise;
@@ -10,7 +11,7 @@ use tokio_util::task::TaskTracker;
 pub(super) struct AgentTasks {
     pub(super) cancel: CancellationToken,
     tracker: TaskTracker,
-    /// The name of the first task that stopped the agent with a panic.
+    /// The name of the first task whose panic stopped the agent.
     panicked: Arc<OnceLock<&'static str>>,
 }
 
@@ -19,7 +20,7 @@ impl AgentTasks {
         Self { cancel, tracker: TaskTracker::new(), panicked: Arc::default() }
     }
 
-    /// Spawns `run` with a clone of `state`. After a panic, it restarts with a new clone.
+    /// Spawns `run` with a clone of `state`. After a panic, the task restarts with a new clone.
     pub(super) fn spawn<T, F>(
         &self,
         name: &'static str,
@@ -33,7 +34,7 @@ impl AgentTasks {
         self.tracker.spawn(supervise::restart_until_cancelled(self.cancel.clone(), name, start));
     }
 
-    /// Spawns a task that cannot be restarted. A panic stops the agent, so that the service manager restarts the agent.
+    /// Spawns a task that cannot be restarted. If it panics, the agent stops, and the service manager starts it again.
     pub(super) fn spawn_once(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let (cancel, panicked) = (self.cancel.clone(), self.panicked.clone());
         self.tracker.spawn(async move {

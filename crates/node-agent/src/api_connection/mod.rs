@@ -1,7 +1,8 @@
 //! The node's connection to the API. All watches and writes go to one server. When that server is lost, the watches
 //! resume on the next server from their last revisions.
 //!
-//! [`ApiConnection`] is a [`Transport`] over the node protocol. It needs a task that runs [`ApiConnection::run`].
+//! [`ApiConnection`] is a [`Transport`] over the node protocol, the gRPC service that servers offer to nodes. It needs
+//! a task that runs [`ApiConnection::run`].
 
 mod connect;
 mod servers;
@@ -36,14 +37,14 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 
-/// The time limit of a call, including the wait for a connected server.
+/// The time limit for a call, including the wait for a connected server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of attempts for a read. A read is retried when the connection to the server is lost.
 const READ_ATTEMPTS: u32 = 4;
 /// The maximum size of a response in bytes. The largest responses are pages of a list.
 const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
-/// The servers and credentials of a connection.
+/// The server addresses and the credentials for a connection.
 #[derive(Clone)]
 pub struct ApiConnectionConfig {
     /// The initial API addresses (`host:port`), in addition to those known from earlier runs.
@@ -68,7 +69,7 @@ pub struct ApiConnection {
 #[derive(Clone)]
 struct ConnectedServer {
     channel: Channel,
-    /// Cancelled to disconnect from a server that is reachable but has lost contact with its cluster.
+    /// Cancel this token to disconnect from a server that is reachable but has lost contact with its cluster.
     disconnect: CancellationToken,
 }
 
@@ -81,7 +82,7 @@ struct ConnectionState {
     current: watch::Sender<Option<ConnectedServer>>,
     /// Requests a new connection to replace the current one.
     reconnect: Notify,
-    /// The addresses of the servers that this node has no stream to.
+    /// The addresses of the servers that this node currently cannot reach.
     unreachable: watch::Sender<BTreeSet<IpAddr>>,
 }
 
@@ -92,7 +93,7 @@ impl std::fmt::Debug for ApiConnection {
 }
 
 impl ApiConnection {
-    /// Creates a handle. It connects when [`ApiConnection::run`] runs.
+    /// Creates a handle. Nothing connects until [`ApiConnection::run`] is called.
     ///
     /// # Errors
     /// When the bearer token cannot be sent in a header.
@@ -109,7 +110,7 @@ impl ApiConnection {
         };
         Ok(Self { state: Arc::new(state), fail_fast: false })
     }
-    /// Returns a handle to the same connection whose writes fail immediately while no server is connected.
+    /// Returns another handle to the same connection. Writes through it fail immediately while no server is connected.
     #[must_use]
     pub fn fail_fast(&self) -> Self {
         Self { fail_fast: true, ..self.clone() }
@@ -122,8 +123,9 @@ impl ApiConnection {
         self.state.authorization.store(Some(Arc::new(bearer_header(token)?)));
         Ok(())
     }
-    /// Opens a new connection, because a certificate is presented only when a connection starts. Pending calls finish
-    /// on the old connection; watches continue from their revisions.
+    /// Replaces the connection with a new one. A renewed certificate needs this, because a certificate is presented
+    /// only when a connection starts. Pending calls finish on the old connection; watches continue from their
+    /// revisions.
     pub fn reconnect(&self) {
         self.state.reconnect.notify_waiters();
     }
@@ -133,14 +135,14 @@ impl ApiConnection {
     }
     /// Records whether this node can reach the server at `address` (`host:port`).
     pub(crate) fn set_reachable(&self, address: &str, reachable: bool) {
-        // Endpoints are IP addresses, so a host name cannot match one.
+        // The Service proxy compares the unreachable servers with endpoint IP addresses, so host names are ignored.
         let Some(ip) = server_ip(address) else { return };
         self.state.unreachable.send_if_modified(|unreachable| {
             // The stream to a removed server may still report its failure.
             if reachable { unreachable.remove(&ip) } else { self.is_known_server(ip) && unreachable.insert(ip) }
         });
     }
-    /// Drops the servers that have left the cluster from the unreachable servers. Their addresses may be reused.
+    /// Removes servers that have left the cluster from the unreachable set, because their addresses may be reused.
     pub(crate) fn forget_removed_servers(&self) {
         self.state.unreachable.send_if_modified(|unreachable| {
             let count = unreachable.len();
@@ -153,11 +155,11 @@ impl ApiConnection {
         let servers = self.servers().borrow().clone();
         servers.iter().any(|address| server_ip(address) == Some(ip))
     }
-    /// Sends an API request. If the server does not respond in time, it may have lost quorum, so the connection moves
+    /// Sends an API request. A server that does not respond in time may have lost quorum, so the connection then moves
     /// to another server. Without this failover, the cluster would consider this node dead.
     ///
     /// # Errors
-    /// Returns the server's Status. With reason Timeout, the outcome of a write is unknown.
+    /// Returns the server's Status. If its reason is `Timeout`, the outcome of a write is unknown.
     pub async fn call(&self, method: &str, path: &str, content_type: &str, body: Bytes) -> Result<Bytes, Status> {
         let request = CallRequest { method: method.into(), path: path.into(), content_type: content_type.into(), body };
         let attempts = if method == "GET" { READ_ATTEMPTS } else { 1 };
@@ -231,7 +233,7 @@ async fn wait_for_server(current: &mut watch::Receiver<Option<ConnectedServer>>)
 fn bearer_header(token: &str) -> Result<MetadataValue<Ascii>, Status> {
     format!("Bearer {token}")
         .parse()
-        .map_err(|_| Status::bad_request("the token contains characters that a header cannot have"))
+        .map_err(|_| Status::bad_request("the token contains characters that are not allowed in a header"))
 }
 
 /// Converts a connection error. It is unknown whether the request arrived.
@@ -239,7 +241,7 @@ fn transport_error(e: &tonic::Status) -> Status {
     Status::new(Reason::Timeout, format!("the connection to the server was lost: {}", e.message()))
 }
 
-/// Converts an error that the server returned before the request entered the request pipeline.
+/// Converts a gRPC error with which the server rejected a request before handling it as an API request.
 fn grpc_error(e: &tonic::Status) -> Status {
     Status::from_json(500, e.details()).unwrap_or_else(|| Status::internal(e.message()))
 }

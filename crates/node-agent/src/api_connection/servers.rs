@@ -13,7 +13,7 @@ pub(super) struct KnownServers {
 
 impl KnownServers {
     /// Returns the stored addresses, followed by any configured addresses that are not among them. A missing or damaged
-    /// file counts as empty, because the configured servers report the other servers.
+    /// file counts as empty, because any configured server will report the addresses of the others.
     pub(super) fn load(path: PathBuf, configured: Vec<String>) -> Self {
         let mut list: Vec<String> = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
@@ -33,7 +33,7 @@ impl KnownServers {
     pub(super) fn watch(&self) -> watch::Receiver<Vec<String>> {
         self.list.subscribe()
     }
-    /// Returns the address for an attempt, round-robin.
+    /// Returns the address to use for connection attempt number `attempt`. The servers are tried in turn.
     pub(super) fn for_attempt(&self, attempt: usize) -> Option<String> {
         let list = self.list.borrow();
         list.get(attempt.checked_rem(list.len())?).cloned()

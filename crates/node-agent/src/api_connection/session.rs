@@ -13,7 +13,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl ApiConnection {
-    /// Keeps a server connected until cancelled.
+    /// Keeps the node connected to a server until cancelled.
     pub async fn run(&self, cancel: CancellationToken) {
         tokio::select! {
             () = self.state.run_sessions() => {}

@@ -1,4 +1,5 @@
-//! Tracks the watches that share the feed from the server, and the revision from which each one resumes.
+//! Tracks the node's watches, which share one stream from the server (the feed), and the revision from which each watch
+//! resumes.
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -28,7 +29,8 @@ struct SubscriptionTable {
 struct Subscription {
     /// The request that continues the watch from the last delivered revision.
     subscribe: Subscribe,
-    /// False until the initial list is complete. A new server must then send the list again.
+    /// False until the initial list is complete. If the connection moves to another server before that, the new server
+    /// must send the list again.
     synced: bool,
     events: mpsc::UnboundedSender<Result<WatchEvent, Status>>,
 }

@@ -68,7 +68,7 @@ impl Node for FakeServer {
                 body: Status::forbidden("", "pods", "p", "no").to_json().into(),
             }));
         }
-        if call.path.starts_with("/cut-off") && self.name == "one" {
+        if call.path.starts_with("/no-quorum") && self.name == "one" {
             let status = Status::new(Reason::ServerTimeout, "try again");
             return Ok(Response::new(CallResponse { code: 500, body: status.to_json().into() }));
         }
@@ -104,7 +104,7 @@ impl Drop for Process {
     }
 }
 
-/// Serves on a free loopback port until the process is dropped.
+/// Serves on a free loopback port until the returned `Process` is dropped.
 async fn serve(server: FakeServer) -> (String, Process) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("runtime");
     let (address_sender, address) = tokio::sync::oneshot::channel();
@@ -177,16 +177,16 @@ async fn connection_fails_over_when_the_server_has_no_quorum() {
     let (connection, _running) = start_connection(vec![first, second], &dir, None);
     let mut watch = connection.watch(&Resource::new("", "v1", "pods"), &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
-    let status = connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect_err("no quorum");
+    let status = connection.call("PUT", "/no-quorum", "", Bytes::new()).await.expect_err("no quorum");
     assert_eq!(status.reason, Reason::ServerTimeout);
     assert_eq!(next(&mut watch).await, ("two".into(), 43));
     assert_eq!(
-        connection.call("PUT", "/cut-off", "", Bytes::new()).await.expect("a response"),
-        "two PUT /cut-off none"
+        connection.call("PUT", "/no-quorum", "", Bytes::new()).await.expect("a response"),
+        "two PUT /no-quorum none"
     );
 }
 
-/// A renewed certificate is presented on a new connection.
+/// The node reconnects like this to present a renewed certificate.
 #[tokio::test]
 async fn watches_and_calls_continue_on_a_new_connection() {
     let dir = tempfile::tempdir().expect("dir");

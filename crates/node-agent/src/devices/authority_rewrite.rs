@@ -37,7 +37,7 @@ const AUTHORITY_INDEX: usize = 1;
 /// How often to check whether another kubelet still uses the socket.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits for as long as another kubelet on this machine listens on the socket. Taking it over would cut off that
+/// Waits until no other kubelet on this machine listens on the socket. Taking the socket over would disconnect that
 /// kubelet's plugins and monitoring agents.
 pub(super) async fn wait_until_free(socket: &Path) {
     let mut is_logged = false;
@@ -126,12 +126,12 @@ impl AsyncWrite for ClientStream {
     }
 }
 
-/// Replaces the authority in the requests of a connection.
+/// Replaces the authority in every request on a connection.
 #[derive(Debug)]
 struct AuthorityRewriter {
     /// The number of bytes to pass through unchanged before the next frame starts.
     pass_through_bytes: usize,
-    /// The received part of the next frame.
+    /// The part of the next frame that has been received so far.
     frame: Vec<u8>,
 }
 
@@ -257,7 +257,7 @@ pub(super) mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Returns a literal header with incremental indexing whose name has this table index.
+    /// Encodes a header as an HPACK "literal with incremental indexing". `name_index` is the table index of its name.
     pub(in crate::devices) fn header(name_index: u8, value: &str) -> Vec<u8> {
         [&[0x40 | name_index, u8::try_from(value.len()).unwrap()][..], value.as_bytes()].concat()
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The maximum size of a specification in bytes.
 const MAX_SPEC_SIZE: u64 = 4 << 20;
 
-/// A specification: the devices of one kind.
+/// A CDI specification. It describes the devices of one CDI kind (vendor and class).
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Spec {
@@ -89,7 +89,7 @@ impl SpecEdits {
 /// directory takes precedence.
 ///
 /// # Errors
-/// When a device is in no specification, or cannot be used with this runtime.
+/// When no specification defines one of the devices, or a device cannot be used with this runtime.
 pub fn resolve(dirs: &[PathBuf], devices: &[String]) -> Result<ContainerEdits> {
     if devices.is_empty() {
         return Ok(ContainerEdits::default());

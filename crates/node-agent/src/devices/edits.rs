@@ -24,7 +24,7 @@ pub struct DeviceFile {
     pub host_path: String,
     /// The path in the container.
     pub container_path: String,
-    /// Any of `r`, `w` and `m`.
+    /// The cgroup permissions: any of `r` (read), `w` (write) and `m` (mknod).
     pub permissions: String,
 }
 
@@ -45,7 +45,7 @@ pub struct ContainerEdits {
 }
 
 impl ContainerEdits {
-    /// Reads the response of a device plugin.
+    /// Converts a device plugin's response to an Allocate call.
     pub fn from_response(response: device_plugin::ContainerAllocateResponse, paths: &Paths) -> Self {
         let on_machine = |path: &str| paths.on_machine(Path::new(path)).display().to_string();
         let mounts = response.mounts.into_iter().map(|mount| MountEdit {

@@ -1,4 +1,4 @@
-//! The devices that plugins offer, and their allocation to containers. Does no I/O.
+//! The devices that device plugins offer, and their allocation to containers. Does no I/O.
 
 use super::edits::ContainerEdits;
 use crate::resource_managers::machine::Machine;
@@ -25,9 +25,9 @@ pub struct Device {
 pub struct DeviceAllocation {
     /// The container's name.
     pub container: String,
-    /// True for a regular init container, whose devices the pod's later containers can reuse.
+    /// True for an init container that is not a sidecar. The pod's later containers can reuse its devices.
     pub is_init: bool,
-    /// The extended resource.
+    /// The name of the extended resource, such as `example.com/gpu`.
     pub resource: String,
     /// The devices.
     pub devices: DeviceIds,
@@ -47,7 +47,7 @@ pub struct DeviceInventory {
     pub allocations: BTreeMap<String, Vec<DeviceAllocation>>,
 }
 
-/// A partial choice of devices for a container, which is completed with the plugin's preference.
+/// A partial choice of devices for a container. `select` completes it, using the plugin's preferences.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceChoice {
     /// The devices that the container gets regardless of the plugin's preference.
@@ -59,7 +59,7 @@ pub struct DeviceChoice {
 }
 
 impl DeviceInventory {
-    /// Returns true if a plugin offers this resource, or has offered it to a pod that still runs.
+    /// Returns true if a plugin offers this resource, or if a pod still has devices of this resource allocated.
     pub fn is_managed(&self, resource: &str) -> bool {
         self.resources.contains_key(resource) || self.all_allocations().any(|a| a.resource == resource)
     }
@@ -99,7 +99,7 @@ impl DeviceInventory {
         allocations.flat_map(|a| &a.devices).map(String::as_str).collect()
     }
 
-    /// Returns the devices of the pod's init containers that its next container can reuse.
+    /// Returns the devices that are allocated to the pod's init containers and that its next container can reuse.
     fn reusable_devices(&self, pod_uid: &str, resource: &str) -> DeviceIds {
         let pod_allocations = self.allocations.get(pod_uid).into_iter().flatten().filter(|a| a.resource == resource);
         let (init, others): (Vec<_>, Vec<_>) = pod_allocations.partition(|a| a.is_init);
@@ -129,7 +129,7 @@ impl DeviceInventory {
         Some(units.hints(machine, count))
     }
 
-    /// Returns the options for allocating `count` devices, preferring those local to the given NUMA nodes.
+    /// Returns a partial choice of `count` devices for a container, preferring devices local to the given NUMA nodes.
     ///
     /// # Errors
     /// When there are not enough healthy devices.
@@ -180,8 +180,8 @@ impl DeviceInventory {
         Ok(())
     }
 
-    /// Returns the health of a container's devices by resource. If a plugin has not registered again since the agent
-    /// started, its devices keep their health from `reported`, the container's current status.
+    /// Returns the health of a container's devices by resource. `reported` is the health in the container's current
+    /// status. It is kept for a resource whose plugin has not registered again since the agent started.
     pub fn statuses(&self, pod_uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;

@@ -1,4 +1,5 @@
-//! Manages the devices of device plugins: tracks their health, allocates them to containers, and saves the allocations.
+//! Manages the devices that device plugins offer: tracks their health, allocates them to containers, and saves the
+//! allocations.
 
 use super::edits::ContainerEdits;
 use super::inventory::{Device, DeviceAllocation, DeviceCounts, DeviceIds, DeviceInventory};
@@ -26,7 +27,7 @@ const HEALTHY: &str = "Healthy";
 /// The maximum number of devices per plugin. A longer list would not fit into the agent's gRPC messages.
 const MAX_DEVICES: usize = 65_536;
 
-/// The stored part of the state.
+/// The part of the state that is saved to disk.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct StoredState {
@@ -47,7 +48,7 @@ struct State {
     last_connection_id: u64,
 }
 
-/// The devices of the node's plugins.
+/// Manages the devices that the node's device plugins offer.
 #[derive(Debug)]
 pub struct DeviceManager {
     pub(crate) paths: Paths,
@@ -65,9 +66,9 @@ pub struct DeviceRequest<'a> {
     pub uid: &'a str,
     /// The container's name.
     pub container: &'a str,
-    /// True for a regular init container, whose devices the pod's later containers can reuse.
+    /// True for an init container that is not a sidecar. The pod's later containers can reuse its devices.
     pub is_init: bool,
-    /// The extended resource.
+    /// The name of the extended resource, such as `example.com/gpu`.
     pub resource: &'a str,
     /// The number of devices.
     pub count: u64,
@@ -94,7 +95,8 @@ impl DeviceManager {
         self.counts.subscribe()
     }
 
-    /// Returns the allocatable amounts for pod admission. Allocated devices count even if they are unhealthy.
+    /// Returns each resource's allocatable device count for pod admission. Allocated devices count even if they are
+    /// unhealthy.
     pub fn allocatable(&self) -> Vec<(String, i64)> {
         let state = self.state.lock();
         let amount = |(resource, (_, healthy)): (String, (usize, usize))| {
@@ -151,8 +153,9 @@ impl DeviceManager {
         Ok(())
     }
 
-    /// Applies `change` if this is the resource's latest connection, and notifies the pods that use the resource.
-    fn change(&self, resource: &str, connection_id: u64, change: impl FnOnce(&mut State)) {
+    /// Applies `change` if `connection_id` identifies the resource's latest plugin connection, and notifies the pods
+    /// that use the resource.
+    fn apply_change(&self, resource: &str, connection_id: u64, change: impl FnOnce(&mut State)) {
         let (affected_pods, is_added_or_removed) = {
             let mut state = self.state.lock();
             if state.plugins.get(resource).is_none_or(|plugin| plugin.id != connection_id) {
@@ -194,12 +197,14 @@ impl DeviceManager {
             (d.id.clone(), Device { healthy: d.health == HEALTHY, nodes: nodes.collect() })
         };
         let devices = devices.iter().take(MAX_DEVICES).map(device).collect();
-        self.change(resource, connection_id, |state| drop(state.inventory.resources.insert(resource.into(), devices)));
+        self.apply_change(resource, connection_id, |state| {
+            drop(state.inventory.resources.insert(resource.into(), devices))
+        });
     }
 
-    /// Marks all devices of a plugin that is gone as unhealthy.
+    /// Marks all of a resource's devices as unhealthy, because its plugin is gone.
     pub(super) fn mark_unhealthy(&self, resource: &str, connection_id: u64) {
-        self.change(resource, connection_id, |state| {
+        self.apply_change(resource, connection_id, |state| {
             let devices = state.inventory.resources.get_mut(resource);
             devices.into_iter().flat_map(BTreeMap::values_mut).for_each(|d| d.healthy = false);
         });
@@ -207,7 +212,7 @@ impl DeviceManager {
 
     /// Removes a resource whose plugin has not come back. The node then reports a capacity of zero for it.
     pub(super) fn remove_resource(&self, resource: &str, connection_id: u64) {
-        self.change(resource, connection_id, |state| {
+        self.apply_change(resource, connection_id, |state| {
             state.inventory.resources.remove(resource);
             state.removed.insert(resource.to_owned());
         });
@@ -248,7 +253,7 @@ impl DeviceManager {
         self.state.lock().inventory.hints(machine, uid, resource, count)
     }
 
-    /// Reserves devices for a container and has the plugin prepare them. Does nothing if that is already done.
+    /// Reserves devices for a container and asks the plugin to prepare them. Does nothing if that is already done.
     ///
     /// # Errors
     /// When there are not enough healthy devices, or the plugin returns an error.
@@ -299,7 +304,7 @@ impl DeviceManager {
         Ok(true)
     }
 
-    /// Has the plugin prepare a container's reserved devices. Does nothing if it has done so since the last reboot.
+    /// Asks the plugin to prepare a container's reserved devices, unless it has already done so since the last reboot.
     ///
     /// # Errors
     /// When a device has become unhealthy, or the plugin returns an error.
@@ -339,10 +344,10 @@ impl DeviceManager {
         plugin.ok_or_else(|| Error::Pod(format!("unknown Device Plugin {resource}")))
     }
 
-    /// Has the plugins prepare a container's devices, and returns the edits that give the container access to them.
+    /// Asks the plugins to prepare a container's devices, and returns the edits that give the container access to them.
     ///
     /// # Errors
-    /// When a plugin is not registered or returns an error. The container cannot start yet.
+    /// When a plugin is not registered or returns an error. The container then cannot start yet.
     pub async fn prepare_container(&self, requests: &[DeviceRequest<'_>]) -> Result<ContainerEdits> {
         let mut edits = ContainerEdits::default();
         for request in requests.iter().filter(|request| self.is_managed(request.resource)) {
@@ -360,7 +365,7 @@ impl DeviceManager {
         Ok(edits)
     }
 
-    /// Returns the health of a container's devices for the pod's status, see [`DeviceInventory::statuses`].
+    /// Returns the health of a container's devices for the pod's status. See [`DeviceInventory::statuses`].
     pub fn statuses(&self, uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
         self.state.lock().inventory.statuses(uid, container, reported)
     }

@@ -1,9 +1,9 @@
-//! Devices of the node, such as GPUs: device plugins, dynamic resource allocation, and the pod-resources API, which
-//! shows monitoring agents the devices of each container.
+//! The node's devices, such as GPUs. Covers device plugins, Dynamic Resource Allocation (DRA), and the pod-resources
+//! API, which tells monitoring agents which devices each container has.
 //!
-//! [`manager::DeviceManager`] allocates the devices of plugins to containers when a pod is admitted.
-//! [`dra::ClaimManager`] prepares the devices that the scheduler has allocated to claims. Both save their state, so
-//! that allocations survive a restart of the agent.
+//! [`manager::DeviceManager`] allocates device-plugin devices to containers when a pod is admitted.
+//! [`dra::ClaimManager`] prepares the devices that the scheduler has allocated to ResourceClaims. Both save their
+//! state, so that allocations survive a restart of the agent.
 
 mod authority_rewrite;
 pub mod cdi;

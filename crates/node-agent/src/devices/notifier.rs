@@ -8,12 +8,13 @@ use tokio::sync::mpsc;
 pub struct PodNotifier(Option<mpsc::Sender<Command>>);
 
 impl PodNotifier {
-    /// Creates a notifier that sends commands to pods through this channel.
+    /// Creates a notifier that sends commands to the pod workers through this channel.
     pub fn new(commands: mpsc::Sender<Command>) -> Self {
         Self(Some(commands))
     }
 
-    /// Triggers a sync of the pods with these UIDs, so that they check their devices and report their status.
+    /// Triggers a sync of the pods with these UIDs, so that their workers check the devices and report the pods'
+    /// status.
     pub fn notify(&self, uids: Vec<String>) {
         let Some(commands) = self.0.clone().filter(|_| !uids.is_empty()) else { return };
         tokio::spawn(async move {

@@ -15,9 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The time limit for quick calls.
+/// The time limit for calls that should return quickly: `GetDevicePluginOptions` and `GetPreferredAllocation`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for preparing devices before each start of a container. It is the same as the kubelet's.
+/// The time limit for `PreStartContainer`, which is called each time a container starts. It is the same as the
+/// kubelet's.
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an `Allocate` call may take before a warning is logged.
 const SLOW_ALLOCATION_THRESHOLD: Duration = Duration::from_secs(30);
@@ -25,9 +26,10 @@ const SLOW_ALLOCATION_THRESHOLD: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between connection attempts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
-/// The first delay after a plugin's `ListAndWatch` stream ends. It doubles until the plugin responds again.
+/// The delay before the first retry after a plugin's `ListAndWatch` stream ends. It doubles until the plugin responds
+/// again.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// The last and longest delay, after which the plugin is considered gone.
+/// The delay after the last retry. The plugin is then considered gone.
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 /// How long a resource is kept after its plugin is gone. It has no allocatable devices during that time.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(300);
@@ -90,9 +92,9 @@ impl PluginClient {
         Ok(response.container_responses.into_iter().next().map(|first| first.device_ids).unwrap_or_default())
     }
 
-    /// Calls `Allocate`, which returns what a container needs to use these devices. A plugin may reset them first,
-    /// which can take minutes, so there is no timeout, as in the kubelet. Only this pod is blocked, and it can still be
-    /// deleted.
+    /// Calls `Allocate`, which returns what a container needs to use these devices. The plugin may reset the devices
+    /// first, which can take minutes, so there is no timeout, as in the kubelet. A slow call blocks only the pod that
+    /// needs the devices, and that pod can still be deleted.
     pub(super) async fn allocate(&self, devices: Vec<String>) -> Result<pb::ContainerAllocateResponse> {
         let names = devices.join(", ");
         let request =

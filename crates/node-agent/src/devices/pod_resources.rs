@@ -1,4 +1,4 @@
-//! The pod-resources API: shows monitoring agents which devices, CPUs and memory the containers have.
+//! The pod-resources API, which tells monitoring agents which devices, CPUs and memory each container has.
 
 use super::authority_rewrite::{listen, wait_until_free};
 use super::dra::{Claims, ContainerClaim, container_claims};
@@ -54,7 +54,7 @@ impl PodResourcesServer {
 }
 
 /// The `v1alpha1` API, which some monitoring agents still use. Its only method, `List`, is forwarded to `v1`, whose
-/// response is a superset of the old one.
+/// response is a superset of the `v1alpha1` response.
 #[derive(Clone)]
 struct V1Alpha1Service(PodResourcesListerServer<PodResourcesServer>);
 
@@ -127,7 +127,7 @@ impl PodResourcesLister for PodResourcesServer {
     }
 }
 
-/// The devices, claims, CPUs and memory of the pods at a point in time.
+/// A snapshot of the devices, claims, CPUs and memory that the pods use.
 struct UsedResources {
     devices: DeviceInventory,
     claims: Claims,
@@ -143,7 +143,7 @@ impl UsedResources {
         }
     }
 
-    /// Returns the resources of a pod in the API. None if the pod has ended.
+    /// Like `for_pod`, but takes the pod as an untyped API object.
     fn for_object(&self, pod: &Object) -> Option<pb::PodResources> {
         self.for_pod(pod.deserialize().ok()?, mirrored_uid(pod))
     }
@@ -197,7 +197,7 @@ fn container_device(resource: &str, id: &str, device: Option<&Device>) -> pb::Co
     }
 }
 
-/// Returns the NUMA nodes. None if there are none.
+/// Converts NUMA node IDs to a `TopologyInfo`. None if there are no IDs.
 fn topology(nodes: impl IntoIterator<Item = u32>) -> Option<pb::TopologyInfo> {
     let nodes: Vec<pb::NumaNode> = nodes.into_iter().map(|id| pb::NumaNode { id: id.into() }).collect();
     (!nodes.is_empty()).then_some(pb::TopologyInfo { nodes })

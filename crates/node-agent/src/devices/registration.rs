@@ -17,14 +17,14 @@ use tonic::{Request, Response, Status};
 const REGISTRATION_SOCKET: &str = "kubelet.sock";
 
 impl DeviceManager {
-    /// Accepts the registration of plugins until cancelled.
+    /// Accepts plugin registrations until cancelled.
     pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
         let tasks = async { tokio::join!(self.clone().accept_registrations(), self.remove_absent_resources()) };
         cancel.run_until_cancelled(tasks).await;
     }
 
-    /// Serves the registration socket. Sockets left by an earlier run are removed first, which makes plugins register
-    /// again.
+    /// Serves the registration socket. Sockets left by an earlier run are removed first. A plugin registers again when
+    /// it notices that its socket is gone.
     async fn accept_registrations(self: Arc<Self>) {
         let dir = self.paths.device_plugins();
         let socket = dir.join(REGISTRATION_SOCKET);

@@ -17,12 +17,12 @@ pub struct StateFile {
 }
 
 impl StateFile {
-    /// Uses the file with this path. It need not exist.
+    /// Creates a handle for the file at `path`, which need not exist.
     pub fn new(path: &Path) -> Self {
         Self { path: Some(path.to_owned()), write_lock: Mutex::default() }
     }
 
-    /// Reads the state. Returns the default if there is none, or it is damaged.
+    /// Reads the state. Returns the default if the file is missing or damaged.
     pub fn load<T: Default + DeserializeOwned>(&self) -> T {
         let Some(path) = &self.path else { return T::default() };
         let read = match std::fs::read(path) {
@@ -36,7 +36,7 @@ impl StateFile {
         })
     }
 
-    /// Replaces the state. An error is logged, because the node can continue without the file.
+    /// Replaces the saved state. An error is only logged, because the node can continue without the file.
     pub fn save<T: Serialize>(&self, state: impl FnOnce() -> T) {
         let Some(path) = &self.path else { return };
         let _guard = self.write_lock.lock();

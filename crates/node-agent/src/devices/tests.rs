@@ -41,7 +41,7 @@ const GPU: &str = "example.com/gpu";
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// A plugin that prefers its last devices.
+/// A device plugin that prefers the devices at the end of the list of available ones.
 struct FakePlugin {
     devices: watch::Receiver<Vec<pb::Device>>,
     /// Ends the `ListAndWatch` stream when notified.
@@ -230,7 +230,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     assert_eq!(devices(&node.manager, request("r", 2)).await, "b,c");
 }
 
-/// This happens, for example, when someone tries Kybern on a node of another cluster.
+/// Another kubelet may be running, for example, when someone tries Kybern on a node that belongs to another cluster.
 #[tokio::test]
 async fn another_kubelets_sockets_are_kept_while_it_runs() {
     let dir = tempfile::tempdir().unwrap();

@@ -93,7 +93,7 @@ impl Descriptor {
     fn to_json(&self) -> Value {
         json!({ "mediaType": self.media_type, "digest": self.digest, "size": self.size })
     }
-    /// Returns the full image name from an index's annotations.
+    /// Returns the full image name from the annotations that an index has on this descriptor.
     fn name(&self) -> Option<String> {
         let text = self
             .annotations
@@ -108,7 +108,8 @@ impl Descriptor {
 pub struct ContentNode {
     /// The blob's descriptor.
     pub descriptor: Descriptor,
-    /// The referenced blobs: label (`config`, `l.0`, `m.0`, ...) and digest.
+    /// The referenced blobs, as pairs of a containerd garbage-collection label (`config`, `l.0`, `m.0`, ...) and a
+    /// digest.
     pub references: Vec<(String, String)>,
 }
 
@@ -137,7 +138,8 @@ impl ImageArchive {
             annotations: BTreeMap::new(),
         })
     }
-    /// Creates an image from uncompressed layers and the `config` part of its configuration.
+    /// Creates an image from uncompressed layers. `config` is the `config` field of the OCI image configuration
+    /// (entrypoint, environment and so on).
     pub fn add_image(&mut self, name: &str, layers: Vec<Descriptor>, config: Value) {
         let diff_ids: Vec<&str> = layers.iter().map(|l| l.digest.as_str()).collect();
         let architecture = match std::env::consts::ARCH {
@@ -155,11 +157,11 @@ impl ImageArchive {
             let _ = self.add_manifest(name, &config, &layers);
         }
     }
-    /// Returns all blobs of an image, children before parents. Blobs that the archive lacks (other platforms) are
-    /// skipped.
+    /// Returns all of an image's blobs, children before parents. Blobs that are not in the archive, such as those for
+    /// other platforms, are skipped.
     ///
     /// # Errors
-    /// When a manifest cannot be read, or the archive lacks the image's root.
+    /// When a manifest cannot be read, or the blob for `root` is not in the archive.
     pub fn walk(&self, root: &Descriptor) -> Result<Vec<ContentNode>> {
         let mut nodes = Vec::new();
         self.visit(root, 0, &mut nodes)?;
@@ -219,7 +221,7 @@ fn archive_error(path: impl std::fmt::Display, cause: impl std::fmt::Display) ->
     Error::Archive { path: path.to_string(), reason: cause.to_string() }
 }
 
-/// Returns the digest of bytes in the format of descriptors.
+/// Returns the digest of `bytes` as descriptors write it: `sha256:...`.
 pub fn sha256_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
@@ -237,8 +239,8 @@ pub fn build_layer(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
     tar.into_inner().unwrap_or_default()
 }
 
-/// Reads an OCI layout directory, an OCI tar archive or a `docker save` archive, plain or gzipped. `scratch` is the
-/// file for the unzipped archive.
+/// Reads an OCI layout directory, an OCI tar archive or a `docker save` archive, plain or gzipped. A gzipped archive is
+/// first decompressed into the file `scratch`.
 ///
 /// # Errors
 /// When the format is unknown, or the archive is damaged.

@@ -34,12 +34,12 @@ pub struct ArchiveDirectory {
     pub importer: Importer,
     /// Lists the runtime's images.
     pub runtime: Arc<dyn Runtime>,
-    /// Receives an event with an empty ID after each import, because pods may be waiting for the images.
+    /// Gets an event with an empty container ID after each import, to wake the pods that may be waiting for the images.
     pub container_events: mpsc::Sender<ContainerEvent>,
 }
 
-/// Returns the images that the record file lists as imported from archives. Registries may not have them. An unreadable
-/// record counts as empty.
+/// Returns the images that the record file lists as imported from archives. They may not be available from any
+/// registry. An unreadable record file counts as empty.
 pub fn imported_images(record_file: &Path) -> impl Iterator<Item = String> {
     load_record(record_file).into_values().flat_map(|archive| archive.images)
 }
@@ -60,8 +60,8 @@ impl ArchiveDirectory {
         let watch_error = || Error::file("watch", &self.dir);
         std::fs::create_dir_all(&self.dir).map_err(Error::file("create", &self.dir))?;
         let mut events = FileEvents::new().map_err(watch_error())?;
-        // A file is complete once its writer closes it. Deletions matter because the images of a removed archive may be
-        // garbage-collected.
+        // A file is complete once its writer closes it. Deletions are watched too, because removing an archive allows
+        // its images to be garbage-collected.
         let (added, removed) = (
             AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO,
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM,

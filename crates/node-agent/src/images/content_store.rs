@@ -6,7 +6,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 
-/// containerd's namespace for CRI.
+/// The containerd namespace that holds the images and containers of CRI clients.
 const NAMESPACE: &str = "k8s.io";
 
 /// The content that containerd stores for CRI.
@@ -50,7 +50,7 @@ impl ContentStore {
     }
 }
 
-/// Creates a request in CRI's namespace.
+/// Creates a request in the containerd namespace that CRI uses.
 pub(super) fn cri_request<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));

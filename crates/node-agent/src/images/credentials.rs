@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// An entry of a Docker config file.
+/// An entry in a Docker config file.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 struct DockerConfigEntry {
@@ -44,7 +44,7 @@ pub struct PullSecret {
 }
 
 impl PullSecret {
-    /// Returns true if both refer to the same Secret, even if its content has changed.
+    /// Returns true if `self` and `other` refer to the same Secret, even if its content has changed.
     pub fn is_same_object(&self, other: &Self) -> bool {
         (&self.namespace, &self.name, &self.uid) == (&other.namespace, &other.name, &other.uid)
     }
@@ -132,7 +132,8 @@ fn normalize_key(key: &str) -> String {
     }
 }
 
-/// Returns true if `scope` covers `image`. The labels of the scope's host may contain `*`, and its path is a prefix.
+/// Returns true if `scope` covers `image`. Each dot-separated part of the scope's host may contain `*`, and the scope's
+/// path must be a prefix of the image's path.
 fn matches_image(scope: &str, image: &str) -> bool {
     let (host, path) = scope.split_once('/').unwrap_or((scope, ""));
     let (image_host, image_path) = image.split_once('/').unwrap_or((image, ""));

@@ -38,7 +38,7 @@ impl RegistryEndpoint {
         Self { scheme: "https".into(), ..self }
     }
 
-    /// Returns the registry's name in image references.
+    /// Returns the registry's name as it appears in image references.
     pub(super) fn registry(&self) -> &str {
         if self.host == DOCKER_HUB { "docker.io" } else { &self.host }
     }
@@ -53,19 +53,19 @@ impl RegistryEndpoint {
         if self.path.is_empty() { self.origin() } else { format!("{}/{}", self.origin(), self.path) }
     }
 
-    /// Returns true if the path already contains the API's `v2`, as in `https://HOST/v2/PROJECT`. containerd appends
-    /// `/v2` to other paths.
+    /// Returns true if the path already contains the registry API's `v2` segment, as in `https://HOST/v2/PROJECT`.
+    /// containerd appends `/v2` to other paths.
     pub(super) fn is_api_root(&self) -> bool {
         self.path.split('/').any(|part| part == "v2")
     }
 
-    /// Returns the URL of the API.
+    /// Returns the base URL of the registry API, including `v2`.
     pub(super) fn api_root(&self) -> String {
         if self.is_api_root() { self.url() } else { format!("{}/v2", self.url()) }
     }
 }
 
-/// Returns true for a loopback host with a port other than 443.
+/// Returns true if `host` is a loopback host with an explicit port other than 443. Such a host defaults to plain HTTP.
 fn defaults_to_http(host: &str) -> bool {
     let Some((name, port)) = host.rsplit_once(':') else { return false };
     let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();

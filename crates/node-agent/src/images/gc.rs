@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Images younger than this are kept, because an image is pulled some time before it is used.
+/// An image is kept for at least this long after it is first seen, because it is pulled some time before it is used.
 const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
 
 /// When an image was first seen and when it was last in use.
@@ -51,9 +51,9 @@ fn is_pinned(image: &pb::Image) -> bool {
     image.pinned || image.repo_tags.iter().any(|t| t == crate::runtime::pause::IMAGE)
 }
 
-/// Returns true if the image was imported from a file. Registries may not have such an image, so it is only removed
-/// manually. A pull records a tag and a repository digest, whereas an import records only a tag. An image that has lost
-/// its tag to a newer import is no longer protected.
+/// Returns true if the image was imported from a file. Such an image may not be available from any registry, so garbage
+/// collection never removes it. A pull records a tag and a repository digest, whereas an import records only a tag. An
+/// image that has lost its tag to a newer import is no longer protected.
 fn is_imported(image: &pb::Image) -> bool {
     let has_digest = |repository: &str| {
         image.repo_digests.iter().any(|name| name.split_once('@').is_some_and(|(from, _)| from == repository))
@@ -105,7 +105,7 @@ pub async fn unused_images(runtime: &dyn Runtime) -> crate::error::Result<Vec<pb
     Ok(images.into_iter().filter(|i| !is_pinned(i) && !is_in_use(&in_use, i)).collect())
 }
 
-/// Returns the image references of the node's containers.
+/// Returns the references to all images that the node's containers use.
 ///
 /// # Errors
 /// When the runtime does not respond.
@@ -114,8 +114,8 @@ pub async fn images_in_use(runtime: &dyn Runtime) -> crate::error::Result<BTreeS
     Ok(containers.into_iter().flat_map(|c| [c.image_ref, c.image.map(|i| i.image).unwrap_or_default()]).collect())
 }
 
-/// Returns the images of a pod's containers and image volumes, named as the runtime lists them. They come from the
-/// spec, because the containers may not exist yet.
+/// Returns the images that a pod's containers and image volumes use, named as the runtime lists them. The names come
+/// from the pod's spec, because the containers may not exist yet.
 pub fn pod_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());

@@ -15,7 +15,7 @@ impl Registries {
         if dir.exists() {
             std::fs::remove_dir_all(dir).map_err(Error::file("remove", dir))?;
         }
-        // The URL of the peer mirror contains a secret.
+        // Only the owner may read the files, because the peer mirror's URL contains a secret.
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))?;
         for registry in self.registry_names() {
             let registry_dir = dir.join(if registry == WILDCARD { "_default" } else { registry });
@@ -26,7 +26,8 @@ impl Registries {
         Ok(())
     }
 
-    /// Returns a `hosts.toml` that lists the peer mirror, the configured mirrors in order, and the registry itself.
+    /// Returns a `hosts.toml` that lists the peer mirror (which serves content from other nodes), the configured
+    /// mirrors in order, and the registry itself.
     fn hosts_toml(&self, registry: &str) -> String {
         let upstream = self.endpoint(registry);
         let mut text = String::new();
@@ -134,7 +135,7 @@ configs:
         assert_eq!(local, "server = \"https://127.0.0.1:5443\"\nca = \"/x\"\n\n[host]\n", "TLS settings mean HTTPS");
     }
 
-    /// Keys are applied in alphabetical order, so the registry's name comes before its URLs.
+    /// Keys are applied in alphabetical order, so `docker.io` wins over the URL that refers to the same registry.
     #[test]
     fn duplicate_endpoints_and_registries_count_once() {
         let settings = "

@@ -16,9 +16,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-/// The label of images that CRI may use.
+/// The label that marks an image as usable by CRI.
 const MANAGED_LABEL: (&str, &str) = ("io.cri-containerd.image", "managed");
-/// The size of a write in bytes. containerd accepts messages of up to 16 MiB.
+/// The number of bytes sent in one write request. containerd accepts messages of up to 16 MiB.
 const CHUNK_SIZE: usize = 1 << 20;
 
 /// Imports images through containerd's native API.
@@ -33,7 +33,8 @@ impl Importer {
         Self { channel }
     }
 
-    /// Imports all images of the archive and returns their names. Waits until CRI lists them.
+    /// Imports all images in the archive, waits until CRI lists them, and returns their names. `lease` is the ID of the
+    /// containerd lease that protects the blobs during the import.
     ///
     /// # Errors
     /// When a blob does not match its digest, or containerd rejects it.
@@ -67,7 +68,7 @@ impl Importer {
         leases::leases_client::LeasesClient::new(self.channel.clone())
     }
 
-    /// Creates a request in CRI's namespace, with a lease unless `lease` is empty.
+    /// Creates a request in the containerd namespace that CRI uses, with a lease unless `lease` is empty.
     fn request<T>(&self, body: T, lease: &str) -> Request<T> {
         let mut request = cri_request(body);
         if let Ok(value) = MetadataValue::try_from(lease)
@@ -78,8 +79,8 @@ impl Importer {
         request
     }
 
-    /// Creates the lease that protects written blobs from garbage collection. Reuses the lease of an interrupted
-    /// import.
+    /// Creates the lease that protects written blobs from garbage collection. If an interrupted import left the lease
+    /// behind, it is reused.
     async fn create_lease(&self, id: &str) -> Result<String> {
         let request = self.request(leases::CreateRequest { id: id.into(), labels: HashMap::new() }, "");
         match self.leases_client().create(request).await {

@@ -1,5 +1,5 @@
-//! A registry mirror that serves image content from other nodes. Only this node's containerd uses it, and tries it
-//! before any registry.
+//! A registry mirror that serves image content from other nodes. It is used only by this node's containerd, which tries
+//! it before any registry.
 //!
 //! It serves content by digest only, so the registry always resolves tags and authorises pulls. containerd verifies the
 //! digest of all content, and falls back to the registry for missing content.
@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 const MAX_NODES: usize = 3;
 /// The timeout for a node's first response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout between two chunks of a blob.
+/// How long to wait for a blob's next chunk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node is skipped after a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ pub struct Peers {
 /// A requested blob.
 #[derive(Debug, PartialEq, Eq)]
 struct BlobLookup {
-    /// The registry and repository of its image.
+    /// The registry and repository of the image that the blob belongs to.
     repository: String,
     digest: String,
     offset: u64,
@@ -84,7 +84,7 @@ impl PeerMirror {
         &self.endpoint
     }
 
-    /// Serves containerd until cancelled.
+    /// Serves containerd's requests until cancelled.
     pub async fn run(self, peers: Peers, cancel: CancellationToken) {
         let prefix = format!("/{}/v2/", self.secret);
         let shared =
@@ -114,7 +114,7 @@ async fn handle_request(request: &Request<Incoming>, prefix: &str, finder: &Blob
     reply
 }
 
-/// Parses a request of the registry protocol. Returns None for anything that nodes cannot serve.
+/// Parses a registry API request. Returns None for anything that other nodes cannot serve.
 ///
 /// HEAD is not served, because containerd uses it to resolve an image by digest: it takes the manifest's media type
 /// from the response, and treats success as permission to use the image. Both must come from the registry.
@@ -142,7 +142,7 @@ struct BlobFinder {
     peers: Peers,
     /// Counts the requests, to rotate through nodes and servers.
     next_index: AtomicUsize,
-    /// The failed nodes and the times of their failures.
+    /// The nodes to which a request has failed, each with the time of the failure.
     failed_nodes: Mutex<HashMap<String, Instant>>,
 }
 
@@ -174,7 +174,7 @@ impl BlobFinder {
         self.failed_nodes.lock().insert(node, Instant::now());
     }
 
-    /// Returns the nodes whose status lists an image of the repository.
+    /// Returns the other nodes whose status lists an image from `repository`. Skips nodes that have failed recently.
     fn nodes_with_image(&self, repository: &str) -> Vec<String> {
         let failed = {
             let mut failed = self.failed_nodes.lock();

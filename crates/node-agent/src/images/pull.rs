@@ -20,7 +20,8 @@ use tokio::sync::Notify;
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest backoff.
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
-/// How long a finished pull satisfies `Always`. The container may still be waiting for other images or volumes.
+/// How long a finished pull satisfies the pull policy `Always`. The container may not start right away, because it can
+/// still be waiting for other images or volumes.
 const PULL_VALIDITY: SignedDuration = SignedDuration::from_mins(5);
 
 /// A container's `imagePullPolicy`.
@@ -35,7 +36,7 @@ pub enum PullPolicy {
 }
 
 impl PullPolicy {
-    /// Returns the policy of a container. The default for the tag `latest` is `Always`.
+    /// Returns a container's pull policy. The default is `Always` for the tag `latest`, and `IfNotPresent` otherwise.
     pub fn from_spec(policy: Option<&str>, image: &str) -> Self {
         match policy {
             Some("Always") => Self::Always,
@@ -54,7 +55,7 @@ pub enum ImageReadiness {
     Ready {
         /// The image, if it was looked up.
         image: Option<pb::Image>,
-        /// The pull, if the image was just pulled for this pod.
+        /// Details of the pull, if the image was just pulled for this pod.
         pulled: Option<PulledImage>,
     },
     /// A pull is running. The pod is notified when it ends.
@@ -133,7 +134,7 @@ pub struct ImagePuller {
     pulls: Mutex<HashMap<(String, String), PullState>>,
 }
 
-/// A credential to pull with, and the access that a successful pull proves. None means an anonymous pull.
+/// A credential to pull with (None for an anonymous pull), and the pods that may use the image if that pull succeeds.
 type PullAttempt = (Option<pb::AuthConfig>, ImageAccess);
 
 impl ImagePuller {
@@ -189,13 +190,13 @@ impl ImagePuller {
         self.records.allows(full_name, id, &secrets, self.clock.now())
     }
 
-    /// Removes the state of a pod's images.
+    /// Removes the state of all of a pod's pulls.
     pub fn forget(&self, pod_uid: &str) {
         self.pulls.lock().retain(|(p, _), _| p != pod_uid);
     }
 
-    /// Marks the finished pull of an image as used. Called when a container of the pod starts with the image, so that
-    /// `Always` pulls again before the next start.
+    /// Marks the finished pull of an image as used. Called when one of the pod's containers starts with the image, so
+    /// that the policy `Always` pulls it again before the next start.
     pub fn mark_pull_used(&self, pod_uid: &str, image: &str) {
         let key = (pod_uid.to_owned(), image.to_owned());
         let mut pulls = self.pulls.lock();
@@ -216,7 +217,8 @@ impl ImagePuller {
         let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
         let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
-        // With the other policies, a finished pull only reaches this point if the image has since been removed.
+        // With policies other than `Always`, a finished pull is only looked at here if the image has since been
+        // removed.
         let valid_for = if policy == PullPolicy::Always { PULL_VALIDITY } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
@@ -262,7 +264,8 @@ impl ImagePuller {
         all
     }
 
-    /// Tries each credential in order. Returns the image's ID, and the access that the successful credential proves.
+    /// Tries each credential in order. Returns the image's ID, and the pods that may use the image given the credential
+    /// that worked.
     async fn pull_with_credentials(
         &self,
         full_name: &str,
@@ -280,7 +283,7 @@ impl ImagePuller {
         Err(last_error.unwrap_or_else(|| Error::Pod("no pull was attempted".into())))
     }
 
-    /// Pulls an image, and records the access that this proves. Returns the image's size.
+    /// Pulls an image, and records which pods may use it. Returns the image's size.
     async fn pull_and_record(&self, full_name: &str, attempts: Vec<PullAttempt>) -> Result<u64> {
         self.records.start_pull(full_name)?;
         let pulled = self.pull_with_credentials(full_name, attempts).await;
@@ -395,7 +398,7 @@ mod tests {
         assert_eq!(reason(&puller.ensure(request).await), "Pulled");
     }
 
-    /// The image is present after the first pod's pull.
+    /// The second pod must pull although the image is already on the node after the first pod's pull.
     #[tokio::test]
     async fn a_private_image_is_pulled_again_for_a_pod_without_its_credentials() {
         let (puller, fake, _, notify, _dir) = puller(&[]);
@@ -424,7 +427,7 @@ mod tests {
             reason(&puller.ensure(request("other", PullPolicy::IfNotPresent, &no_credentials)).await),
             "ErrImagePull"
         );
-        // Once the registry requires no credentials, neither does the node.
+        // Once an anonymous pull has succeeded, any pod may use the image.
         fake.state.lock().password = None;
         assert_eq!(
             reason(&puller.ensure(request("third", PullPolicy::IfNotPresent, &no_credentials)).await),

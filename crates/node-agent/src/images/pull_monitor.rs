@@ -1,8 +1,8 @@
 //! Detects stalled pulls. Once a registry has accepted the connection, containerd 1.6 waits forever for the manifest or
 //! for the rest of a layer.
 //!
-//! Each pull has its own lease, to which containerd adds everything that the pull downloads and unpacks. This way the
-//! progress of other pulls cannot hide a stalled pull.
+//! Each pull has its own containerd lease, to which containerd adds everything that the pull downloads and unpacks.
+//! This way, the progress of other pulls cannot hide a stalled pull.
 
 use super::content_store::cri_request;
 use crate::error::{Error, Result};
@@ -20,7 +20,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-/// The interval for checking the progress.
+/// The interval between progress checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of checks without progress after which a pull counts as stalled: ten minutes.
 const MAX_IDLE_CHECKS: u32 = 20;
@@ -33,7 +33,8 @@ const UNPACKING_FILTER: &str = "kind==active,name~=\"^extract-\"";
 const REFERENCE_LABEL_PREFIX: &str = "containerd.io/gc.ref.content";
 /// The resource type of finished downloads in a lease.
 const CONTENT_RESOURCE_TYPE: &str = "content";
-/// The time after which containerd removes a lease that its pull left behind. This is containerd's default.
+/// The time after which containerd removes a lease that was not deleted when its pull ended. This is containerd's
+/// default.
 const LEASE_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 
 /// Watches containerd's pulls.
@@ -44,7 +45,7 @@ pub struct PullMonitor {
     uses_leases: Arc<AtomicBool>,
 }
 
-/// The current work in progress of one pull, or of all pulls.
+/// The work that is in progress for one pull, or for all pulls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PullActivity {
     /// The resources in the pull's lease.
@@ -56,8 +57,9 @@ struct PullActivity {
 }
 
 impl PullActivity {
-    /// Keeps only the activity that belongs to one pull. `leased` are the resources in its lease, and `referenced` are
-    /// the digests in its manifests. A shared layer counts even if another pull downloads or unpacks it.
+    /// Keeps only the activity that belongs to one pull. `leased` holds the resources in the pull's lease, and
+    /// `referenced` holds the digests in its manifests. A shared layer counts even if another pull downloads or unpacks
+    /// it.
     fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
@@ -89,7 +91,7 @@ impl PullMonitor {
         Self { channel, uses_leases: Arc::default() }
     }
 
-    /// Creates the lease of a pull. None if the runtime has no leases.
+    /// Creates the lease for a pull. None if the runtime does not support leases.
     pub async fn create_lease(&self) -> Option<String> {
         // containerd compares this with the machine's clock.
         let expiry = (SystemClock::default().now() + LEASE_LIFETIME).to_string();
@@ -123,7 +125,7 @@ impl PullMonitor {
                 progress.update(current);
             }
         }
-        // Aborts downloads that this pull resumed without any progress, because the next pull would stall on them too.
+        // Abort downloads that this pull resumed but never advanced, because the next pull would stall on them too.
         for (name, size) in &progress.last.downloads {
             if initial_downloads.get(name) == Some(size) && self.has_writer(name).await {
                 self.abort(name).await;
@@ -218,7 +220,7 @@ impl PullMonitor {
         content::content_client::ContentClient::new(self.channel.clone())
     }
 
-    /// Returns true if a download is active, which is the case if containerd rejects a second writer.
+    /// Returns true if something is writing to this download. containerd reveals this by rejecting a second writer.
     async fn has_writer(&self, name: &str) -> bool {
         let action = content::WriteAction::Stat.into();
         let request = content::WriteContentRequest { action, r#ref: name.into(), ..Default::default() };

@@ -1,6 +1,6 @@
 //! Records of the images that the agent has pulled, with the credentials that gave access to them. As with the kubelet,
-//! a pod may use an image on the node only if it has such credentials. The records survive restarts and are removed
-//! with their images.
+//! a pod may use a pulled image only if it has such credentials. The records survive restarts and are removed with
+//! their images. An image that got onto the node in another way has no record and is called preloaded.
 
 use super::credentials::PullSecret;
 use super::reference;
@@ -16,12 +16,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Access checks add a pod's Secret to a record only while the record has fewer Secrets than this. It limits disk
-/// writes in clusters with many short-lived namespaces.
+/// `PullRecords::allows` adds a pod's Secret to a record only while the record has fewer Secrets than this. The limit
+/// reduces disk writes in clusters with many short-lived namespaces.
 const MAX_ADDED_SECRETS: usize = 100;
 
-/// The kubelet's `imagePullCredentialsVerificationPolicy`: selects the images on the node for which a pod's credentials
-/// are verified.
+/// The kubelet's `imagePullCredentialsVerificationPolicy`. It determines which of the images already on the node a pod
+/// may use only after its credentials are verified.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum VerificationPolicy {
     /// Never verifies credentials.
@@ -35,7 +35,7 @@ pub enum VerificationPolicy {
     AlwaysVerify,
 }
 
-/// An entry of the kubelet's `preloadedImagesVerificationAllowlist`.
+/// An entry in the kubelet's `preloadedImagesVerificationAllowlist`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AllowedImages {
     /// A repository, such as `docker.io/library/busybox`.
@@ -66,10 +66,10 @@ impl AllowedImages {
 }
 
 impl VerificationPolicy {
-    /// Parses the kubelet's name of a policy. `allowlist` is only for `NeverVerifyAllowlistedImages`.
+    /// Parses a policy name as the kubelet spells it. `allowlist` is only for `NeverVerifyAllowlistedImages`.
     ///
     /// # Errors
-    /// When the name is unknown, an allowlist entry is invalid, or the policy takes no allowlist.
+    /// When the name is unknown, an allowlist entry is invalid, or an allowlist is given for a policy that takes none.
     pub fn parse(name: &str, allowlist: &[String]) -> std::result::Result<Self, String> {
         let policy = match name {
             "NeverVerify" => Self::NeverVerify,
@@ -147,7 +147,7 @@ struct PulledRecord {
     last_updated_time: Timestamp,
     /// The image's ID.
     image_ref: String,
-    /// The access by repository, because a registry grants it by repository.
+    /// The pods that have access, by repository. A registry grants access to each repository separately.
     #[serde(default)]
     credential_mapping: BTreeMap<String, ImageAccess>,
 }
@@ -174,7 +174,7 @@ pub struct PullRecords {
 }
 
 impl PullRecords {
-    /// Creates the records in a directory, which need not exist.
+    /// Creates a handle for the records in `dir`, which need not exist.
     pub fn new(dir: &Path, policy: VerificationPolicy) -> Self {
         Self { policy, pulled: dir.join("pulled"), pulling: dir.join("pulling"), running: Mutex::default() }
     }
@@ -195,7 +195,8 @@ impl PullRecords {
         self.end_pull(&mut self.running.lock(), image);
     }
 
-    /// Records the access that a pull has proved. Without a record, later pods have to pull the image again.
+    /// Records that a pull has succeeded, and which pods may use the image. If the record cannot be written, later pods
+    /// have to pull the image again.
     pub fn finish_pull(&self, image: &str, id: &str, access: ImageAccess, now: Timestamp) {
         let mut running = self.running.lock();
         match self.add_access(image, id, access, now) {
@@ -232,7 +233,8 @@ impl PullRecords {
         else {
             return false;
         };
-        // Records the pod's Secret too, so that it keeps its access when the matching Secret is deleted.
+        // Record the pod's own Secret too, so that the pod keeps its access if the recorded Secret that it matched is
+        // deleted.
         if recorded.len() < MAX_ADDED_SECRETS
             && let Err(error) = self.add_access(image, id, ImageAccess::secret(secret.clone()), now)
         {
@@ -259,7 +261,7 @@ impl PullRecords {
             }
             let name = intent.map(|intent| reference::listed_name(&intent.image)).unwrap_or_default();
             let has_name = |image: &&pb::Image| image.repo_tags.iter().chain(&image.repo_digests).any(|n| *n == name);
-            // The credentials of that pull are not known.
+            // The interrupted pull's credentials are unknown, so the record grants no access.
             let add = |image: &pb::Image| self.add_access(&name, &image.id, ImageAccess::default(), listed_at);
             match images.iter().find(has_name).map(add) {
                 Some(Err(error)) => tracing::warn!(image = name, %error, "cannot record a pulled image"),

@@ -33,7 +33,7 @@ pub fn is_latest(text: &str) -> bool {
     !text.contains('@') && normalise(text).is_some_and(|n| n.ends_with(":latest"))
 }
 
-/// Returns the registry and repository of a full reference, without tag and digest.
+/// Returns the registry and repository in a full reference, without the tag or digest.
 pub fn repository(full: &str) -> &str {
     let name = full.split('@').next().unwrap_or(full);
     let slash = name.rfind('/').map_or(0, |i| i + 1);

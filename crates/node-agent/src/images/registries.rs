@@ -16,7 +16,7 @@ pub(super) const WILDCARD: &str = "*";
 pub struct Registries {
     mirrors: BTreeMap<String, Mirrors>,
     configs: BTreeMap<String, RegistryConfig>,
-    /// The URL of the peer mirror.
+    /// The URL of the peer mirror, which serves image content from other nodes.
     pub(super) peer_mirror: Option<String>,
     /// The URL of the server that rewrites repository names for mirrors.
     pub(super) rewriter: Option<String>,
@@ -117,7 +117,8 @@ impl Registries {
         Ok(this)
     }
 
-    /// Sets the URLs of this node's local mirror servers: the peer mirror and the rewriter of repository names.
+    /// Sets the URLs of this node's two local mirror servers: the peer mirror, and the server that rewrites repository
+    /// names.
     #[must_use]
     pub fn with_servers(self, peers: Option<&str>, rewriter: Option<&str>) -> Self {
         Self { peer_mirror: peers.map(Into::into), rewriter: rewriter.map(Into::into), ..self }
@@ -135,13 +136,13 @@ impl Registries {
         named.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
     }
 
-    /// Returns a registry's mirrors and the key of their entry.
+    /// Returns a registry's mirrors, with the key under which they are configured: the registry's name or `*`.
     pub(super) fn mirrors(&self, registry: &str) -> Option<(&str, &Mirrors)> {
         let found = self.mirrors.get_key_value(registry).or_else(|| self.mirrors.get_key_value(WILDCARD));
         found.map(|(entry, mirrors)| (entry.as_str(), mirrors))
     }
 
-    /// Returns the mirrors with rewrite rules, each with the key of its entry.
+    /// Returns the mirrors that have rewrite rules, each with the key under which it is configured.
     pub(super) fn rewritten_mirrors(&self) -> impl Iterator<Item = (&str, &RegistryEndpoint, &RewriteRules)> {
         let all = self.mirrors.iter().filter(|(_, mirrors)| !mirrors.rewrites.is_empty());
         all.flat_map(|(entry, m)| m.endpoints.iter().map(move |endpoint| (entry.as_str(), endpoint, &m.rewrites)))
@@ -158,7 +159,8 @@ impl Registries {
         self.configs.get(endpoint.registry()).or_else(|| self.configs.get(WILDCARD))
     }
 
-    /// Returns the TLS settings for an endpoint of a registry. A mirror without an entry uses the registry's settings.
+    /// Returns the TLS settings for one of a registry's endpoints. A mirror without its own `configs` entry uses the
+    /// registry's settings.
     pub(super) fn tls(&self, registry: &str, endpoint: &RegistryEndpoint) -> Option<&TlsConfig> {
         if let Some(config) = self.configs.get(endpoint.registry()) {
             return config.tls.as_ref();

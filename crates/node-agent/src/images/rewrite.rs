@@ -67,7 +67,7 @@ impl Rewriter {
         Ok(Some(Self { server, url, mirrors }))
     }
 
-    /// Returns the server's URL. Callers append the index of the mirror.
+    /// Returns the server's URL. Callers append the mirror's index in `mirrors`.
     pub fn url(&self) -> &str {
         &self.url
     }

@@ -24,7 +24,7 @@ const ALLOWED_TTL: Duration = Duration::from_secs(300);
 const DENIED_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of results in a cache.
 const CACHE_LIMIT: usize = 1024;
-/// Maximum number of concurrent reviews, because unauthenticated clients can cause them.
+/// Maximum number of concurrent reviews. A limit is needed because unauthenticated clients can trigger reviews.
 const MAX_CONCURRENT_REVIEWS: usize = 16;
 
 /// Authenticates and authorizes requests.
@@ -62,7 +62,7 @@ impl AccessChecker {
         })
     }
 
-    /// Replaces the CAs of client certificates (PEM).
+    /// Replaces the CAs (PEM) that client certificates are verified against.
     ///
     /// # Errors
     /// When the PEM is malformed. The previous CAs then stay in use.
@@ -114,7 +114,7 @@ impl AccessChecker {
         }
     }
 
-    /// Returns true if the user may use the verb on the subresource of this node.
+    /// Returns true if the user may perform `verb` on this Node's `subresource`.
     ///
     /// # Errors
     /// When the SubjectAccessReview fails, for example because no server responds.

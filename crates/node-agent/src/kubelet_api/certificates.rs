@@ -1,4 +1,4 @@
-//! The certificates of the kubelet's API: the serving certificate and the client CAs.
+//! The certificates that the kubelet's API uses: the serving certificate and the client CAs.
 
 use super::access::AccessChecker;
 use super::{KubeletApi, RETRY_INTERVAL};
@@ -18,18 +18,18 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The namespace and name of the ConfigMap with the CAs of client certificates.
+/// The namespace and name of the ConfigMap with the CAs that sign client certificates.
 const CLIENT_CA_MAP: (&str, &str) = (certificates::NAMESPACE, certificates::CLIENT_CA_CONFIG_MAP);
 /// How long to wait for approval before a certificate is requested again, as in the kubelet.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The objects on which the certificates depend.
 pub(super) struct CertificateSources {
-    /// The ConfigMap with the CAs of client certificates.
+    /// The ConfigMap with the CAs that sign client certificates.
     client_ca: Arc<Informer>,
     /// The ConfigMap with the revoked client certificates.
     revoked: Arc<Informer>,
-    /// The node itself.
+    /// This node's Node object.
     node: Arc<Informer>,
 }
 
@@ -101,7 +101,7 @@ impl KubeletApi {
     /// Requests a serving certificate. Retries until it is issued.
     pub(super) async fn request_certificate(&self, sources: &CertificateSources) -> Credential {
         loop {
-            // The request is only approved automatically if the Node has all these names.
+            // The request is approved automatically only if all the requested names are among the Node's addresses.
             sources.node.wait_until(|nodes| nodes.iter().any(|node| has_addresses(&node.object, &self.names))).await;
             let request = request_serving_certificate(self.transport.clone(), &self.node, &self.names, &*self.ids);
             match tokio::time::timeout(APPROVAL_TIMEOUT, request).await {

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The open connections.
+/// Tracks the open connections and limits their number.
 pub(super) struct ConnectionLimit {
     limit: usize,
     open: Mutex<OpenConnections>,

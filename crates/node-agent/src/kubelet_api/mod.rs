@@ -1,5 +1,6 @@
-//! The kubelet's HTTPS API, which is off by default. It serves the paths of the node proxy with the same handlers.
-//! Exec, attach and port-forward are only available through the API servers.
+//! The kubelet's HTTPS API, which is off by default. It serves the same paths as the API server's node proxy
+//! (`nodes/NAME/proxy`), with the same handlers. Exec, attach and port-forward are only available through the API
+//! servers.
 //!
 //! `access` authenticates and authorizes requests, `certificates` keeps the serving certificate and the trusted CAs up
 //! to date, `connections` limits the connections, and `request` handles requests.
@@ -54,7 +55,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct KubeletApi {
     node: String,
     address: SocketAddr,
-    /// The node's name and addresses, for the serving certificate.
+    /// The node's name and IP addresses, which the serving certificate must cover.
     names: Vec<String>,
     transport: Arc<dyn Transport>,
     services: Arc<StreamServices>,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct PreparedDevice {
     /// The claim's requests that this device satisfies. Empty means all of them.
     pub requests: Vec<String>,
-    /// The pool of the device.
+    /// The pool that the device belongs to.
     pub pool: String,
     /// The device's name in the pool.
     pub device: String,
@@ -22,7 +22,7 @@ pub struct PreparedDevice {
 }
 
 impl PreparedDevice {
-    /// Returns true if the device belongs to this request. An empty name means all requests.
+    /// Returns true if the device was allocated for the request called `request`. An empty name matches every request.
     fn belongs_to(&self, request: &str) -> bool {
         // A subrequest is named `<request>/<subrequest>`.
         let is_request = |name: &String| name.split('/').next() == Some(request);
@@ -30,7 +30,7 @@ impl PreparedDevice {
     }
 }
 
-/// A claim that pods of this node use.
+/// A ResourceClaim that pods on this node use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClaimState {
@@ -42,8 +42,8 @@ pub struct ClaimState {
     pub pods: BTreeSet<String>,
     /// The prepared devices by driver name. Has an entry for every driver in the claim's allocation.
     pub drivers: BTreeMap<String, Vec<PreparedDevice>>,
-    /// True if this agent process has prepared the claim. After a restart, the agent prepares it again for a new
-    /// sandbox, because the machine may have rebooted.
+    /// True if this agent process has prepared the claim. The flag is not stored, because the machine may reboot. After
+    /// a restart, the agent therefore prepares the claim again before it creates a new sandbox.
     #[serde(skip)]
     pub is_prepared: bool,
 }
@@ -58,11 +58,11 @@ pub struct PodClaim {
     pub name_in_pod: String,
     /// The name of the ResourceClaim.
     pub name: String,
-    /// True if the claim must have been created for this pod.
+    /// True if the ResourceClaim is generated for this pod, in which case the pod must be its owner.
     pub created_for_pod: bool,
 }
 
-/// Returns a pod's claims, except for templates for which the controller decided that no claim is needed.
+/// Returns a pod's claims. Skips a claim template if the controller decided that it needs no ResourceClaim.
 ///
 /// # Errors
 /// When a claim has not been created yet.
@@ -94,10 +94,10 @@ fn namespaced_name(pod: &Pod) -> String {
     format!("{}/{}", part(&pod.metadata.namespace), part(&pod.metadata.name))
 }
 
-/// Returns the drivers of a claim's devices.
+/// Returns the names of the drivers whose devices are allocated to a claim.
 ///
 /// # Errors
-/// When the pod must not use the claim, or the claim has no devices.
+/// When the pod is not allowed to use the claim, or the claim is not allocated.
 pub fn claim_drivers(pod: &Pod, pod_claim: &PodClaim, claim: &ResourceClaim) -> Result<BTreeSet<String>, String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -120,19 +120,19 @@ pub fn claim_drivers(pod: &Pod, pod_claim: &PodClaim, claim: &ResourceClaim) -> 
     Ok(results.map(|result| result.driver.clone()).collect())
 }
 
-/// The devices of a claim that a container uses.
+/// A container's reference to a claim, or to one request in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerClaim<'a> {
     /// The claim.
     pub claim: &'a ClaimState,
-    /// The claim's name in the pod. Empty for the claim of extended resources.
+    /// The claim's name in the pod. Empty for the claim that backs the pod's extended resources.
     pub name_in_pod: String,
     /// The name of the request in the claim. Empty means all requests.
     pub request: String,
 }
 
 impl<'a> ContainerClaim<'a> {
-    /// Returns the devices with their drivers.
+    /// Returns the devices that the container uses, each with its driver's name.
     pub fn devices(&self) -> impl Iterator<Item = (&'a String, &'a PreparedDevice)> {
         let all = self.claim.drivers.iter().flat_map(|(driver, devices)| devices.iter().map(move |d| (driver, d)));
         all.filter(move |(_, device)| device.belongs_to(&self.request))

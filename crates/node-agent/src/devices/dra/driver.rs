@@ -24,8 +24,8 @@ use tonic_prost::ProstCodec;
 /// The time limit for preparing devices. It is the same as the kubelet's.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The supported services, as pairs of the name in the plugin registration and the full gRPC name. Both versions use
-/// the same messages.
+/// The supported gRPC services, as pairs of the short name that a plugin registers with and the full gRPC name. Both
+/// versions use the same messages.
 const SERVICES: [(&str, &str); 2] = [
     ("v1.DRAPlugin", "k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin"),
     ("v1beta1.DRAPlugin", "k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin"),
@@ -63,7 +63,7 @@ impl DriverClient {
         Ok(Self { channel: channel(socket)?, service })
     }
 
-    /// Prepares the devices of claims.
+    /// Asks the driver to prepare the devices allocated to these claims.
     pub(super) async fn prepare(&self, claims: Vec<pb::Claim>) -> Result<Results<Vec<PreparedDevice>>> {
         let request = pb::NodePrepareResourcesRequest { claims };
         let response: pb::NodePrepareResourcesResponse = self.call("NodePrepareResources", request).await?;
@@ -81,7 +81,7 @@ impl DriverClient {
         Ok(response.claims.into_iter().map(|(uid, claim)| (uid, result(claim))).collect())
     }
 
-    /// Releases the devices of claims.
+    /// Asks the driver to release the devices allocated to these claims.
     pub(super) async fn unprepare(&self, claims: Vec<pb::Claim>) -> Result<Results<()>> {
         let request = pb::NodeUnprepareResourcesRequest { claims };
         let response: pb::NodeUnprepareResourcesResponse = self.call("NodeUnprepareResources", request).await?;

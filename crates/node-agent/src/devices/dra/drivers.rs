@@ -28,7 +28,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
-/// A registered instance of a driver. There may be two during an update.
+/// A registered instance of a driver. There may be two while the driver is being upgraded.
 struct DriverInstance {
     /// The driver's registration socket.
     socket: PathBuf,
@@ -163,8 +163,8 @@ impl Drivers {
         }
     }
 
-    /// Waits for `SLICE_DELETION_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the agent
-    /// started.
+    /// Waits for `SLICE_DELETION_DELAY`, then deletes the ResourceSlices of drivers that have not registered since the
+    /// agent started.
     pub(super) async fn delete_slices_of_absent_drivers(self: Arc<Self>) {
         tokio::time::sleep(SLICE_DELETION_DELAY).await;
         let drivers = Arc::downgrade(&self);
@@ -176,7 +176,8 @@ impl Drivers {
     }
 }
 
-/// Deletes the node's ResourceSlices that match the additional field selector. Retries until it succeeds.
+/// Deletes the node's ResourceSlices that also match `selector`, which returns field selector terms that each start
+/// with a comma. Retries until it succeeds.
 async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> String) {
     let mut backoff = MIN_BACKOFF;
     while let Some(drivers) = drivers.upgrade() {

@@ -18,10 +18,10 @@ pub(super) struct DeviceHealth {
     pub(super) message: Option<String>,
 }
 
-/// Identifies a device of a driver: pool and name.
+/// Identifies one of a driver's devices by its pool name and device name.
 pub(super) type DeviceKey = (String, String);
 
-/// The health of a driver's devices.
+/// The health of a driver's devices, each with the time at which its report expires.
 #[derive(Debug, Default)]
 pub(super) struct DriverHealth(BTreeMap<DeviceKey, (DeviceHealth, Instant)>);
 
@@ -63,7 +63,7 @@ impl DriverHealth {
         expired
     }
 
-    /// Returns the time at which the next device's health becomes unknown.
+    /// Returns the earliest time at which a device's report expires.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.0.values().map(|(_, expires)| *expires).min()
     }

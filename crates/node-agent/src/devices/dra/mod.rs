@@ -1,5 +1,5 @@
-//! Dynamic resource allocation on the node: prepares the devices of claims before the first pod that uses them starts,
-//! and releases them after the last one has ended.
+//! Dynamic Resource Allocation (DRA) on the node. Prepares a ResourceClaim's devices before the first pod that uses the
+//! claim starts, and releases them after the last such pod has ended.
 
 mod claims;
 mod driver;
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use claims::{ClaimState, Claims, ContainerClaim, PreparedDevice, container_claims};
 
-/// The claims of the node's pods, and the drivers of their devices.
+/// Manages the ResourceClaims that the node's pods use, and the DRA drivers that provide their devices.
 pub struct ClaimManager {
     transport: Arc<dyn Transport>,
     drivers: Arc<Drivers>,
@@ -41,7 +41,7 @@ pub struct ClaimManager {
     pods: PodNotifier,
 }
 
-/// A claim of a pod that is about to start.
+/// A claim that a pod needs before it can start.
 struct RequiredClaim {
     request: pb::Claim,
     drivers: BTreeMap<String, DriverClient>,
@@ -68,10 +68,10 @@ impl ClaimManager {
         cancel.run_until_cancelled(self.drivers.clone().delete_slices_of_absent_drivers()).await;
     }
 
-    /// Prepares the devices of a pod's claims. Does nothing if they are prepared.
+    /// Prepares the devices of a pod's claims. Skips claims that are already prepared.
     ///
     /// # Errors
-    /// When a claim cannot be used, or its driver is not registered or returns an error. The pod cannot start yet.
+    /// When a claim cannot be used, or its driver is not registered or returns an error. The pod then cannot start yet.
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
         let mut required = BTreeMap::new();
         for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
@@ -128,7 +128,7 @@ impl ClaimManager {
         Ok(RequiredClaim { request, drivers })
     }
 
-    /// Records that a pod uses a claim. Returns true if the claim is prepared.
+    /// Records that a pod uses a claim. Returns true if the claim is already prepared.
     fn add_consumer(&self, required: &RequiredClaim, pod_uid: &str) -> bool {
         let mut claims = self.claims.lock();
         let state = claims.entry(required.request.uid.clone()).or_insert_with(|| ClaimState {
@@ -156,7 +156,7 @@ impl ClaimManager {
     /// Releases the devices of a pod whose containers have ended, unless other pods use them.
     ///
     /// # Errors
-    /// When a driver is not registered or returns an error. The pod cannot finish terminating yet.
+    /// When a driver is not registered or returns an error. The pod then cannot finish terminating yet.
     pub async fn unprepare(&self, pod_uid: &str) -> Result<()> {
         self.waiting.lock().remove(pod_uid);
         let claims_of_pod = |claims: &Claims| -> BTreeSet<String> {
@@ -247,7 +247,8 @@ impl ClaimManager {
     }
 }
 
-/// Checks that a driver has handled all claims of a request.
+/// Checks that a driver has returned a successful result for every requested claim, and returns the results by claim
+/// UID.
 fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -> Result<Vec<(String, T)>> {
     let mut handled = Vec::new();
     for (uid, result) in results {

@@ -180,7 +180,7 @@ fn test_api() -> (Arc<TestApi>, mpsc::UnboundedReceiver<String>) {
     (Arc::new(TestApi { objects: MemoryApi::default(), deletions }), receiver)
 }
 
-/// Creates a claim that has one of the driver's devices allocated and is reserved for the pods `p` and `q`.
+/// Creates a claim that is reserved for the pods `p` and `q`, and to which the driver's device is allocated.
 async fn create_claim(api: &Arc<TestApi>, name: &str) {
     let consumer = |name: &str| json!({"resource": "pods", "name": name, "uid": name});
     let result = json!({"request": "r", "driver": DRIVER, "pool": "n1", "device": "d"});

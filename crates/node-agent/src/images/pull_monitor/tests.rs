@@ -97,7 +97,7 @@ async fn unpacking_counts_as_progress() {
     assert_eq!(checks.load(SeqCst), 1 + GROWING_CHECKS + i64::from(MAX_IDLE_CHECKS));
 }
 
-/// The other pull ends after a hundred checks.
+/// The other pull keeps making progress for a hundred checks, long after the stalled pull must have failed.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_pull_fails_although_another_continues() {
     let checks = Arc::new(AtomicI64::new(0));

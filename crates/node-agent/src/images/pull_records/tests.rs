@@ -15,7 +15,7 @@ fn image(id: &str, tag: &str) -> pb::Image {
     pb::Image { id: id.into(), repo_tags: vec![tag.into()], ..Default::default() }
 }
 
-/// Returns the records of an agent that has just started.
+/// Opens the records in `dir`, as an agent does when it starts.
 fn open(dir: &Path) -> PullRecords {
     PullRecords::new(dir, VerificationPolicy::default())
 }
