@@ -265,9 +265,15 @@ mod tests {
             }
         };
         let no_volumes = BTreeMap::new;
-        assert!(is_checkpointed(&owner("ReplicaSet"), none()) && !is_checkpointed(&owner("StatefulSet"), none()));
-        assert!(!is_checkpointed(&|p| p["status"]["phase"] = "Succeeded".into(), none()));
-        assert!(!is_checkpointed(&|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(), none()));
+        assert!(
+            is_checkpointed(&owner("ReplicaSet"), no_volumes())
+                && !is_checkpointed(&owner("StatefulSet"), no_volumes())
+        );
+        assert!(!is_checkpointed(&|p| p["status"]["phase"] = "Succeeded".into(), no_volumes()));
+        assert!(!is_checkpointed(
+            &|p| p["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(),
+            no_volumes()
+        ));
         assert!(
             is_checkpointed(&claim, volume(&["ReadWriteMany"]))
                 && is_checkpointed(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
@@ -280,7 +286,7 @@ mod tests {
             !is_checkpointed(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"]))
                 && !is_checkpointed(&claim, volume(&[]))
         );
-        assert!(!is_checkpointed(&claim, none()), "an unknown volume");
+        assert!(!is_checkpointed(&claim, no_volumes()), "an unknown volume");
     }
 
     #[test]

@@ -413,7 +413,7 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
     loop {
         match runtime.status().await {
             Err(e) if e.is_unavailable() && Instant::now() < deadline => {
-                tokio::time::sleep(RUNTIME_STATUS_INTERVAL).await
+                tokio::time::sleep(RUNTIME_STATUS_INTERVAL).await;
             }
             status => return status,
         }

@@ -198,7 +198,7 @@ impl DeviceManager {
         };
         let devices = devices.iter().take(MAX_DEVICES).map(device).collect();
         self.apply_change(resource, connection_id, |state| {
-            drop(state.inventory.resources.insert(resource.into(), devices))
+            drop(state.inventory.resources.insert(resource.into(), devices));
         });
     }
 

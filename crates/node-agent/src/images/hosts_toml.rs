@@ -78,7 +78,7 @@ fn tls_toml(tls: &TlsConfig) -> String {
 mod tests {
     use super::*;
 
-    const MIRROR_CAPABILITIES: &str = "capabilities = [\"pull\", \"resolve\"]\n";
+    const MIRROR: &str = "capabilities = [\"pull\", \"resolve\"]\n";
 
     fn hosts_toml_for(settings: &str, registry: &str) -> String {
         let registries = Registries::parse(settings).unwrap();
@@ -103,28 +103,28 @@ configs:
             (
                 "docker.io",
                 format!(
-                    "server = \"https://registry-1.docker.io\"\n{client}\n[host.\"https://m.example:5000\"]\n{MIRROR_CAPABILITIES}ca = \"/m.pem\"\n"
+                    "server = \"https://registry-1.docker.io\"\n{client}\n[host.\"https://m.example:5000\"]\n{MIRROR}ca = \"/m.pem\"\n"
                 ),
             ),
             (
                 "renamed.example",
                 format!(
-                    "server = \"https://renamed.example\"\n{client}\n[host.\"http://127.0.0.1:2/0\"]\n{MIRROR_CAPABILITIES}{client}\n[host.\"http://127.0.0.1:2/1\"]\n{MIRROR_CAPABILITIES}{client}"
+                    "server = \"https://renamed.example\"\n{client}\n[host.\"http://127.0.0.1:2/0\"]\n{MIRROR}{client}\n[host.\"http://127.0.0.1:2/1\"]\n{MIRROR}{client}"
                 ),
             ),
             (
                 "path.example",
                 format!(
-                    "server = \"https://path.example\"\n{client}\n[host.\"https://h.example/v2/hub\"]\n{MIRROR_CAPABILITIES}override_path = true\n{client}\n[host.\"https://h.example/api\"]\n{MIRROR_CAPABILITIES}{client}"
+                    "server = \"https://path.example\"\n{client}\n[host.\"https://h.example/v2/hub\"]\n{MIRROR}override_path = true\n{client}\n[host.\"https://h.example/api\"]\n{MIRROR}{client}"
                 ),
             ),
             (
                 "private.example",
                 format!(
-                    "server = \"https://private.example\"\nskip_verify = true\n\n[host.\"http://any.example\"]\n{MIRROR_CAPABILITIES}skip_verify = true\n"
+                    "server = \"https://private.example\"\nskip_verify = true\n\n[host.\"http://any.example\"]\n{MIRROR}skip_verify = true\n"
                 ),
             ),
-            ("*", format!("{client}\n[host.\"http://any.example\"]\n{MIRROR_CAPABILITIES}{client}")),
+            ("*", format!("{client}\n[host.\"http://any.example\"]\n{MIRROR}{client}")),
         ];
         for (registry, expected) in cases {
             assert_eq!(hosts_toml_for(settings, registry), expected, "{registry}");
