@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_are_found_behind_symbolic_links() {
+    fn mounts_are_found_through_symbolic_links() {
         let home = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("/", home.path().join("link")).unwrap();
         assert!(is_mount_point(&home.path().join("link/proc")).unwrap());

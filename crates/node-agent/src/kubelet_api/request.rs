@@ -103,11 +103,11 @@ fn api_verb(method: &Method) -> String {
 }
 
 fn find_subresources(path: &str) -> &'static [&'static str] {
-    let is_below = |prefix: &str| {
+    let is_at_or_below = |prefix: &str| {
         let rest = path.strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    match SUBRESOURCES.iter().find(|(prefix, _)| is_below(prefix)) {
+    match SUBRESOURCES.iter().find(|(prefix, _)| is_at_or_below(prefix)) {
         Some((_, subresources)) => subresources,
         None => &["proxy"],
     }

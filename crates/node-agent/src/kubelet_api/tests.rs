@@ -66,9 +66,9 @@ impl Transport for ReviewApi {
 }
 
 /// A lister whose revocation list contains only the certificate with this fingerprint.
-struct RevokedCertificate(String);
+struct RevocationLister(String);
 
-impl Lister for RevokedCertificate {
+impl Lister for RevocationLister {
     fn get(&self, _: &str, resource: &str, _: &str, _: &str) -> Option<Object> {
         let bytes = json!({ "data": { self.0.as_str(): "leaked" } }).to_string().into();
         (resource == "configmaps").then(|| Object { metadata: Arc::default(), revision: 1, bytes })
@@ -109,7 +109,7 @@ impl Fixture {
         let revoked = certificate(&keys, "admin");
         let fingerprint = pki::fingerprint(&pki::certificates(&revoked.chain).expect("PEM")[0]);
         let (api, clock) = (Arc::new(ReviewApi::default()), Arc::new(SystemClock::default()));
-        let access = AccessChecker::new("n1", api.clone(), Arc::new(RevokedCertificate(fingerprint)), clock);
+        let access = AccessChecker::new("n1", api.clone(), Arc::new(RevocationLister(fingerprint)), clock);
         let access = access.expect("access");
         access.set_client_ca(&keys.client_ca.certificate_pem()).expect("a CA");
         let serving_certificate = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
@@ -167,7 +167,7 @@ async fn requests_are_authenticated_and_authorized() {
 }
 
 #[tokio::test]
-async fn client_certificates_of_the_cluster_authenticate() {
+async fn clients_authenticate_with_certificates_that_the_cluster_issued() {
     let fixture = Fixture::start().await;
     let valid = certificate(&fixture.keys, "prometheus");
     assert!(fixture.send("GET /metrics", Some(&valid), "").await.starts_with("HTTP/1.1 200 "));

@@ -43,12 +43,12 @@ impl Capacity {
         }
     }
     /// Returns the resources by name: CPU in millicores, all others in whole units.
-    pub fn resource_list(&self, pods: u32) -> BTreeMap<String, i64> {
+    pub fn resource_list(&self, max_pods: u32) -> BTreeMap<String, i64> {
         let all = [
             ("cpu", self.cpu_milli),
             ("memory", self.memory),
             ("ephemeral-storage", self.disk),
-            ("pods", i64::from(pods)),
+            ("pods", i64::from(max_pods)),
         ];
         let huge = self.huge_pages.iter().map(|(size, bytes)| (hugepages::resource_name(*size), *bytes));
         all.into_iter().map(|(name, amount)| (name.to_owned(), amount)).chain(huge).collect()

@@ -183,9 +183,9 @@ pub fn tls_config(ca: &str, credential: Option<&Credential>) -> Result<Arc<Clien
 }
 
 /// Creates a key and a certificate signing request with these names and addresses, both as PEM.
-fn new_signing_request(node: &str, names: &[String]) -> Result<(String, String)> {
+fn new_signing_request(node: &str, alt_names: &[String]) -> Result<(String, String)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
-    let mut params = CertificateParams::new(names).map_err(certificate_error)?;
+    let mut params = CertificateParams::new(alt_names).map_err(certificate_error)?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
     params.distinguished_name.push(DnType::CommonName, format!("{NODE_USER_PREFIX}{node}"));
@@ -236,21 +236,21 @@ pub async fn request_certificate(
 pub async fn request_serving_certificate(
     transport: Arc<dyn Transport>,
     node: &str,
-    names: &[String],
+    alt_names: &[String],
     ids: &dyn IdGenerator,
 ) -> Result<Credential> {
-    request(transport, node, names, ids).await
+    request(transport, node, alt_names, ids).await
 }
 
 /// Requests a client certificate, or a serving certificate if there are names.
 async fn request(
     transport: Arc<dyn Transport>,
     node: &str,
-    names: &[String],
+    alt_names: &[String],
     ids: &dyn IdGenerator,
 ) -> Result<Credential> {
-    let is_serving = !names.is_empty();
-    let (key, csr) = new_signing_request(node, names)?;
+    let is_serving = !alt_names.is_empty();
+    let (key, csr) = new_signing_request(node, alt_names)?;
     let name = format!("node-csr-{}", ids.uid());
     let resource = Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests");
     let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
@@ -277,14 +277,14 @@ fn signing_request_object(name: &str, csr: &str, is_serving: bool) -> serde_json
 }
 
 /// Returns the warning for a request that is not approved automatically.
-fn approval_warning(node: &str, request: &str, is_serving: bool) -> String {
+fn approval_warning(node: &str, request_name: &str, is_serving: bool) -> String {
     if is_serving {
         format!(
-            "the request for the kubelet's serving certificate waits for approval; run `kubectl certificate approve {request}`"
+            "the request for the kubelet's serving certificate waits for approval; run `kubectl certificate approve {request_name}`"
         )
     } else {
         format!(
-            "the certificate request for node {node:?} waits for approval, because the cluster may have another node of this name; run `kubectl certificate approve {request}` or set another --node-name"
+            "the certificate request for node {node:?} waits for approval, because the cluster may have another node of this name; run `kubectl certificate approve {request_name}` or set another --node-name"
         )
     }
 }
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_names_the_node() {
+    fn the_signing_request_contains_the_node_name_and_alt_names() {
         use x509_parser::extensions::ParsedExtension;
         let (_, csr) = new_signing_request("n1", &["n1".into(), "10.0.0.2".into()]).unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(csr.as_bytes()).unwrap();

@@ -6,24 +6,24 @@ use std::path::Path;
 
 /// The kernel's directory with the names of block devices, by their numbers.
 const BLOCK_DEVICES: &str = "/sys/dev/block";
-const MICROS: f64 = 1e6;
-const NANOS: f64 = 1e9;
+const MICROS_PER_SECOND: f64 = 1e6;
+const NANOS_PER_SECOND: f64 = 1e9;
 
 /// The source of a value: the file, the key in that file (empty if the file contains only the number), and the divisor
 /// that converts the value to the metric's unit.
 type Source = (&'static str, &'static str, f64);
 
 /// Metrics with their sources in cgroup v2 and in cgroup v1.
-static VALUES: [(Metric, Source, Source); 9] = [
+static COMMON_METRICS: [(Metric, Source, Source); 9] = [
     (
         ("container_cpu_user_seconds_total", "counter", "Cumulative user cpu time consumed in seconds."),
-        ("cpu.stat", "user_usec", MICROS),
-        ("cpuacct.usage_user", "", NANOS),
+        ("cpu.stat", "user_usec", MICROS_PER_SECOND),
+        ("cpuacct.usage_user", "", NANOS_PER_SECOND),
     ),
     (
         ("container_cpu_system_seconds_total", "counter", "Cumulative system cpu time consumed in seconds."),
-        ("cpu.stat", "system_usec", MICROS),
-        ("cpuacct.usage_sys", "", NANOS),
+        ("cpu.stat", "system_usec", MICROS_PER_SECOND),
+        ("cpuacct.usage_sys", "", NANOS_PER_SECOND),
     ),
     (
         ("container_memory_cache", "gauge", "Number of bytes of page cache memory."),
@@ -80,8 +80,8 @@ static THROTTLING: [(Metric, Source, Source); 3] = [
             "counter",
             "Total time duration the container has been throttled.",
         ),
-        ("cpu.stat", "throttled_usec", MICROS),
-        ("cpu.stat", "throttled_time", NANOS),
+        ("cpu.stat", "throttled_usec", MICROS_PER_SECOND),
+        ("cpu.stat", "throttled_time", NANOS_PER_SECOND),
     ),
 ];
 
@@ -180,12 +180,15 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     let sample = |metric: Metric, value: f64| ContainerSample { metric, labels: Vec::new(), value };
     let limits = cgroups.limits(cgroup);
     let throttling = THROTTLING.iter().filter(|_| limits.quota.is_some());
-    let values = VALUES.iter().chain(throttling);
+    let values = COMMON_METRICS.iter().chain(throttling);
     let mut all: Vec<ContainerSample> =
         values.filter_map(|(metric, v2, v1)| Some(sample(*metric, files.value(*v2, *v1)?))).collect();
-    for (kind, v2, v1) in [("pgfault", "pgfault", "total_pgfault"), ("pgmajfault", "pgmajfault", "total_pgmajfault")] {
+    for (failure_type, v2, v1) in
+        [("pgfault", "pgfault", "total_pgfault"), ("pgmajfault", "pgmajfault", "total_pgmajfault")]
+    {
         if let Some(value) = files.value(("memory.stat", v2, 1.0), ("memory.stat", v1, 1.0)) {
-            let labels = [("failure_type", kind), ("scope", "container")].map(|(name, value)| (name, value.to_owned()));
+            let labels =
+                [("failure_type", failure_type), ("scope", "container")].map(|(name, value)| (name, value.to_owned()));
             all.push(ContainerSample { metric: PAGE_FAULTS, labels: labels.into(), value });
         }
     }
@@ -233,7 +236,7 @@ impl CgroupFiles<'_> {
                 let v2_value = counters.split(' ').find_map(|counter| counter.strip_prefix(key)?.strip_prefix('='));
                 let v1_value = || counters.strip_prefix(operation)?.strip_prefix(' ');
                 let Some(value) = v2_value.or_else(v1_value).and_then(|value| value.parse().ok()) else { continue };
-                let labels = vec![("device", device_name(devices, device))];
+                let labels = vec![("device", device_path(devices, device))];
                 all.push(ContainerSample { metric: *metric, labels, value });
             }
         }
@@ -244,12 +247,12 @@ impl CgroupFiles<'_> {
     fn pressure(&self, file: &str, line_prefix: &str) -> Option<f64> {
         let text = self.read(file)?;
         let total = text.lines().find(|text| text.starts_with(line_prefix))?.rsplit_once("total=")?.1;
-        Some(total.parse::<f64>().ok()? / MICROS)
+        Some(total.parse::<f64>().ok()? / MICROS_PER_SECOND)
     }
 }
 
 /// Returns the path of a block device, or its number if it is unknown.
-fn device_name(devices: &Path, number: &str) -> String {
+fn device_path(devices: &Path, number: &str) -> String {
     let link = std::fs::read_link(devices.join(number)).ok();
     let name = link.as_deref().and_then(Path::file_name).map(|name| format!("/dev/{}", name.to_string_lossy()));
     name.unwrap_or_else(|| number.to_owned())

@@ -139,8 +139,8 @@ impl Exposition {
 
     fn into_text(self) -> String {
         let mut text = String::new();
-        for ((name, kind, help), samples) in self.0 {
-            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        for ((name, metric_type, help), samples) in self.0 {
+            text += &format!("# HELP {name} {help}\n# TYPE {name} {metric_type}\n");
             for (labels, value) in samples {
                 let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
                 text += &format!("{name}{labels} {value}\n");
@@ -174,7 +174,7 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     out.add(resource::NODE_MEMORY, &[], usage.working_set_bytes as f64, now);
     let mut pods: BTreeMap<[(&str, &str); 2], (u64, u64)> = BTreeMap::new();
     for (container, stats) in &usage.containers {
-        let [name, namespace, pod] = names(container);
+        let [name, namespace, pod] = container_identity(container);
         let labels = [("container", name), ("namespace", namespace), ("pod", pod)];
         let total = pods.entry([labels[1], labels[2]]).or_default();
         out.add(resource::START, &labels, container.created_at as f64 / NANOS_PER_SECOND, None);
@@ -196,7 +196,10 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
 }
 
 /// Returns the kubelet's `/metrics/cadvisor`. `usage` is None if it could not be read.
-pub(super) fn cadvisor_metrics(usage: Option<&(NodeUsage, Vec<SandboxUsage>)>, cgroups: &CgroupSamples) -> String {
+pub(super) fn cadvisor_metrics(
+    usage: Option<&(NodeUsage, Vec<SandboxUsage>)>,
+    cgroup_samples: &CgroupSamples,
+) -> String {
     let mut out = Exposition::default();
     out.add(cadvisor::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
@@ -207,14 +210,14 @@ pub(super) fn cadvisor_metrics(usage: Option<&(NodeUsage, Vec<SandboxUsage>)>, c
     out.add(cadvisor::WORKING_SET, &node, usage.working_set_bytes as f64, now);
     out.add(cadvisor::MACHINE_CPUS, &[], usage.cpus as f64, None);
     out.add(cadvisor::MACHINE_MEMORY, &[], usage.total_memory_bytes as f64, None);
-    let by_id: HashMap<&str, &SandboxUsage> = sandboxes.iter().map(|s| (s.id.as_str(), s)).collect();
+    let sandboxes_by_id: HashMap<&str, &SandboxUsage> = sandboxes.iter().map(|s| (s.id.as_str(), s)).collect();
     for (container, stats) in &usage.containers {
-        let sandbox = by_id.get(container.pod_sandbox_id.as_str());
+        let sandbox = sandboxes_by_id.get(container.pod_sandbox_id.as_str());
         let cgroup = sandbox.map(|s| s.container_cgroup(&container.id)).unwrap_or_default();
         let image = container.image.as_ref().map(|i| i.image.as_str()).unwrap_or_default();
-        let labels = cadvisor_labels(&cgroup, image, &container.id, names(container));
+        let labels = cadvisor_labels(&cgroup, image, &container.id, container_identity(container));
         add_container(&mut out, &labels, container, stats, usage.time);
-        for sample in cgroups.get(&container.id).into_iter().flatten() {
+        for sample in cgroup_samples.get(&container.id).into_iter().flatten() {
             let extra_labels = sample.labels.iter().map(|(name, value)| (*name, value.as_str()));
             out.add(sample.metric, &labels.into_iter().chain(extra_labels).collect::<Vec<_>>(), sample.value, now);
         }
@@ -269,7 +272,7 @@ fn add_network(out: &mut Exposition, sandbox: &SandboxUsage, now: Timestamp) {
 }
 
 /// Returns the container's name, and the pod's namespace and name.
-fn names(container: &pb::Container) -> [&str; 3] {
+fn container_identity(container: &pb::Container) -> [&str; 3] {
     [CONTAINER_NAME, POD_NAMESPACE, POD_NAME]
         .map(|key| container.labels.get(key).map(String::as_str).unwrap_or_default())
 }

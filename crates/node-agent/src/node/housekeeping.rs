@@ -99,7 +99,7 @@ impl Housekeeper {
         state.pressure_history.record(&shortages, now);
         let active = state.pressure_history.active_pressures(now);
         self.pressures.send_if_modified(|p| std::mem::replace(p, active.clone()) != active);
-        log_failure("check the limits of ephemeral storage", self.check_disk_limits().await);
+        log_failure("check the limits of ephemeral storage", self.enforce_disk_limits().await);
         if let Some(shortage) = shortages.first() {
             log_failure("evict a pod", self.evict_pod(shortage).await);
         }
@@ -110,8 +110,8 @@ impl Housekeeper {
         let pods = self.active_pods();
         let burstable = pods.iter().filter(|p| resources::qos_class(p) == QosClass::Burstable);
         let requested: i64 = burstable.map(|p| resources::pod_requests(p).0).sum();
-        for (qos, milli) in [(QosClass::Burstable, requested), (QosClass::BestEffort, 0)] {
-            let limits = Limits { shares: Some(cgroup::cpu_shares(milli)), ..Limits::default() };
+        for (qos, millicores) in [(QosClass::Burstable, requested), (QosClass::BestEffort, 0)] {
+            let limits = Limits { shares: Some(cgroup::cpu_shares(millicores)), ..Limits::default() };
             self.cgroups.ensure(&self.cgroups.qos_cgroup(qos), &limits)?;
         }
         Ok(())
@@ -202,7 +202,7 @@ impl Housekeeper {
     }
 
     /// Evicts the pods that exceed their limits of ephemeral storage.
-    async fn check_disk_limits(&self) -> Result<()> {
+    async fn enforce_disk_limits(&self) -> Result<()> {
         let is_limited = |pod: &Pod| !spec::is_critical(pod) && evict::has_disk_limits(pod);
         let limited: Vec<Pod> = self.active_pods().into_iter().filter(is_limited).collect();
         if limited.is_empty() {
@@ -364,7 +364,7 @@ fn directory_size(dir: &Path) -> i64 {
 fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     use std::os::unix::fs::MetadataExt;
     /// The unit of `st_blocks`.
-    const BLOCK: u64 = 512;
+    const BLOCK_SIZE: u64 = 512;
     let Ok(device) = std::fs::metadata(dir).map(|meta| meta.dev()) else { return 0 };
     let (mut total, mut todo, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
     while let Some(current) = todo.pop() {
@@ -377,7 +377,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
             if meta.dev() != device || !meta.is_dir() && meta.nlink() > 1 && !seen_inodes.insert(meta.ino()) {
                 continue;
             }
-            total += meta.blocks() * BLOCK;
+            total += meta.blocks() * BLOCK_SIZE;
             if meta.is_dir() {
                 todo.push(entry.path());
             }
@@ -417,7 +417,7 @@ mod tests {
 
     /// Files in a PersistentVolume must not get the pod evicted.
     #[test]
-    fn mounted_volumes_do_not_count_as_files_of_the_pod() {
+    fn mounted_volumes_do_not_count_towards_the_pods_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
         let (volume, inside) = (dir.path().join("volume"), paths.pod("u").join("volumes/v/inside"));
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn candidates_are_measured_by_the_scarce_resource() {
+    fn candidates_are_measured_by_their_usage_of_the_scarce_resource() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"uid": "u"},
             "spec": {"priority": 5, "containers": [{"name": "a", "resources": {"requests": {"memory": "1Ki"}}}],
@@ -452,10 +452,10 @@ mod tests {
         assert_eq!((memory.priority, memory.containers), (5, vec![("a".to_owned(), 2048, 1024)]));
         assert_eq!(candidate(Signal::Memory, &json!({})).containers[0].1, 0);
         assert_eq!(memory.request, 1024);
-        let mut limited = pod.clone();
+        let mut with_pod_requests = pod.clone();
         let at_pod_level = json!({"requests": {"memory": "1Mi"}});
-        limited.spec.as_mut().unwrap().resources = Some(serde_json::from_value(at_pod_level).unwrap());
-        let memory = eviction_candidate(&limited, summary, Signal::Memory, &paths, &cgroups);
+        with_pod_requests.spec.as_mut().unwrap().resources = Some(serde_json::from_value(at_pod_level).unwrap());
+        let memory = eviction_candidate(&with_pod_requests, summary, Signal::Memory, &paths, &cgroups);
         assert_eq!(memory.request, 1 << 20, "requests at pod level count");
         let volume = paths.pod("u").join("volumes/v");
         std::fs::create_dir_all(&volume).unwrap();
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pressure_is_detected_although_other_steps_fail() {
+    async fn pressure_is_detected_even_if_other_steps_fail() {
         let (dir, runtime) = (tempfile::tempdir().unwrap(), Arc::new(FakeRuntime::default()));
         runtime.state.lock().is_unavailable = true;
         let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));

@@ -29,14 +29,14 @@ pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
     write_metric(&mut text, NODE_NAME, [(format!("{{node=\"{node}\"}}"), "1".to_owned())]);
     if let Ok((sandboxes, containers)) = tokio::try_join!(runtime.sandboxes(None), runtime.containers(None)) {
         let ready = sandboxes.iter().filter(|s| s.state() == pb::PodSandboxState::SandboxReady).count();
-        write_metric(&mut text, RUNNING_PODS, [value(ready)]);
+        write_metric(&mut text, RUNNING_PODS, [unlabelled_sample(ready)]);
         let mut by_state: BTreeMap<&str, usize> = BTreeMap::new();
         containers.iter().for_each(|c| *by_state.entry(state_name(c.state())).or_default() += 1);
         let states = by_state.into_iter();
         let states = states.map(|(state, count)| (format!("{{container_state=\"{state}\"}}"), count.to_string()));
         write_metric(&mut text, RUNNING_CONTAINERS, states);
     }
-    write_process(&mut text, Path::new("/proc"));
+    write_process_metrics(&mut text, Path::new("/proc"));
     text
 }
 
@@ -50,42 +50,42 @@ fn state_name(state: pb::ContainerState) -> &'static str {
 }
 
 /// Writes the metrics of this process. Returns None if one of them cannot be read.
-fn write_process(text: &mut String, proc: &Path) -> Option<()> {
+fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     let read = |file: &str| std::fs::read_to_string(proc.join(file)).ok();
     let stat = read("self/stat")?;
     // The program's name, in parentheses, may contain spaces. The first field after it is field 3 of proc(5).
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
     let (cpu, start) = (ticks(14)? + ticks(15)?, ticks(22)?);
-    write_metric(text, CPU, [value(format!("{}.{:02}", cpu / TICKS_PER_SECOND, cpu % TICKS_PER_SECOND))]);
+    write_metric(text, CPU, [unlabelled_sample(format!("{}.{:02}", cpu / TICKS_PER_SECOND, cpu % TICKS_PER_SECOND))]);
     let boot: u64 = read("stat")?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    write_metric(text, START_TIME, [value(boot + start / TICKS_PER_SECOND)]);
+    write_metric(text, START_TIME, [unlabelled_sample(boot + start / TICKS_PER_SECOND)]);
     let status = read("self/status")?;
     let kibibytes = |name: &str| -> Option<u64> {
         status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
     };
-    write_metric(text, RESIDENT_MEMORY, [value(kibibytes("VmRSS:")? * 1024)]);
-    write_metric(text, VIRTUAL_MEMORY, [value(kibibytes("VmSize:")? * 1024)]);
-    write_metric(text, OPEN_FILES, [value(std::fs::read_dir(proc.join("self/fd")).ok()?.count())]);
+    write_metric(text, RESIDENT_MEMORY, [unlabelled_sample(kibibytes("VmRSS:")? * 1024)]);
+    write_metric(text, VIRTUAL_MEMORY, [unlabelled_sample(kibibytes("VmSize:")? * 1024)]);
+    write_metric(text, OPEN_FILES, [unlabelled_sample(std::fs::read_dir(proc.join("self/fd")).ok()?.count())]);
     let limits = read("self/limits")?;
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;
-    write_metric(text, MAX_FILES, [value(limit.parse::<u64>().ok()?)]);
+    write_metric(text, MAX_FILES, [unlabelled_sample(limit.parse::<u64>().ok()?)]);
     Some(())
 }
 
 /// Returns a sample without labels.
-fn value(value: impl ToString) -> (String, String) {
+fn unlabelled_sample(value: impl ToString) -> (String, String) {
     (String::new(), value.to_string())
 }
 
 /// Writes a metric: its name, type and help text, and its samples, which are pairs of labels and values.
 pub(crate) fn write_metric(
     text: &mut String,
-    (name, kind, help): (&str, &str, &str),
+    (name, metric_type, help): (&str, &str, &str),
     samples: impl IntoIterator<Item = (String, String)>,
 ) {
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    let suffix = if kind == "counter" { "_total" } else { "" };
+    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {metric_type}");
+    let suffix = if metric_type == "counter" { "_total" } else { "" };
     for (labels, value) in samples {
         let _ = writeln!(text, "{name}{suffix}{labels} {value}");
     }

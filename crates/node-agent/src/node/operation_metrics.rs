@@ -85,7 +85,7 @@ impl Durations {
     fn write_histogram(&self, text: &mut String, name: &str, help: &str) {
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
         for (operation, histogram) in &*self.operations.lock() {
-            let (label, labels) = match *operation {
+            let (label_before_le, labels) = match *operation {
                 "" => (String::new(), String::new()),
                 operation => (format!("operation_type=\"{operation}\","), operation_label(operation)),
             };
@@ -93,7 +93,7 @@ impl Durations {
             let mut count = 0;
             for (limit, bucket_count) in limits.zip(&histogram.counts) {
                 count += bucket_count;
-                let _ = writeln!(text, "{name}_bucket{{{label}le=\"{limit}\"}} {count}");
+                let _ = writeln!(text, "{name}_bucket{{{label_before_le}le=\"{limit}\"}} {count}");
             }
             let _ = writeln!(text, "{name}_sum{labels} {}\n{name}_count{labels} {count}", histogram.seconds);
         }

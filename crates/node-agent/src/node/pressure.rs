@@ -243,10 +243,10 @@ fn format_kibibytes(bytes: Quantity) -> String {
 
 /// Returns true if a pod may start on a node with these pressures. Critical pods always may. Other pods may start if
 /// there is no pressure, or only memory pressure, which BestEffort pods must tolerate.
-pub fn admits_pod(pressures: &[Pressure], qos: QosClass, critical: bool, tolerates_memory: bool) -> bool {
+pub fn admits_pod(pressures: &[Pressure], qos: QosClass, critical: bool, tolerates_memory_pressure: bool) -> bool {
     critical
         || pressures.is_empty()
-        || (pressures == [Pressure::Memory] && (qos != QosClass::BestEffort || tolerates_memory))
+        || (pressures == [Pressure::Memory] && (qos != QosClass::BestEffort || tolerates_memory_pressure))
 }
 
 #[cfg(test)]
@@ -282,14 +282,14 @@ mod tests {
     fn pods_that_exceed_their_requests_are_evicted_first() {
         let within = candidate("within", -5, 10, 20);
         let over = candidate("over", 0, 30, 20);
-        let further = candidate("further", 0, 90, 20);
+        let far_over = candidate("further", 0, 90, 20);
         let important = candidate("important", 100, 900, 0);
         let critical = EvictionCandidate { critical: true, ..candidate("critical", -9, 999, 0) };
         let victim = |all: &[&EvictionCandidate]| {
             let all: Vec<EvictionCandidate> = all.iter().map(|c| (*c).clone()).collect();
             select_victim(&all).map(|v| v.uid.clone())
         };
-        assert_eq!(victim(&[&within, &over, &further, &important, &critical]).as_deref(), Some("further"));
+        assert_eq!(victim(&[&within, &over, &far_over, &important, &critical]).as_deref(), Some("further"));
         assert_eq!(
             victim(&[&within, &important]).as_deref(),
             Some("important"),
@@ -297,11 +297,11 @@ mod tests {
         );
         assert_eq!(victim(&[&critical]), None);
         let volume_user = EvictionCandidate { other_usage: 500, ..candidate("volume-user", 0, 30, 20) };
-        assert_eq!(victim(&[&further, &volume_user]).as_deref(), Some("volume-user"), "volumes count");
+        assert_eq!(victim(&[&far_over, &volume_user]).as_deref(), Some("volume-user"), "volumes count");
     }
 
     #[test]
-    fn eviction_message_matches_the_kubelet() {
+    fn eviction_message_matches_the_kubelets() {
         let threshold = Quantity::from_bytes(100 << 20);
         let shortage = Shortage { signal: Signal::Memory, threshold, available: Quantity::from_bytes(50 << 20) };
         assert_eq!(
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_pressure_admits_some_pods() {
+    fn admission_under_pressure_depends_on_qos_class_toleration_and_criticality() {
         assert!(admits_pod(&[], QosClass::BestEffort, false, false));
         assert!(admits_pod(&[Pressure::Memory], QosClass::Burstable, false, false));
         assert!(!admits_pod(&[Pressure::Memory], QosClass::BestEffort, false, false));

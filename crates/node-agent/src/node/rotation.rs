@@ -91,7 +91,7 @@ impl CertificateRotation {
         if desired.generation == 0 {
             return Ok(());
         }
-        let applied = self.node_generation().await?;
+        let applied = self.applied_generation().await?;
         if desired.min_generation > applied {
             let (request, done) = oneshot::channel();
             let renewal_failed = || Error::Certificate("the renewal of the node's certificate failed".into());
@@ -108,7 +108,7 @@ impl CertificateRotation {
     }
 
     /// Returns the generation that the node has applied.
-    async fn node_generation(&self) -> Result<u64> {
+    async fn applied_generation(&self) -> Result<u64> {
         let node = self.writer.transport().get(&nodes(), "", &self.node).await?;
         let node: Node = node.deserialize().map_err(|source| Error::Decode { target: "the node", source })?;
         let generation = node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
@@ -152,9 +152,9 @@ mod tests {
             let (api, dir) = (Arc::new(MemoryApi::default()), tempfile::tempdir().expect("dir"));
             let writer = Writer::new(api.clone(), "test", 0);
             let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "n1" } });
-            let all = nodes();
+            let resource = nodes();
             writer
-                .create(ObjectPath { resource: &all, namespace: "", name: "", subresource: "" }, &node)
+                .create(ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" }, &node)
                 .await
                 .expect("a node");
             let node_tls = NodeTls::new(ca, &dir.path().join("ca"), None).expect("TLS settings");

@@ -86,7 +86,7 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
 
     #[test]
-    fn sandbox_cgroup_is_found_in_both_versions() {
+    fn sandbox_cgroup_is_found_with_cgroup_v1_and_v2() {
         assert_eq!(find_cgroup("0::/kubepods/podu/s1\n", "s1"), "/kubepods/podu/s1");
         assert_eq!(find_cgroup("3:misc:/\n2:cpu,cpuacct:/kubepods/podu/s1\n0::/\n", "s1"), "/kubepods/podu/s1");
         assert_eq!(find_cgroup("0::/\n", "s1"), "");

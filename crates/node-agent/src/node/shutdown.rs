@@ -59,9 +59,9 @@ impl ShutdownManager {
     async fn terminate_all_pods(&self) {
         tracing::info!("the machine is shutting down; terminating the pods");
         self.shutting_down.send_replace(true);
-        for (critical, limit) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
+        for (critical, max_grace) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
             let pods = self.active_pods(|pod| is_critical(pod) == critical);
-            self.terminate_pods(&pods, limit).await;
+            self.terminate_pods(&pods, max_grace).await;
         }
     }
 
@@ -74,14 +74,14 @@ impl ShutdownManager {
     }
 
     /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until the grace
-    /// period `limit` plus `REPORT_MARGIN` has passed.
-    async fn terminate_pods(&self, pods: &[Pod], limit: SignedDuration) {
+    /// period `max_grace` plus `REPORT_MARGIN` has passed.
+    async fn terminate_pods(&self, pods: &[Pod], max_grace: SignedDuration) {
         let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
         // For a static pod, the API has only the mirror pod, whose UID differs from the pod's UID on the node.
         let local_uid = |pod: &Pod| static_uid(pod).map_or_else(|| api_uid(pod), str::to_owned);
         let unmounted = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
         for pod in pods {
-            let command = Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, limit) };
+            let command = Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, max_grace) };
             // A closed channel means that the agent is already stopping.
             self.commands.send(command).await.ok();
         }
@@ -99,7 +99,7 @@ impl ShutdownManager {
                 }
             }
         };
-        let timeout = Duration::try_from(limit).unwrap_or_default() + REPORT_MARGIN;
+        let timeout = Duration::try_from(max_grace).unwrap_or_default() + REPORT_MARGIN;
         if tokio::time::timeout(timeout, async { tokio::join!(terminated, unmounted) }).await.is_err() {
             tracing::warn!("some pods have not terminated in time, or their volumes are still mounted");
         }
@@ -137,13 +137,13 @@ async fn wait_for_logind() -> logind::PendingShutdown {
     }
 }
 
-/// Returns the termination of a pod. Its grace period is the shorter of `limit` and the pod's own.
-fn pod_termination(pod: &Pod, limit: SignedDuration) -> Termination {
+/// Returns the termination of a pod. Its grace period is the shorter of `max_grace` and the pod's own.
+fn pod_termination(pod: &Pod, max_grace: SignedDuration) -> Termination {
     let pod_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
     Termination {
         reason: "Terminated".into(),
         message: "Pod was terminated in response to imminent node shutdown.".into(),
-        grace: Some(pod_grace.min(limit.as_secs())),
+        grace: Some(pod_grace.min(max_grace.as_secs())),
         disruption: true,
     }
 }

@@ -244,14 +244,14 @@ fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value 
 /// Returns the busy nanoseconds of all CPUs together, and the nanoseconds since boot, from /proc/stat.
 fn cpu_time(stat: &str) -> (u64, u64) {
     /// The kernel counts in hundredths of a second.
-    const TICK: u64 = 10_000_000;
+    const NANOS_PER_TICK: u64 = 10_000_000;
     let line = stat.lines().find_map(|l| l.strip_prefix("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().filter_map(|t| t.parse().ok()).collect();
     // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
     let all: u64 = ticks.iter().take(8).sum();
     let idle: u64 = ticks.iter().skip(3).take(2).sum();
     let cpus = stat.lines().filter(|l| l.starts_with("cpu") && !l.starts_with("cpu ")).count().max(1) as u64;
-    ((all - idle) * TICK, all * TICK / cpus)
+    ((all - idle) * NANOS_PER_TICK, all * NANOS_PER_TICK / cpus)
 }
 
 /// The machine's memory in bytes.

@@ -196,9 +196,9 @@ impl NodeStatusUpdater {
         let (runtime_error, runtime_network_error) = match self.runtime_conditions(network_ready).await {
             Err(e) => (Some(format!("container runtime is down: {e}")), None),
             Ok(conditions) => {
-                let unmet = |kind: &str| {
-                    let found = conditions.iter().find(|c| c.r#type == kind && !c.status);
-                    found.map(|c| format!("{kind}=false reason:{} message:{}", c.reason, c.message))
+                let unmet = |condition_type: &str| {
+                    let found = conditions.iter().find(|c| c.r#type == condition_type && !c.status);
+                    found.map(|c| format!("{condition_type}=false reason:{} message:{}", c.reason, c.message))
                 };
                 (
                     unmet("RuntimeReady").map(|reason| format!("container runtime not ready: {reason}")),
@@ -336,12 +336,12 @@ fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCou
 }
 
 /// Returns a node's `capacity` or `allocatable`.
-pub fn resources(capacity: &Capacity, pods: u32) -> Value {
+pub fn resources(capacity: &Capacity, max_pods: u32) -> Value {
     let mut all = json!({
         "cpu": Quantity::from_milli(capacity.cpu_milli).to_string(),
         "memory": format!("{}Ki", capacity.memory / 1024),
         "ephemeral-storage": format!("{}Ki", capacity.disk / 1024),
-        "pods": pods.to_string(),
+        "pods": max_pods.to_string(),
     });
     for (size, bytes) in &capacity.huge_pages {
         all[hugepages::resource_name(*size)] = Quantity::from_bytes(*bytes).to_string().into();
@@ -375,7 +375,7 @@ fn system_uuid(read: impl Fn(&str) -> String) -> String {
     ids.find(|id| !id.is_empty()).unwrap_or_default()
 }
 
-fn node_info(runtime: &str) -> Value {
+fn node_info(runtime_version: &str) -> Value {
     let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default().trim().to_owned();
     let os = read("/etc/os-release");
     let pretty = os.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).map(|v| v.trim_matches('"').to_owned());
@@ -387,7 +387,7 @@ fn node_info(runtime: &str) -> Value {
         "machineID": read("/etc/machine-id"),
         "systemUUID": system_uuid(read),
         "bootID": read("/proc/sys/kernel/random/boot_id"),
-        "containerRuntimeVersion": runtime,
+        "containerRuntimeVersion": runtime_version,
         "kubeletVersion": KUBELET_VERSION,
         "kubeProxyVersion": "",
     })
@@ -408,11 +408,12 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
             ("True", "KubeletReady", format!("kubelet is posting ready status{warning}"))
         }
     };
-    let pressure = |kind: &'static str, resource: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
-        let (status, (reason, message)) =
-            if health.pressures.contains(&resource) { ("True", bad) } else { ("False", good) };
-        (kind, (status, reason, message.to_owned()))
-    };
+    let pressure =
+        |condition_type: &'static str, resource: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
+            let (status, (reason, message)) =
+                if health.pressures.contains(&resource) { ("True", bad) } else { ("False", good) };
+            (condition_type, (status, reason, message.to_owned()))
+        };
     let all = [
         pressure(
             "MemoryPressure",
@@ -435,16 +436,17 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
         ("Ready", ready),
     ];
     let existing: Vec<Value> = old.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
-    let find = |kind: &str| existing.iter().find(|c| c["type"] == kind);
+    let find = |condition_type: &str| existing.iter().find(|c| c["type"] == condition_type);
     let stamp = time::rfc3339(now);
-    let updated = all.iter().map(|(kind, (status, reason, message))| {
-        let since = find(kind).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
+    let updated = all.iter().map(|(condition_type, (status, reason, message))| {
+        let since = find(condition_type).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
         json!({
-            "type": kind, "status": status, "reason": reason, "message": message,
+            "type": condition_type, "status": status, "reason": reason, "message": message,
             "lastHeartbeatTime": stamp, "lastTransitionTime": since.unwrap_or_else(|| stamp.clone().into()),
         })
     });
-    let others = existing.iter().filter(|c| !all.iter().any(|(kind, _)| c["type"] == *kind)).cloned();
+    let others =
+        existing.iter().filter(|c| !all.iter().any(|(condition_type, _)| c["type"] == *condition_type)).cloned();
     others.chain(updated).collect()
 }
 
@@ -491,7 +493,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn conditions_are_written_although_the_images_cannot_be_listed() {
+    async fn conditions_are_written_even_if_the_images_cannot_be_listed() {
         let (api, runtime) = (MemoryApi::default(), Arc::new(FakeRuntime::default()));
         let updater = updater(&api, Arc::clone(&runtime));
         updater.register().await;
@@ -547,7 +549,9 @@ mod tests {
     fn pressure_sets_its_condition() {
         let health = NodeHealth { pressures: vec![Pressure::Disk], ..NodeHealth::default() };
         let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
-        let condition = |kind: &str| result.as_array().unwrap().iter().find(|c| c["type"] == kind).unwrap().clone();
+        let condition = |condition_type: &str| {
+            result.as_array().unwrap().iter().find(|c| c["type"] == condition_type).unwrap().clone()
+        };
         assert_eq!(
             (condition("DiskPressure")["status"].clone(), condition("DiskPressure")["reason"].clone()),
             (json!("True"), json!("KubeletHasDiskPressure"))
@@ -596,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_with_runtime_and_network() {
+    fn a_node_is_ready_once_its_runtime_and_network_are_ready() {
         let at = |s| Timestamp::from_second(s).unwrap();
         let first = conditions(&json!({}), &NodeHealth { network_ready: false, ..NodeHealth::default() }, at(0));
         assert_eq!(ready(&first)["status"], "False");

@@ -36,12 +36,12 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     if is_shared(&read_mount_table()?, &canonical) {
         return Ok(());
     }
-    let (mounts, none) = (count_mounts(&canonical)?, None::<&str>);
+    let (mount_count, none) = (count_mounts(&canonical)?, None::<&str>);
     let mount_error = |e: Errno| Error::file("share the mounts below", dir)(e.into());
     // Skip the bind mount if an earlier run created it but exited before making it shared.
-    if mounts_before(paths).is_none_or(|before| mounts <= before) {
+    if original_mount_count(paths).is_none_or(|before| mount_count <= before) {
         let record = paths.kubelet_mount();
-        std::fs::write(&record, mounts.to_string()).map_err(Error::file("write", &record))?;
+        std::fs::write(&record, mount_count.to_string()).map_err(Error::file("write", &record))?;
         mount(Some(&canonical), &canonical, none, MsFlags::MS_BIND | MsFlags::MS_REC, none).map_err(mount_error)?;
     }
     mount(none, &canonical, none, MsFlags::MS_SHARED, none).map_err(mount_error)
@@ -72,7 +72,7 @@ pub fn is_own(dir: &Path) -> bool {
 }
 
 /// Returns the number of mounts that the directory had before [`prepare`] added one. None if it did not add one.
-fn mounts_before(paths: &Paths) -> Option<usize> {
+fn original_mount_count(paths: &Paths) -> Option<usize> {
     std::fs::read_to_string(paths.kubelet_mount()).ok()?.parse().ok()
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
         unmount_inside(&[&dir])?;
         flags |= MntFlags::MNT_DETACH;
     }
-    let Some(before) = mounts_before(paths) else { return Ok(()) };
+    let Some(before) = original_mount_count(paths) else { return Ok(()) };
     while count_mounts(&dir)? > before {
         umount2(&dir, flags).map_err(|e| Error::file("unmount", &dir)(e.into()))?;
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     /// Returns a node's directories on a tmpfs with private mount propagation.
-    fn node() -> (TempDir, Paths) {
+    fn private_node_dirs() -> (TempDir, Paths) {
         let (dir, none) = (tempfile::tempdir().unwrap(), None::<&str>);
         mount(Some("tmpfs"), dir.path(), Some("tmpfs"), MsFlags::empty(), none).unwrap();
         mount(none, dir.path(), none, MsFlags::MS_PRIVATE, none).unwrap();
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_directory_created_by_kybern_is_mounted_once_and_can_be_removed() {
-        let (dir, paths) = node();
+        let (dir, paths) = private_node_dirs();
         let kubelet = paths.kubelet_dir();
         prepare(&paths).unwrap();
         // Simulate an agent that exited between the bind mount and making it shared.
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn the_directory_of_another_kubelet_is_not_removed() {
-        let (dir, paths) = node();
+        let (dir, paths) = private_node_dirs();
         let kubelet = paths.kubelet_dir();
         std::fs::create_dir(kubelet).unwrap();
         let none = None::<&str>;

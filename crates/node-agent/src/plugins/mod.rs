@@ -159,7 +159,7 @@ impl PluginManager {
                 Err(error) => tracing::debug!(dir = %dir.display(), %error, "cannot watch a plugin directory"),
             }
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
-                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
                     todo.push(entry.path());
                 } else {
                     self.add(entry.path());

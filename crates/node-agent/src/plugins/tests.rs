@@ -87,13 +87,17 @@ struct RunningPlugin {
     task: AbortOnDropHandle<()>,
 }
 
-fn start_plugin(paths: &Paths, file: &str, kind: &str, name: &str) -> RunningPlugin {
+fn start_plugin(paths: &Paths, file: &str, plugin_type: &str, name: &str) -> RunningPlugin {
     let socket = paths.plugin_registry().join(file);
     let listener = UnixListener::bind(&socket).unwrap();
     let (sender, results) = mpsc::unbounded_channel();
     let endpoint = format!("/var/lib/kubelet/plugins/{name}.sock");
-    let info =
-        pb::PluginInfo { r#type: kind.into(), name: name.into(), endpoint, supported_versions: vec!["1.0.0".into()] };
+    let info = pb::PluginInfo {
+        r#type: plugin_type.into(),
+        name: name.into(),
+        endpoint,
+        supported_versions: vec!["1.0.0".into()],
+    };
     let service = RegistrationServer::new(FakePlugin { info, results: sender });
     let task = tokio::spawn(async move {
         Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await.unwrap();

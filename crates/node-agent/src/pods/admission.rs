@@ -28,14 +28,14 @@ impl PodWorker {
             self.apply(StateEvent::Deleted);
             return Ok(());
         }
-        let conditions = admission_checks::NodeConditions {
+        let state = admission_checks::NodeConditions {
             shutting_down: *ctx.shutting_down.borrow(),
             pressures: &ctx.pressures.borrow().clone(),
         };
         let find_rejection = || {
-            let node_state =
-                || if self.is_static { None } else { admission_checks::node_state_rejection(pod, &conditions) };
-            admission_checks::feature_rejection(pod, &ctx.features).or_else(node_state)
+            let node_state_rejection =
+                || if self.is_static { None } else { admission_checks::node_state_rejection(pod, &state) };
+            admission_checks::feature_rejection(pod, &ctx.features).or_else(node_state_rejection)
         };
         let mut admission = if is_running { None } else { find_rejection() }.map_or(Ok(()), Err);
         if admission.is_ok() && !is_running {

@@ -106,22 +106,22 @@ pub struct NodeConditions<'a> {
 }
 
 /// Returns the reason to reject a pod because of the node's current state, or None.
-pub fn node_state_rejection(pod: &Pod, conditions: &NodeConditions<'_>) -> Option<Termination> {
+pub fn node_state_rejection(pod: &Pod, state: &NodeConditions<'_>) -> Option<Termination> {
     let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
-    if conditions.shutting_down {
+    if state.shutting_down {
         return reject("NodeShutdown", "Pod was rejected as the node is shutting down.".into());
     }
     let spec = pod.spec.as_ref()?;
     let critical = spec.priority.unwrap_or(0) >= spec::SYSTEM_CRITICAL_PRIORITY;
-    let tolerates = spec.tolerations.iter().flatten().any(|t| {
+    let tolerates_memory_pressure = spec.tolerations.iter().flatten().any(|t| {
         let key = t.key.as_deref().unwrap_or_default();
         key == MEMORY_TAINT || key.is_empty() && t.operator.as_deref() == Some("Exists")
     });
-    if pressure::admits_pod(conditions.pressures, resources::qos_class(pod), critical, tolerates) {
+    if pressure::admits_pod(state.pressures, resources::qos_class(pod), critical, tolerates_memory_pressure) {
         return None;
     }
-    let names: Vec<&str> = conditions.pressures.iter().map(|p| p.as_str()).collect();
+    let names: Vec<&str> = state.pressures.iter().map(|p| p.as_str()).collect();
     reject("Evicted", format!("The node had condition: [{}]. ", names.join(" ")))
 }
 
@@ -211,7 +211,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn missing_features_are_rejected_with_the_kubelets_reasons() {
+    fn pods_that_need_missing_features_are_rejected_with_the_kubelets_reasons() {
         let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
         let merge = |mut a: serde_json::Value, b: serde_json::Value| {
             a.as_object_mut().unwrap().extend(b.as_object().unwrap().clone());
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn features_follow_the_runtimes_version() {
+    fn features_depend_on_the_runtimes_version() {
         let has_image_volumes =
             |name: &str, version: &str| RuntimeFeatures::default().with_version(name, version).image_volumes;
         assert!(
@@ -312,21 +312,21 @@ mod tests {
             let termination = fit_rejection(&pod, &PodRequests::from_pod(&pod), &target, is_static).unwrap_or_default();
             (termination.reason, termination.message)
         };
-        let reject = |reason: &str, message: &str| (reason.to_owned(), message.to_owned());
-        assert_eq!(rejection(json!({}), 1000, &[], false), reject("", ""));
+        let expected = |reason: &str, message: &str| (reason.to_owned(), message.to_owned());
+        assert_eq!(rejection(json!({}), 1000, &[], false), expected("", ""));
         let shortage = "Node didn't have enough resource: cpu, requested: 1000, used: 1000, capacity: 1500";
-        assert_eq!(rejection(json!({}), 1500, &[&other_pod], false), reject("OutOfcpu", shortage));
+        assert_eq!(rejection(json!({}), 1500, &[&other_pod], false), expected("OutOfcpu", shortage));
         let ports = "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
-        assert_eq!(rejection(json!({}), 2000, &[&other_pod], false), reject("NodePorts", ports));
+        assert_eq!(rejection(json!({}), 2000, &[&other_pod], false), expected("NodePorts", ports));
         let affinity = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
         assert_eq!(
             rejection(json!({"nodeSelector": {"disk": "hdd"}}), 2000, &[], false),
-            reject("NodeAffinity", affinity)
+            expected("NodeAffinity", affinity)
         );
-        assert_eq!(rejection(json!({"nodeSelector": {"disk": "ssd"}}), 2000, &[], false), reject("", ""));
+        assert_eq!(rejection(json!({"nodeSelector": {"disk": "ssd"}}), 2000, &[], false), expected("", ""));
         let taints = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
-        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], false), reject("TaintToleration", taints));
-        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], true), reject("", ""));
+        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], false), expected("TaintToleration", taints));
+        assert_eq!(rejection(json!({"tolerations": []}), 2000, &[], true), expected("", ""));
         assert_eq!(rejection(json!({"os": {"name": "windows"}}), 2000, &[], false).0, "PodOSNotSupported");
     }
 

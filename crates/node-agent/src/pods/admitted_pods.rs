@@ -79,8 +79,8 @@ impl PodRequests {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let running = spec::declared(spec).filter(|(_, role)| *role != ContainerType::Init);
-    let ports = running.flat_map(|(c, _)| c.ports.iter().flatten());
+    let long_running = spec::declared(spec).filter(|(_, role)| *role != ContainerType::Init);
+    let ports = long_running.flat_map(|(c, _)| c.ports.iter().flatten());
     ports
         .filter_map(|p| {
             Some(HostPort {
@@ -184,15 +184,16 @@ mod tests {
     fn requesting(requests: serde_json::Value) -> PodRequests {
         pod_requests(json!([{"name": "a", "resources": {"requests": requests}}]))
     }
-    fn node() -> ResourceList {
+    fn node_allocatable() -> ResourceList {
         [(PODS, 3), ("cpu", 2000), ("memory", 1 << 30)].map(|(k, v)| (k.to_owned(), v)).into()
     }
 
     #[test]
     fn the_first_insufficient_resource_is_reported() {
         let other = requesting(json!({"cpu": "1500m", "memory": "1Gi"}));
-        let first_shortage =
-            |pod: &PodRequests, others: &[&PodRequests]| super::insufficient_resources(pod, others, &node()).next();
+        let first_shortage = |pod: &PodRequests, others: &[&PodRequests]| {
+            super::insufficient_resources(pod, others, &node_allocatable()).next()
+        };
         assert_eq!(first_shortage(&requesting(json!({"cpu": "2"})), &[]), None);
         let shortage = first_shortage(&requesting(json!({"cpu": "600m", "memory": "1"})), &[&other]).unwrap();
         assert_eq!(
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_claims_are_not_counted() {
+    fn extended_resources_from_a_resource_claim_are_not_counted() {
         let mappings = json!([{"containerName": "a", "resourceName": "example.com/gpu", "requestName": "r"}]);
         let claim_status = json!({"resourceClaimName": "c", "requestMappings": mappings});
         let containers = json!([{"name": "a", "resources": {"requests": {"example.com/gpu": "1", "x.com/y": "2"}}}]);

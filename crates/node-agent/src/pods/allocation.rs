@@ -38,7 +38,7 @@ impl PodWorker {
     /// Applies new resources to a running container.
     pub(super) async fn resize_container(&mut self, pod: &Pod, id: &str, name: &str) -> Result<()> {
         let Some((c, _)) = pod.spec.as_ref().and_then(|s| spec::find(s, name)) else { return Ok(()) };
-        self.check_memory_usage(pod, id, &c).await?;
+        self.check_container_memory_usage(pod, id, &c).await?;
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
         self.raise_pod_limits(pod)?;
@@ -116,7 +116,7 @@ impl PodWorker {
     }
 
     /// Rejects a memory limit below the container's current usage, because the container would be killed.
-    async fn check_memory_usage(&self, pod: &Pod, id: &str, c: &Container) -> Result<()> {
+    async fn check_container_memory_usage(&self, pod: &Pod, id: &str, c: &Container) -> Result<()> {
         let limit = resources::limit(c, "memory").or_else(|| resources::pod_level_limit(pod, "memory"));
         let Some(desired) = limit.map(Quantity::value) else { return Ok(()) };
         let applied = self.resources.applied.get(&c.name).and_then(|r| r.limits.as_ref()?.get("memory"));

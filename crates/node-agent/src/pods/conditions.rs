@@ -27,8 +27,11 @@ pub(super) fn conditions(
         .filter(|s| if is_sidecar(s) { s.started != Some(true) } else { !s.ready })
         .map(|s| s.name.as_str())
         .collect();
-    let has_app_container = spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some());
-    let initialized: ConditionResult = if phase == "Succeeded" || has_app_container || uninitialized.is_empty() {
+    let is_any_app_container_created = spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some());
+    let initialized: ConditionResult = if phase == "Succeeded"
+        || is_any_app_container_created
+        || uninitialized.is_empty()
+    {
         Ok(())
     } else {
         Err(("ContainersNotInitialized", format!("containers with incomplete status: [{}]", uninitialized.join(" "))))
@@ -49,8 +52,8 @@ pub(super) fn conditions(
         ("Ready", ready),
         ("ContainersReady", containers_ready),
     ];
-    for (kind, result) in results {
-        set_condition(&mut out, kind, result, ctx);
+    for (condition_type, result) in results {
+        set_condition(&mut out, condition_type, result, ctx);
     }
     if spec::declared(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
         set_restarting(&mut out, phase, ctx);
@@ -74,30 +77,30 @@ pub(super) fn conditions(
 
 /// Sets the `AllContainersRestarting` condition.
 fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusContext<'_>) {
-    const KIND: &str = "AllContainersRestarting";
+    const CONDITION_TYPE: &str = "AllContainersRestarting";
     let reason = match phase {
         "Succeeded" => "PodCompleted",
         "Failed" => "PodFailed",
         _ if plan::find_trigger(ctx.pod, ctx.observed).is_some() => {
             let reason_and_message =
                 ("RestartAllContainersStarted", "container exited with restart policy rule".to_owned());
-            return set_if_true(conditions, KIND, Some(reason_and_message), ctx);
+            return set_if_true(conditions, CONDITION_TYPE, Some(reason_and_message), ctx);
         }
         _ => "",
     };
-    set_condition(conditions, KIND, Err((reason, String::new())), ctx);
+    set_condition(conditions, CONDITION_TYPE, Err((reason, String::new())), ctx);
 }
 
 /// Sets a condition that only exists while it is true.
 fn set_if_true(
     conditions: &mut Vec<PodCondition>,
-    kind: &str,
+    condition_type: &str,
     reason_and_message: Option<(&str, String)>,
     ctx: &StatusContext<'_>,
 ) {
-    let Some((reason, message)) = reason_and_message else { return conditions.retain(|c| c.type_ != kind) };
-    set_condition(conditions, kind, Ok(()), ctx);
-    if let Some(c) = conditions.iter_mut().find(|c| c.type_ == kind) {
+    let Some((reason, message)) = reason_and_message else { return conditions.retain(|c| c.type_ != condition_type) };
+    set_condition(conditions, condition_type, Ok(()), ctx);
+    if let Some(c) = conditions.iter_mut().find(|c| c.type_ == condition_type) {
         c.reason = (!reason.is_empty()).then(|| reason.to_owned());
         c.message = (!message.is_empty()).then_some(message);
     }
@@ -115,7 +118,12 @@ fn check_readiness_gates(spec: &PodSpec, old: &PodStatus) -> ConditionResult {
     Ok(())
 }
 
-fn set_condition(conditions: &mut Vec<PodCondition>, kind: &str, result: ConditionResult, ctx: &StatusContext<'_>) {
+fn set_condition(
+    conditions: &mut Vec<PodCondition>,
+    condition_type: &str,
+    result: ConditionResult,
+    ctx: &StatusContext<'_>,
+) {
     let (status, reason, message) = match result {
         Ok(()) => ("True", None, None),
         Err((reason, message)) => {
@@ -123,11 +131,11 @@ fn set_condition(conditions: &mut Vec<PodCondition>, kind: &str, result: Conditi
             ("False", non_empty(reason.to_owned()), non_empty(message))
         }
     };
-    let old = conditions.iter().position(|c| c.type_ == kind);
+    let old = conditions.iter().position(|c| c.type_ == condition_type);
     let unchanged = old.and_then(|i| conditions.get(i)).filter(|c| c.status == status);
     let since = unchanged.and_then(|c| c.last_transition_time.clone()).or(Some(to_time(ctx.now)));
     let condition = PodCondition {
-        type_: kind.to_owned(),
+        type_: condition_type.to_owned(),
         status: status.to_owned(),
         reason,
         message,

@@ -302,7 +302,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
 }
 
 fn volume_mount(params: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> Result<(pb::Mount, Option<SubPath>)> {
-    let sub = match (m.sub_path.as_deref(), m.sub_path_expr.as_deref()) {
+    let path_in_volume = match (m.sub_path.as_deref(), m.sub_path_expr.as_deref()) {
         (Some(s), _) if !s.is_empty() => s.to_owned(),
         (_, Some(e)) if !e.is_empty() => {
             super::expand::expand(e, |n| params.vars.iter().find(|(k, _)| k == n).map(|(_, v)| v.clone()))
@@ -312,17 +312,18 @@ fn volume_mount(params: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> 
     if let Some(id) = params.volumes.images.get(&m.name) {
         let image = Some(pb::ImageSpec { image: id.clone(), ..Default::default() });
         let container_path = m.mount_path.clone();
-        let mount = pb::Mount { container_path, readonly: true, image, image_sub_path: sub, ..Default::default() };
+        let mount =
+            pb::Mount { container_path, readonly: true, image, image_sub_path: path_in_volume, ..Default::default() };
         return Ok((mount, None));
     }
     let volume = params.volumes.paths.get(&m.name).ok_or_else(|| {
         Error::Pod(format!("cannot find volume {:?} to mount into container {:?}", m.name, params.container.name))
     })?;
-    let sub_path = (!sub.is_empty()).then(|| {
+    let sub_path = (!path_in_volume.is_empty()).then(|| {
         let (_, _, uid) = identity(params.pod);
         let mount_point =
             params.paths.sub_paths(uid).join(&m.name).join(&params.container.name).join(index.to_string());
-        SubPath { volume: volume.clone(), path: sub, mount_point }
+        SubPath { volume: volume.clone(), path: path_in_volume, mount_point }
     });
     let host = sub_path.as_ref().map_or(volume, |p| &p.mount_point);
     let propagation = match m.mount_propagation.as_deref() {
@@ -362,9 +363,9 @@ fn volume_devices(params: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
     params.container.volume_devices.iter().flatten().map(device).collect()
 }
 
-fn bind_mount(container: &str, host: &Path, readonly: bool) -> pb::Mount {
+fn bind_mount(container_path: &str, host: &Path, readonly: bool) -> pb::Mount {
     let host_path = host.display().to_string();
-    pb::Mount { container_path: container.into(), host_path, readonly, ..Default::default() }
+    pb::Mount { container_path: container_path.into(), host_path, readonly, ..Default::default() }
 }
 
 #[cfg(test)]

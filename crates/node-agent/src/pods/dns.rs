@@ -99,18 +99,19 @@ mod tests {
     use serde_json::json;
     use std::path::Path;
 
-    const NODE: &str = "search old.example\nnameserver 192.0.2.53\nsearch corp.example .\noptions edns0 ndots:2\n# x\n";
+    const NODE_RESOLV_CONF: &str =
+        "search old.example\nnameserver 192.0.2.53\nsearch corp.example .\noptions edns0 ndots:2\n# x\n";
 
     fn dns_for(mut spec: serde_json::Value) -> PodDnsConfig {
         spec["containers"] = json!([]);
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns"}, "spec": spec})).unwrap();
         let config = Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into());
-        pod_dns_config(&config, &pod, pod.spec.as_ref().unwrap(), NODE)
+        pod_dns_config(&config, &pod, pod.spec.as_ref().unwrap(), NODE_RESOLV_CONF)
     }
 
     #[test]
-    fn policies_and_additional_settings_are_applied() {
+    fn dns_policy_and_dns_config_are_applied() {
         let cluster = dns_for(json!({})).config;
         assert_eq!(cluster.servers, ["10.43.0.10"]);
         assert_eq!(cluster.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local"]);

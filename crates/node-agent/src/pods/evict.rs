@@ -63,12 +63,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(limits: [Option<&str>; 2], volume: Option<&str>) -> Pod {
+    fn pod(limits: [Option<&str>; 2], volume_limit: Option<&str>) -> Pod {
         let container = |name: &str, limit: Option<&str>| match limit {
             Some(l) => json!({"name": name, "resources": {"limits": {EPHEMERAL_STORAGE: l}}}),
             None => json!({"name": name}),
         };
-        let volumes = volume.map(|v| json!([{"name": "v", "emptyDir": {"sizeLimit": v}}]));
+        let volumes = volume_limit.map(|v| json!([{"name": "v", "emptyDir": {"sizeLimit": v}}]));
         serde_json::from_value(json!({"metadata": {}, "spec": {
             "containers": [container("a", limits[0]), container("b", limits[1])], "volumes": volumes}}))
         .unwrap()

@@ -1,7 +1,7 @@
 //! Expansion of `$(NAME)` in environment variables, commands and arguments.
 
-/// Replaces `$(NAME)` with the result of `value`. `$$` becomes `$`, and unknown references stay as they are.
-pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces `$(NAME)` with the result of `lookup`. `$$` becomes `$`, and unknown references stay as they are.
+pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(dollar) = rest.find('$') {
@@ -11,7 +11,7 @@ pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
             out.push('$');
             rest = after;
         } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|r| r.split_once(')')) {
-            match value(name) {
+            match lookup(name) {
                 Some(v) => out.push_str(&v),
                 None => out.push_str(&format!("$({name})")),
             }
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn references_are_expanded() {
-        let value = |n: &str| (n == "A").then(|| "1".to_owned());
+        let lookup = |n: &str| (n == "A").then(|| "1".to_owned());
         for (text, expected) in [
             ("x$(A)y", "x1y"),
             ("$(B)", "$(B)"),
@@ -41,7 +41,7 @@ mod tests {
             ("$A", "$A"),
             ("é$(A)é", "é1é"),
         ] {
-            assert_eq!(expand(text, value), expected, "{text}");
+            assert_eq!(expand(text, lookup), expected, "{text}");
         }
     }
 }

@@ -77,16 +77,16 @@ pub fn resource_value(
     context: &FieldContext,
     selector: &ResourceFieldSelector,
 ) -> Result<String> {
-    let (kind, name) = selector
+    let (section, name) = selector
         .resource
         .split_once('.')
         .ok_or_else(|| Error::Pod(format!("unsupported container resource: {}", selector.resource)))?;
-    let amount = match kind {
+    let amount = match section {
         "limits" => resources::limit(container, name),
         "requests" => resources::request(container, name),
         _ => return Err(Error::Pod(format!("unsupported container resource: {}", selector.resource))),
     };
-    let amount = amount.unwrap_or_else(|| match (kind, name) {
+    let amount = amount.unwrap_or_else(|| match (section, name) {
         ("limits", "cpu") => Quantity::from_milli(context.cpu_milli),
         ("limits", "memory") => Quantity::from_bytes(context.memory),
         _ => Quantity::ZERO,

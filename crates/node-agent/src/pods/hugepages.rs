@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_has_the_page_size_of_the_requests() {
+    fn a_volume_uses_the_page_size_that_containers_request() {
         let pod = |requests: serde_json::Value| -> Pod {
             let c = json!({"name": "a", "resources": {"requests": requests}});
             serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [c]}})).unwrap()

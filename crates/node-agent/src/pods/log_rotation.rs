@@ -99,13 +99,13 @@ fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Removes a container's logs, including rotated files, for all attempts before `first`. Errors are only logged,
+/// Removes a container's logs, including rotated files, for all attempts before `first_kept_attempt`. Errors are only logged,
 /// because they must not prevent the container from starting.
-pub(super) fn remove_old_logs(dir: &Path, first: u32) {
+pub(super) fn remove_old_logs(dir: &Path, first_kept_attempt: u32) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let attempt = name.split_once(".log").and_then(|(attempt, _)| attempt.parse::<u32>().ok());
-        if attempt.is_some_and(|a| a < first)
+        if attempt.is_some_and(|a| a < first_kept_attempt)
             && let Err(e) = std::fs::remove_file(entry.path())
         {
             tracing::warn!(log = %entry.path().display(), error = %e, "cannot remove an old log");

@@ -395,7 +395,7 @@ impl PodWorkers {
         self.last_states = current_states;
         // Until the informer has synced, any pod might still exist in the API.
         if self.synced {
-            let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pod_directories());
+            let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pods_with_files());
             let orphaned = orphaned.chain(self.context.resources.pods()).chain(self.orphans.pending());
             // Other programs may have created sandboxes that belong to no pod.
             let orphaned: BTreeSet<String> =
@@ -417,7 +417,7 @@ impl PodWorkers {
     }
 
     /// Returns the UIDs of the pods that have a directory, CSI volumes or logs on the node.
-    fn pod_directories(&self) -> Vec<String> {
+    fn pods_with_files(&self) -> Vec<String> {
         let names = |dir: PathBuf| {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries.map(|e| e.file_name().to_string_lossy().into_owned())

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_removal_is_retried_until_the_pod_returns() {
+    async fn a_removal_is_retried_until_the_pod_reappears() {
         let orphans = OrphanCleanup::default();
         let is_first = |orphans: &OrphanCleanup| orphans.start_attempt("u").map(|(_, is_first)| is_first);
         assert_eq!(is_first(&orphans), Some(true));

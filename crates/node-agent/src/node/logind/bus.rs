@@ -152,12 +152,12 @@ impl Bus {
 
     async fn receive(&mut self) -> io::Result<()> {
         let mut buffer = [0; 4096];
-        let mut space = cmsg_space!([RawFd; 4]);
+        let mut control_buffer = cmsg_space!([RawFd; 4]);
         let fd = self.stream.as_raw_fd();
         let descriptors = &mut self.descriptors;
         let read = || {
             let mut parts = [IoSliceMut::new(&mut buffer)];
-            let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+            let message = recvmsg::<()>(fd, &mut parts, Some(&mut control_buffer), MsgFlags::MSG_CMSG_CLOEXEC)?;
             for control in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(all) = control {
                     descriptors.extend(all.into_iter().map(Descriptor));

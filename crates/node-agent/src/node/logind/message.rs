@@ -118,8 +118,8 @@ impl Message {
             header.extend([code, 1, value.kind() as u8, 0]);
             value.write(&mut header);
         }
-        let order = if cfg!(target_endian = "big") { b'B' } else { b'l' };
-        let mut out = vec![order, self.kind, 0, 1];
+        let byte_order = if cfg!(target_endian = "big") { b'B' } else { b'l' };
+        let mut out = vec![byte_order, self.kind, 0, 1];
         write_u32(&mut out, u32::try_from(body.len()).unwrap_or(u32::MAX));
         write_u32(&mut out, self.serial);
         write_u32(&mut out, u32::try_from(header.len()).unwrap_or(u32::MAX));
@@ -238,9 +238,9 @@ mod tests {
         }
         let (message, _) = Message::decode(&encoded).unwrap().unwrap();
         assert_eq!((message.first_text().as_deref(), message.first_number()), (Some("abc"), Some(3)));
-        let mut long = encoded.clone();
-        long[4..8].copy_from_slice(&u32::MAX.to_ne_bytes());
-        assert!(Message::decode(&long).is_err());
+        let mut oversized = encoded.clone();
+        oversized[4..8].copy_from_slice(&u32::MAX.to_ne_bytes());
+        assert!(Message::decode(&oversized).is_err());
         let mut unknown_type = encoded;
         unknown_type[18] = b'x';
         assert!(Message::decode(&unknown_type).is_err());

@@ -100,7 +100,7 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
 }
 
 #[tokio::test]
-async fn missing_bus_socket_is_not_found() {
+async fn a_missing_bus_socket_yields_a_not_found_error() {
     let result = wait_for_shutdown(Path::new("/no/such/bus"), Path::new("/no/such/file"), Duration::ZERO).await;
     assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
 }
