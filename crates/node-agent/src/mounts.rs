@@ -49,7 +49,7 @@ pub fn unmount_below(dirs: &[&Path]) -> Result<()> {
 }
 
 /// Unmounts everything at or below a directory, unless it is in use. The unmount is not lazy, so all data has been
-/// written when it returns. Blocks if a file server does not respond.
+/// written by the time this function returns. Blocks if a file server does not respond.
 ///
 /// # Errors
 /// When a mount is in use, or cannot be unmounted.

@@ -1,4 +1,5 @@
-//! Serves requests with the handlers of the node proxy, after authentication and authorization.
+//! Authenticates and authorizes requests to the kubelet's API, and passes them to the handlers that also serve the API
+//! server's node proxy.
 
 use super::access::AccessChecker;
 use crate::stream::{ResponseBytes, StreamServices};
@@ -36,12 +37,12 @@ pub(super) type Reply = Response<UnsyncBoxBody<Bytes, ChannelError>>;
 pub(super) struct RequestHandler {
     /// Authenticates and authorizes requests.
     pub(super) access: AccessChecker,
-    /// The handlers of the node proxy.
+    /// The handlers for logs, metrics and the other paths. They also serve the API server's node proxy.
     pub(super) services: Arc<StreamServices>,
 }
 
 impl RequestHandler {
-    /// Returns the response to a client with this certificate chain.
+    /// Returns the response to a request. `chain` is the certificate chain that the client presented.
     pub(super) async fn respond(&self, request: &Parts, chain: &[Vec<u8>]) -> Reply {
         let Some(user) = self.access.authenticate(chain, bearer_token(&request.headers)).await else {
             return text_reply(StatusCode::UNAUTHORIZED, "Unauthorized");
@@ -113,7 +114,7 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Translates a URI to a request for the node's services.
+/// Translates a URI to a request for [`StreamServices`].
 fn find_target(uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);
@@ -146,7 +147,7 @@ fn parse_log_request(path: &str, query: &str) -> Result<Logs, Status> {
             "sinceSeconds" => logs.since_seconds = Some(parse_number(&name, &value, 1)?),
             "sinceTime" => logs.since_time = Some(value),
             "tailLines" => logs.tail_lines = Some(parse_number(&name, &value, 0)?),
-            // The older name of the parameter takes precedence.
+            // `tail` is the older name for `tailLines`, and takes precedence over it.
             "tail" => tail = Some(value).filter(|value| !value.is_empty()),
             "limitBytes" => logs.limit_bytes = Some(parse_number(&name, &value, 1)?),
             "stream" if ["All", "Stdout", "Stderr"].contains(&value.as_str()) => logs.stream = value,

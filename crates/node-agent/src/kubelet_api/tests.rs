@@ -25,11 +25,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// A fake API server for reviews: `admin` may do everything, and `prometheus` may read metrics. A user's token is the
-/// user's name.
+/// A fake API server that answers TokenReviews and SubjectAccessReviews: `admin` may do everything, and `prometheus`
+/// may read metrics. A user's token is the user's name.
 #[derive(Default)]
 struct ReviewApi {
-    /// The resource name of each review that was created.
+    /// The resource (such as `tokenreviews`) of each review that was created.
     reviews: Mutex<Vec<String>>,
 }
 
@@ -81,11 +81,11 @@ impl Lister for RevocationLister {
     }
 }
 
-/// The kubelet's API of a node with one container.
+/// Serves the kubelet's API for a node with one container.
 struct Fixture {
     address: SocketAddr,
     keys: ClusterKeys,
-    /// A certificate of `admin` that was revoked.
+    /// A revoked certificate for the user `admin`.
     revoked: IssuedCertificate,
     api: Arc<ReviewApi>,
     _server_task: AbortOnDropHandle<()>,
@@ -189,7 +189,7 @@ async fn the_results_of_reviews_are_cached() {
     assert_eq!(*fixture.api.reviews.lock(), ["tokenreviews", "subjectaccessreviews"]);
 }
 
-/// If idle connections were not closed for new clients, they would stay open for 90 seconds.
+/// Idle connections must be closed to make room for new clients. Otherwise they would stay open for 90 seconds.
 #[tokio::test]
 async fn idle_connections_do_not_block_new_clients() {
     let fixture = Fixture::start().await;

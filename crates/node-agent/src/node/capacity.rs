@@ -7,7 +7,7 @@ use nix::sys::statvfs::statvfs;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The kernel's directory of huge page sizes.
+/// The sysfs directory that has an entry for each huge page size.
 const HUGE_PAGES_DIR: &str = "/sys/kernel/mm/hugepages";
 
 /// Resources of the machine.
@@ -25,7 +25,7 @@ pub struct Capacity {
 
 impl Capacity {
     /// Returns the resources available to pods: the capacity minus the system's `reserved` resources and the memory for
-    /// huge pages. Also subtracts the eviction thresholds, because pods are evicted before they can use that part.
+    /// huge pages. Also subtracts the eviction thresholds, because pods are evicted before they can use that headroom.
     pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, thresholds: &Thresholds) -> Self {
         let reservation = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
         Self {
@@ -79,7 +79,7 @@ pub struct FsStats {
 }
 
 impl FsStats {
-    /// Reads the file system that contains a path.
+    /// Reads the statistics of the file system that contains a path.
     ///
     /// # Errors
     /// When the path cannot be accessed.

@@ -182,7 +182,8 @@ pub fn tls_config(ca: &str, credential: Option<&Credential>) -> Result<Arc<Clien
     Ok(Arc::new(config))
 }
 
-/// Creates a key and a certificate signing request with these names and addresses, both as PEM.
+/// Creates a key and a certificate signing request, and returns both as PEM. `alt_names` are the DNS names and IP
+/// addresses to include in the certificate.
 fn new_signing_request(node: &str, alt_names: &[String]) -> Result<(String, String)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?;
     let mut params = CertificateParams::new(alt_names).map_err(certificate_error)?;
@@ -195,7 +196,7 @@ fn new_signing_request(node: &str, alt_names: &[String]) -> Result<(String, Stri
 
 /// How long a request is retried after Unauthorized or Forbidden. A new cluster may not have its tokens and roles yet.
 const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval between these attempts.
+/// The delay before a request is retried after Unauthorized or Forbidden.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after which a pending request is assumed to need manual approval.
 const APPROVAL_WARNING_DELAY: Duration = Duration::from_secs(5);
@@ -228,8 +229,8 @@ pub async fn request_certificate(
     request(transport, node, &[], ids).await
 }
 
-/// Requests a serving certificate for these names and addresses of the node, and waits until the request is approved
-/// and signed.
+/// Requests a serving certificate for the node's DNS names and IP addresses in `alt_names`, and waits until the request
+/// is approved and signed.
 ///
 /// # Errors
 /// When the request cannot be created, or is denied.
@@ -242,7 +243,7 @@ pub async fn request_serving_certificate(
     request(transport, node, alt_names, ids).await
 }
 
-/// Requests a client certificate, or a serving certificate if there are names.
+/// Requests a client certificate if `alt_names` is empty, and a serving certificate otherwise.
 async fn request(
     transport: Arc<dyn Transport>,
     node: &str,
@@ -284,7 +285,7 @@ fn approval_warning(node: &str, request_name: &str, is_serving: bool) -> String 
         )
     } else {
         format!(
-            "the certificate request for node {node:?} waits for approval, because the cluster may have another node of this name; run `kubectl certificate approve {request_name}` or set another --node-name"
+            "the certificate request for node {node:?} waits for approval, because the cluster may have another node with this name; run `kubectl certificate approve {request_name}` or set another --node-name"
         )
     }
 }
@@ -329,8 +330,8 @@ fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     }
 }
 
-/// A request to renew the certificate immediately. It is completed when the new certificate is in use, and dropped on
-/// failure.
+/// A request to renew the certificate immediately. The sender is signalled once the new certificate is in use, and
+/// dropped if the renewal fails.
 pub type RenewalRequest = oneshot::Sender<()>;
 
 /// Renews the node's certificate.
@@ -348,8 +349,8 @@ pub struct CertificateManager {
 }
 
 impl CertificateManager {
-    /// Renews the credential before it expires and on request, until cancelled. `on_renewed` is called with each new
-    /// credential.
+    /// Renews the credential before it expires and whenever a renewal is requested, until cancelled. `on_renewed` is
+    /// called with each new credential.
     pub async fn run(
         self,
         mut credential: Credential,

@@ -1,10 +1,10 @@
-//! cAdvisor's metrics from the cgroup of a container, for both versions of cgroups.
+//! Reads cAdvisor's metrics from a container's cgroup. Supports cgroup v1 and v2.
 
 use super::exposition::{ContainerSample, Metric};
 use crate::cgroup::{CPU_PERIOD, Cgroups};
 use std::path::Path;
 
-/// The kernel's directory with the names of block devices, by their numbers.
+/// The sysfs directory that maps block device numbers (`major:minor`) to device names.
 const BLOCK_DEVICES: &str = "/sys/dev/block";
 const MICROS_PER_SECOND: f64 = 1e6;
 const NANOS_PER_SECOND: f64 = 1e9;
@@ -13,7 +13,7 @@ const NANOS_PER_SECOND: f64 = 1e9;
 /// that converts the value to the metric's unit.
 type Source = (&'static str, &'static str, f64);
 
-/// Metrics with their sources in cgroup v2 and in cgroup v1.
+/// The metrics that all containers have, each with its source in cgroup v2 and in cgroup v1.
 static COMMON_METRICS: [(Metric, Source, Source); 9] = [
     (
         ("container_cpu_user_seconds_total", "counter", "Cumulative user cpu time consumed in seconds."),
@@ -62,7 +62,7 @@ static COMMON_METRICS: [(Metric, Source, Source); 9] = [
     ),
 ];
 
-/// The metrics of containers with a CPU limit.
+/// The metrics that only containers with a CPU limit have.
 static THROTTLING: [(Metric, Source, Source); 3] = [
     (
         ("container_cpu_cfs_periods_total", "counter", "Number of elapsed enforcement period intervals."),
@@ -116,7 +116,7 @@ static DISK: [(Metric, &str, (&str, &str)); 4] = [
     ),
 ];
 
-/// The pressure stall metrics (cgroup v2 only), each with its file and the first word of its line.
+/// The pressure stall metrics (cgroup v2 only), each with its file and the first word of the line that holds its value.
 static PRESSURE: [(Metric, &str, &str); 6] = [
     (
         (
@@ -226,7 +226,7 @@ impl CgroupFiles<'_> {
         Some(number.parse::<f64>().ok()? / divisor)
     }
 
-    /// Returns the samples of each block device. `devices` is the directory with the devices' names.
+    /// Returns the samples for each block device. `devices` is the directory that maps device numbers to names.
     fn disk(&self, devices: &Path) -> Vec<ContainerSample> {
         let mut all = Vec::new();
         for (metric, key, (file, operation)) in &DISK {
@@ -243,7 +243,7 @@ impl CgroupFiles<'_> {
         all
     }
 
-    /// Returns the seconds in a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
+    /// Returns the total stall time in seconds, from a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
     fn pressure(&self, file: &str, line_prefix: &str) -> Option<f64> {
         let text = self.read(file)?;
         let total = text.lines().find(|text| text.starts_with(line_prefix))?.rsplit_once("total=")?.1;
@@ -251,7 +251,7 @@ impl CgroupFiles<'_> {
     }
 }
 
-/// Returns the path of a block device, or its number if it is unknown.
+/// Returns the path of a block device, or its `major:minor` number if the path is unknown.
 fn device_path(devices: &Path, number: &str) -> String {
     let link = std::fs::read_link(devices.join(number)).ok();
     let name = link.as_deref().and_then(Path::file_name).map(|name| format!("/dev/{}", name.to_string_lossy()));
@@ -262,7 +262,7 @@ fn device_path(devices: &Path, number: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Writes a cgroup's files and returns its samples, without the `container_` prefix.
+    /// Writes a cgroup's files and returns its samples as text. The metric names omit the `container_` prefix.
     fn samples(files: &[(&str, &str)]) -> Vec<String> {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in files {

@@ -1,4 +1,4 @@
-//! Records events about the node: the start of its agent, and changes of its readiness and schedulability.
+//! Records events about the node: when its agent starts, and when its readiness or schedulability changes.
 
 use crate::events::{EventRecorder, InvolvedObject};
 use k8s_openapi::api::core::v1::Node;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// The readiness and schedulability of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct NodeState {
-    /// None if the status is unknown.
+    /// None if the `Ready` condition is `Unknown` or missing.
     ready: Option<bool>,
     cordoned: bool,
 }
@@ -24,7 +24,8 @@ impl NodeState {
         Self { ready, cordoned: node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false) }
     }
 
-    /// Returns the reasons of the events for a change. Unresponsive nodes are reported by the node controller instead.
+    /// Returns the reason for each event to record when this state changes to `after`. A node that stops responding
+    /// yields none, because the node controller reports that.
     fn event_reasons(self, after: Self) -> impl Iterator<Item = &'static str> {
         let ready = match (self.ready, after.ready) {
             (Some(false) | None, Some(true)) => Some("NodeReady"),
@@ -40,7 +41,7 @@ impl NodeState {
     }
 }
 
-/// Records events for the node `name`, starting when its object first appears.
+/// Records events for the node called `name`, starting when its Node object first appears.
 pub async fn record_node_events(nodes: Arc<Informer>, name: String, events: EventRecorder) {
     let mut changes = nodes.subscribe();
     let mut last_state: Option<NodeState> = None;

@@ -112,7 +112,7 @@ mod cadvisor {
     ];
 }
 
-/// A sample of a container, without the labels that are common to all of the container's samples.
+/// A metric sample for a container, without the labels that are common to all of the container's samples.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ContainerSample {
     pub(super) metric: Metric,
@@ -123,7 +123,7 @@ pub(super) struct ContainerSample {
 /// The samples from containers' cgroups, by container ID.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
-/// Samples by metric and labels. Both are sorted, as in Go's client.
+/// The samples to render, by metric and then by labels. Both are sorted, as in Prometheus's Go client.
 #[derive(Default)]
 struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
 
@@ -253,7 +253,7 @@ fn add_container(
     }
 }
 
-/// Adds the traffic of a pod, which cAdvisor attributes to the sandbox.
+/// Adds a pod's network traffic, which cAdvisor attributes to the sandbox.
 fn add_network(out: &mut Exposition, sandbox: &SandboxUsage, now: Timestamp) {
     let names = ["", &sandbox.namespace, &sandbox.pod];
     let labels = cadvisor_labels(&sandbox.cgroup, &sandbox.image, &sandbox.id, names);
@@ -297,7 +297,7 @@ fn cpu_time(stats: &pb::ContainerStats, now: Timestamp) -> Option<(u64, Timestam
     Some((cpu.usage_core_nano_seconds.as_ref()?.value, measured_at(cpu.timestamp, now)))
 }
 
-/// Returns the runtime's time of a measurement, or `now` if it reports none.
+/// Returns the time at which the runtime took a measurement, or `now` if the runtime reports no time.
 fn measured_at(nanos: i64, now: Timestamp) -> Timestamp {
     let time = Timestamp::from_nanosecond(nanos.into()).ok();
     time.filter(|_| nanos > 0).unwrap_or(now)

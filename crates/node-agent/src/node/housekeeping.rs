@@ -59,11 +59,11 @@ pub struct Housekeeper {
     pub image_gc_thresholds: (u8, u8),
     /// Records which credentials were used to pull each image on the node.
     pub pull_records: Arc<PullRecords>,
-    /// Publishes the current pressures.
+    /// Publishes the node's current pressure conditions.
     pub pressures: watch::Sender<Vec<Pressure>>,
 }
 
-/// The state that is kept between two runs.
+/// The state that is kept from one run to the next.
 #[derive(Default)]
 struct HousekeepingState {
     pressure_history: PressureHistory,
@@ -99,13 +99,13 @@ impl Housekeeper {
         state.pressure_history.record(&shortages, now);
         let active = state.pressure_history.active_pressures(now);
         self.pressures.send_if_modified(|p| std::mem::replace(p, active.clone()) != active);
-        log_failure("check the limits of ephemeral storage", self.enforce_disk_limits().await);
+        log_failure("enforce ephemeral storage limits", self.enforce_disk_limits().await);
         if let Some(shortage) = shortages.first() {
             log_failure("evict a pod", self.evict_pod(shortage).await);
         }
     }
 
-    /// Sets the CPU shares of the QoS classes, so that pods with requests take precedence over those without.
+    /// Sets the CPU shares of the QoS cgroups, so that pods with CPU requests take precedence over those without.
     fn set_qos_shares(&self) -> Result<()> {
         let pods = self.active_pods();
         let burstable = pods.iter().filter(|p| resources::qos_class(p) == QosClass::Burstable);
@@ -127,7 +127,8 @@ impl Housekeeper {
         let (images, mut in_use) = (self.runtime.images().await?, gc::images_in_use(&*self.runtime).await?);
         self.pull_records.reconcile(&images, now);
         in_use.extend(self.active_pods().iter().flat_map(gc::pod_images));
-        // Keep images from archives, because they would not be imported again until the agent restarts.
+        // Keep images that were imported from archives, because they would not be imported again until the agent
+        // restarts.
         in_use.extend(archive_dir::imported_images(&self.paths.imported_images()));
         state.last_used.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
@@ -168,7 +169,7 @@ impl Housekeeper {
         pods.filter(|pod| !has_ended(pod) && pod.metadata.deletion_timestamp.is_none()).collect()
     }
 
-    /// Evicts one pod because of a shortage. The next run checks whether that was enough.
+    /// Evicts one pod to relieve a shortage. The next run checks whether that was enough.
     async fn evict_pod(&self, shortage: &Shortage) -> Result<()> {
         let (summary, pods, signal) = (self.stats.summary().await?, self.active_pods(), shortage.signal);
         let (paths, cgroups) = (self.paths.clone(), self.cgroups.clone());
@@ -201,7 +202,7 @@ impl Housekeeper {
         self.commands.send(Command::Terminate { uid: uid.to_owned(), termination }).await.ok();
     }
 
-    /// Evicts the pods that exceed their limits of ephemeral storage.
+    /// Evicts the pods that exceed their ephemeral storage limits.
     async fn enforce_disk_limits(&self) -> Result<()> {
         let is_limited = |pod: &Pod| !spec::is_critical(pod) && evict::has_disk_limits(pod);
         let limited: Vec<Pod> = self.active_pods().into_iter().filter(is_limited).collect();
@@ -263,7 +264,8 @@ fn container_stat(pod_summary: &Value, name: &str, pointer: &str) -> i64 {
     found.and_then(|c| c.pointer(pointer)?.as_i64()).unwrap_or(0)
 }
 
-/// Returns a pod's usage of the scarce resource. `pod_summary` is the pod's part of the node's statistics.
+/// Describes a pod as a candidate for eviction, with its usage of the resource that `signal` measures. `pod_summary` is
+/// the pod's entry in the node's stats summary.
 fn eviction_candidate(
     pod: &Pod,
     pod_summary: &Value,
@@ -317,7 +319,7 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
     if let Ok(disk) = FsStats::read(data_dir) {
         let space = SignalObservation { available: disk.free, capacity: disk.size };
         observations.extend([(Signal::NodeFs, space), (Signal::ImageFs, space)]);
-        // File systems that allocate inodes dynamically report none.
+        // File systems that allocate inodes dynamically report an inode count of 0.
         if disk.inodes > 0 {
             let inodes = SignalObservation { available: disk.free_inodes, capacity: disk.inodes };
             observations.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
@@ -349,7 +351,7 @@ fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
                 .insert(volume.name.clone(), directory_size(&paths.pod(uid).join("volumes").join(&volume.name)));
         }
     }
-    // Volumes are counted above, and `sub-paths` only contains bind mounts of paths inside them.
+    // `volumes` was counted above, and `sub-paths` only contains bind mounts of paths inside volumes.
     used.files = directory_size_without(&paths.pod(uid), &["volumes", "sub-paths"]);
     used
 }
@@ -369,7 +371,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     let (mut total, mut todo, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
     while let Some(current) = todo.pop() {
         for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
-            // Skip these before calling `stat`, which blocks on a mount whose file server is unresponsive.
+            // Skip excluded entries before calling `stat`, which blocks on a mount whose file server is unresponsive.
             if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
                 continue;
             }
@@ -456,7 +458,7 @@ mod tests {
         let at_pod_level = json!({"requests": {"memory": "1Mi"}});
         with_pod_requests.spec.as_mut().unwrap().resources = Some(serde_json::from_value(at_pod_level).unwrap());
         let memory = eviction_candidate(&with_pod_requests, summary, Signal::Memory, &paths, &cgroups);
-        assert_eq!(memory.request, 1 << 20, "requests at pod level count");
+        assert_eq!(memory.request, 1 << 20, "pod-level requests count");
         let volume = paths.pod("u").join("volumes/v");
         std::fs::create_dir_all(&volume).unwrap();
         std::fs::write(volume.join("f"), vec![1; 100_000]).unwrap();
@@ -485,7 +487,7 @@ mod tests {
         assert!(remove_ended_containers(&runtime, &ended).await.unwrap().is_empty());
     }
 
-    /// The limits of ephemeral storage do not apply to pods that are never evicted.
+    /// Critical pods are never evicted, so ephemeral storage limits do not apply to them.
     #[test]
     fn static_and_system_critical_pods_are_critical() {
         let pod = |metadata: Value, priority: i32| -> Pod {

@@ -1,4 +1,4 @@
-//! The kubelet's own metrics, in the OpenMetrics format: the node's pods and the agent's process.
+//! The kubelet's own metrics, in the OpenMetrics format. They cover the node's pods and the agent's process.
 
 use crate::runtime::Runtime;
 use kybern_wire::cri as pb;

@@ -1,4 +1,4 @@
-//! Measures the agent's own work for the kubelet's metrics. The values are process-wide.
+//! Measures the agent's own operations, which are exported as kubelet metrics. The values are process-wide.
 
 use super::kubelet_metrics::write_metric;
 use jiff::Timestamp;
@@ -27,7 +27,7 @@ pub(crate) static RUNTIME_OPERATIONS: Durations = Durations::new(&[
 ]);
 /// The durations of relists, which list all sandboxes and containers.
 pub(crate) static RELISTS: Durations = Durations::new(&DEFAULT_BUCKETS);
-/// The intervals between the starts of relists.
+/// The time from the start of one relist to the start of the next.
 pub(crate) static RELIST_INTERVALS: Durations = Durations::new(&DEFAULT_BUCKETS);
 /// The durations of pod syncs.
 pub(crate) static POD_SYNCS: Durations = Durations::new(&DEFAULT_BUCKETS);
@@ -36,14 +36,14 @@ pub(crate) static POD_STARTS: Durations = Durations::new(&[
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
     600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ]);
-/// The node's client certificate.
+/// The expiry and renewal errors of the node's client certificate.
 pub(crate) static CLIENT_CERTIFICATE: CertificateState = CertificateState::new();
-/// The certificate of the kubelet's API.
+/// The expiry and renewal errors of the serving certificate for the kubelet's API.
 pub(crate) static SERVING_CERTIFICATE: CertificateState = CertificateState::new();
 
 const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The durations of operations.
+/// A histogram metric that records how long operations take.
 pub(crate) struct Durations {
     buckets: &'static [f64],
     /// The histograms by operation type. The types are hard-coded, so their number is bounded.
@@ -75,7 +75,7 @@ impl Durations {
         histogram.errors += u64::from(!is_ok);
     }
 
-    /// Returns the number of failed operations of a type.
+    /// Returns the number of failed operations of this type.
     #[cfg(test)]
     pub(crate) fn errors(&self, operation: &str) -> u64 {
         self.operations.lock().get(operation).map_or(0, |histogram| histogram.errors)
@@ -99,7 +99,7 @@ impl Durations {
         }
     }
 
-    /// Writes a counter of operations.
+    /// Writes a counter with one sample per operation type. `count` extracts the value from that type's histogram.
     fn write_counter(&self, text: &mut String, name: &str, help: &str, count: impl Fn(&Histogram) -> u64) {
         let operations = self.operations.lock();
         let samples = operations.iter().map(|(operation, h)| (operation_label(operation), count(h).to_string()));
@@ -113,7 +113,7 @@ fn operation_label(operation: &str) -> String {
 
 /// The state of a certificate that the agent renews.
 pub(crate) struct CertificateState {
-    /// The expiry in seconds since the epoch. 0 without a certificate.
+    /// The expiry time in seconds since the epoch. 0 if there is no certificate.
     expiry: AtomicI64,
     errors: AtomicU64,
 }
@@ -133,7 +133,7 @@ impl CertificateState {
         self.errors.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes the remaining lifetime in seconds and the number of errors.
+    /// Writes two metrics: the certificate's remaining lifetime in seconds, and the number of failed renewals.
     fn write(&self, text: &mut String, now: Timestamp, (lifetime_metric, errors_metric): (&str, &str)) {
         let remaining = match self.expiry.load(Ordering::Relaxed) {
             0 => "+Inf".to_owned(),
@@ -152,7 +152,7 @@ impl CertificateState {
     }
 }
 
-/// Writes all measurements.
+/// Writes all metrics that this module collects.
 pub(super) fn write_measurements(text: &mut String, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
     let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();

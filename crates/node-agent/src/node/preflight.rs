@@ -5,13 +5,13 @@ use crate::runtime::containerd::find_program;
 use kybern_node_network::kernel::parse_version;
 use std::process::Command;
 
-/// The oldest supported containerd.
+/// The oldest supported version of containerd.
 const MIN_CONTAINERD_VERSION: [u32; 3] = [1, 6, 0];
 
 /// Returns the versions of containerd and runc.
 ///
 /// # Errors
-/// When a program is missing or too old. The message includes the remedy.
+/// When a program is missing or too old. The message says how to fix it.
 pub fn check_runtime() -> Result<String, String> {
     let found = ["containerd", "runc"].map(|name| (name, program_version(name)));
     let missing: Vec<&str> =
@@ -33,7 +33,7 @@ fn program_version(name: &'static str) -> Result<String, String> {
     Ok(find_version(&String::from_utf8_lossy(&output.stdout)).to_owned())
 }
 
-/// Returns the first word that is a version, without a leading `v`.
+/// Returns the first word that looks like a version number, without a leading `v`.
 fn find_version(output: &str) -> &str {
     let mut words = output.split_whitespace().map(|word| word.trim_start_matches('v'));
     words.find(|word| word.starts_with(|c: char| c.is_ascii_digit())).unwrap_or("unknown")

@@ -54,7 +54,7 @@ const SIGNALS: [(Signal, &str); 6] = [
 ];
 
 impl Signal {
-    /// Returns the condition that the signal belongs to.
+    /// Returns the node condition that is set when this signal is below its threshold.
     pub fn pressure(self) -> Pressure {
         match self {
             Self::Memory => Pressure::Memory,
@@ -62,7 +62,7 @@ impl Signal {
             Self::Pids => Pressure::Pids,
         }
     }
-    /// Returns the resource's name in messages.
+    /// Returns the name that eviction messages use for the signal's resource.
     pub fn resource(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -120,7 +120,7 @@ impl Thresholds {
         Ok(Self(all))
     }
 
-    /// Returns the part of `capacity` that pods cannot use, because they would be evicted first.
+    /// Returns the part of `capacity` that pods cannot use, because they would be evicted before they reach it.
     pub fn reservation(&self, signal: Signal, capacity: i64) -> i64 {
         self.threshold(signal, capacity).map_or(0, Quantity::value)
     }
@@ -167,10 +167,11 @@ pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresh
     observations.iter().filter_map(below).collect()
 }
 
-/// How long a pressure condition stays set after the shortage ends, so that new pods do not cause it again.
+/// How long a pressure condition stays set after the shortage ends, so that new pods do not immediately cause another
+/// shortage.
 const PRESSURE_TRANSITION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
 
-/// The time when each pressure was last observed.
+/// The time when a shortage was last observed, for each pressure condition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PressureHistory(BTreeMap<Pressure, Timestamp>);
 
@@ -241,8 +242,9 @@ fn format_kibibytes(bytes: Quantity) -> String {
     format!("{}Ki", bytes.value() / 1024)
 }
 
-/// Returns true if a pod may start on a node with these pressures. Critical pods always may. Other pods may start if
-/// there is no pressure, or only memory pressure, which BestEffort pods must tolerate.
+/// Returns true if a pod may start on a node with these pressure conditions. Critical pods may always start. Other pods
+/// may start if there is no pressure, or only memory pressure. In the latter case, a BestEffort pod needs a toleration
+/// for memory pressure.
 pub fn admits_pod(pressures: &[Pressure], qos: QosClass, critical: bool, tolerates_memory_pressure: bool) -> bool {
     critical
         || pressures.is_empty()
@@ -282,14 +284,14 @@ mod tests {
     fn pods_that_exceed_their_requests_are_evicted_first() {
         let within = candidate("within", -5, 10, 20);
         let over = candidate("over", 0, 30, 20);
-        let far_over = candidate("further", 0, 90, 20);
+        let far_over = candidate("far-over", 0, 90, 20);
         let important = candidate("important", 100, 900, 0);
         let critical = EvictionCandidate { critical: true, ..candidate("critical", -9, 999, 0) };
         let victim = |all: &[&EvictionCandidate]| {
             let all: Vec<EvictionCandidate> = all.iter().map(|c| (*c).clone()).collect();
             select_victim(&all).map(|v| v.uid.clone())
         };
-        assert_eq!(victim(&[&within, &over, &far_over, &important, &critical]).as_deref(), Some("further"));
+        assert_eq!(victim(&[&within, &over, &far_over, &important, &critical]).as_deref(), Some("far-over"));
         assert_eq!(
             victim(&[&within, &important]).as_deref(),
             Some("important"),

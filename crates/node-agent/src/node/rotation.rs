@@ -1,5 +1,6 @@
-//! The node's part in a rotation of the cluster's CAs or certificates. The node trusts the published CAs, renews its
-//! certificate if it is too old, and then records the generation in an annotation on its Node.
+//! The node's part in a rotation of the cluster's CAs or certificates. Each step of a rotation is published in a
+//! ConfigMap, with a generation number. The node trusts the published CAs, renews its certificate if the step requires
+//! it, and then records the generation in an annotation on its Node.
 
 use super::certificate::RenewalRequest;
 use super::tls::NodeTls;
@@ -137,7 +138,7 @@ mod tests {
         CertificateParams::new(Vec::new()).expect("params").self_signed(&key).expect("signed").pem()
     }
 
-    /// A running `CertificateRotation` with its API and the renewal requests that it sends.
+    /// A running `CertificateRotation`, the in-memory API that it uses, and the renewal requests that it sends.
     struct Fixture {
         api: Arc<MemoryApi>,
         writer: Writer,

@@ -1,4 +1,4 @@
-//! The cgroups and the network traffic of the pods' sandboxes.
+//! Reads the cgroup path and the network counters of each pod sandbox.
 
 use crate::error::{Error, Result};
 use crate::pods::lookup::netns_path;
@@ -9,7 +9,7 @@ use kybern_node_network::net::netns;
 use kybern_wire::cri as pb;
 use serde_json::Value;
 
-/// A running sandbox.
+/// A running sandbox, with its cgroup path and network counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SandboxUsage {
     /// The sandbox's ID in the runtime.
@@ -57,7 +57,7 @@ async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<
     Ok(Some((sandbox, info.unwrap_or_default())))
 }
 
-/// Reads a sandbox's cgroup and network counters from /proc. They are missing if the sandbox has just exited.
+/// Reads a sandbox's cgroup path and network counters from /proc. Both are left empty if the sandbox has just exited.
 fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     let label = |key: &str| sandbox.labels.get(key).cloned().unwrap_or_default();
     let process = info["pid"].as_i64().filter(|pid| *pid > 0);
@@ -74,7 +74,8 @@ fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     }
 }
 
-/// Finds the path with the sandbox's ID in `/proc/PID/cgroup`. Some version 1 hierarchies may not have such a path.
+/// Finds the cgroup path that contains the sandbox's ID in `/proc/PID/cgroup`. With cgroup v1, some hierarchies may not
+/// have such a path.
 fn find_cgroup<'a>(cgroups: &'a str, id: &str) -> &'a str {
     let mut paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     paths.find(|path| path.contains(id)).unwrap_or_default()

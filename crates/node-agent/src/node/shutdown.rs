@@ -24,7 +24,7 @@ const SIGPWR: i32 = 30;
 /// The grace periods of ordinary pods and of critical pods, which are terminated afterwards.
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
-/// The additional time to observe and report killed containers.
+/// The extra time after a grace period for the agent to notice and report that containers were killed.
 const REPORT_MARGIN: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to the system bus.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
@@ -43,8 +43,8 @@ pub struct ShutdownManager {
 }
 
 impl ShutdownManager {
-    /// Waits for a shutdown and terminates the node's pods. After a power failure, this then stops the agent through
-    /// `stop`. In an orderly shutdown, the init system stops the agent, unless the shutdown is cancelled.
+    /// Waits for a shutdown and terminates the node's pods. After a power failure, it then stops the agent by
+    /// cancelling `stop`. In an orderly shutdown, the init system stops the agent, unless the shutdown is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         while let Some(pending) = stop.run_until_cancelled(wait_for_shutdown()).await {
             self.terminate_all_pods().await;
@@ -73,8 +73,8 @@ impl ShutdownManager {
             .collect()
     }
 
-    /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until the grace
-    /// period `max_grace` plus `REPORT_MARGIN` has passed.
+    /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until `max_grace`
+    /// plus `REPORT_MARGIN` has passed.
     async fn terminate_pods(&self, pods: &[Pod], max_grace: SignedDuration) {
         let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
         // For a static pod, the API has only the mirror pod, whose UID differs from the pod's UID on the node.
@@ -106,7 +106,7 @@ impl ShutdownManager {
     }
 }
 
-/// Waits for a shutdown. Returns None for a power failure.
+/// Waits for a shutdown. Returns None if it is caused by a power failure rather than announced by logind.
 async fn wait_for_shutdown() -> Option<logind::PendingShutdown> {
     tokio::select! {
         () = wait_for_power_failure() => None,
@@ -137,7 +137,7 @@ async fn wait_for_logind() -> logind::PendingShutdown {
     }
 }
 
-/// Returns the termination of a pod. Its grace period is the shorter of `max_grace` and the pod's own.
+/// Returns how to terminate a pod. Its grace period is the shorter of `max_grace` and the pod's own.
 fn pod_termination(pod: &Pod, max_grace: SignedDuration) -> Termination {
     let pod_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
     Termination {
@@ -198,7 +198,9 @@ mod tests {
         let manager = ShutdownManager { pods: informer, commands, volumes, shutting_down: watch::Sender::new(false) };
         let start = tokio::time::Instant::now();
         let shutdown = tokio::spawn(async move { manager.terminate_all_pods().await });
-        let Some(Command::Terminate { uid, .. }) = received.recv().await else { panic!("no pod is terminated") };
+        let Some(Command::Terminate { uid, .. }) = received.recv().await else {
+            panic!("expected a Terminate command")
+        };
         assert_eq!(uid, "static");
         let ended = json!({"status": {"phase": "Failed"}});
         writer.patch(path("p", "status"), MERGE_PATCH, &ended).await.unwrap();

@@ -1,7 +1,7 @@
 //! Resource usage of the node and its pods, read from the runtime and the kernel on request.
 //!
-//! A rate needs two samples. The last sample of each container is kept, and a new rate is computed once that sample is
-//! old enough. The rate of a new container covers its whole lifetime.
+//! CPU usage is reported as a rate, which needs two samples. The last sample for each container is kept, and a new rate
+//! is computed once that sample is old enough. For a new container, the rate is the average over its whole lifetime.
 
 use super::cgroup_stats::read_cgroup;
 use super::exposition::{self, CgroupSamples};
@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The shortest window for a meaningful rate.
+/// The shortest time between two samples that gives a meaningful rate.
 const MIN_WINDOW_NANOS: i128 = 2_000_000_000;
-/// The key of the node's sample. The other keys are container IDs.
+/// The key for the node's own sample in `StatsProvider::samples`. The other keys are container IDs.
 const NODE_KEY: &str = "";
 
 /// A sample of a CPU time counter.
@@ -32,7 +32,7 @@ struct CpuSample {
     time: Timestamp,
     /// The total CPU time in nanoseconds.
     usage: u64,
-    /// The rate at this sample, in nanoseconds per second.
+    /// The CPU usage rate when this sample was taken, in nanoseconds of CPU time per second.
     rate: u64,
 }
 
@@ -64,7 +64,7 @@ pub struct StatsProvider {
     samples: Mutex<HashMap<String, CpuSample>>,
 }
 
-/// Returns the sample to keep, with the current rate.
+/// Returns the sample to keep, with the current rate. `used` is the total CPU time in nanoseconds since `start`.
 fn next_sample(previous: Option<CpuSample>, now: Timestamp, used: u64, start: Timestamp) -> CpuSample {
     let rate_since = |since: Timestamp, from: u64| {
         let window = now.duration_since(since).as_nanos().max(1);
@@ -211,7 +211,7 @@ impl StatsProvider {
     }
 }
 
-/// Reads the cgroups of the containers.
+/// Reads the metric samples from each container's cgroup.
 async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSamples {
     let paths = node.containers.iter().filter_map(|(container, _)| {
         let sandbox = sandboxes.iter().find(|s| s.id == container.pod_sandbox_id && !s.cgroup.is_empty())?;
@@ -222,11 +222,11 @@ async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSam
         let cgroups = Cgroups::new("/");
         paths.into_iter().map(|(id, path)| (id, read_cgroup(&cgroups, &path))).collect()
     });
-    // A panic was already logged.
+    // If the task panicked, the panic has already been logged.
     task.await.unwrap_or_default()
 }
 
-/// Returns a pod's part of the summary: its containers and their total.
+/// Returns a pod's entry in the summary: its containers' stats and their totals.
 fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value {
     let sum = |pointer: &str| containers.iter().filter_map(|c| c.pointer(pointer)?.as_u64()).sum::<u64>();
     let stamp = time::rfc3339(now);
@@ -241,7 +241,7 @@ fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value 
     })
 }
 
-/// Returns the busy nanoseconds of all CPUs together, and the nanoseconds since boot, from /proc/stat.
+/// Parses /proc/stat. Returns the total busy time of all CPUs and the time since boot, both in nanoseconds.
 fn cpu_time(stat: &str) -> (u64, u64) {
     /// The kernel counts in hundredths of a second.
     const NANOS_PER_TICK: u64 = 10_000_000;

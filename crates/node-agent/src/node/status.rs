@@ -26,9 +26,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The interval for writing an unchanged status.
+/// How often the status is written if it has not changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval for checking the runtime's state.
+/// How often the runtime's state is checked.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +36,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// The initial delay between checks of whether the runtime has picked up the pod network. It doubles each time.
 const MIN_NETWORK_WAIT: Duration = Duration::from_millis(10);
-/// Polling stops once the delay exceeds this value. The next regular check then picks up the change.
+/// These checks stop once the delay exceeds this value. If the runtime is later than that, the next regular status
+/// update notices.
 const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
 /// The Kubernetes version that the agent implements.
 const KUBELET_VERSION: &str = "v1.36.0";
@@ -58,17 +59,17 @@ const DECLARED_FEATURES: [&str; 4] = [
 /// The state from which the node's conditions are derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// The runtime's error. None if it works.
+    /// Why the container runtime is down or not ready. None if it works.
     pub runtime_error: Option<String>,
     /// True if the pod network is ready.
     pub network_ready: bool,
     /// The network error that the runtime reports, if any.
     pub runtime_network_error: Option<String>,
-    /// The resources under pressure.
+    /// The node's current pressure conditions.
     pub pressures: Vec<Pressure>,
-    /// True while the machine shuts down.
+    /// True while the machine is shutting down.
     pub shutting_down: bool,
-    /// A problem that keeps the node from running some pods.
+    /// A problem that keeps the node from running some pods. It is appended to the Ready condition's message.
     pub warning: Option<&'static str>,
 }
 
@@ -89,17 +90,17 @@ pub struct NodeStatusUpdater {
     pub clock: Arc<dyn Clock>,
     /// True if the pod network is ready.
     pub network_ready: watch::Receiver<bool>,
-    /// The resources under pressure.
+    /// The node's current pressure conditions.
     pub pressures: watch::Receiver<Vec<Pressure>>,
-    /// True while the machine shuts down.
+    /// True while the machine is shutting down.
     pub shutting_down: watch::Receiver<bool>,
-    /// Notified when the images change.
+    /// Notified when the node's container images change.
     pub images: Arc<Notify>,
     /// The number of devices that plugins offer, by resource.
     pub devices: watch::Receiver<DeviceCounts>,
     /// The features of the node and its runtime.
     pub features: RuntimeFeatures,
-    /// A problem that keeps the node from running some pods, for the Ready condition.
+    /// A problem that keeps the node from running some pods. It is appended to the Ready condition's message.
     pub warning: Option<&'static str>,
 }
 
@@ -181,7 +182,7 @@ impl NodeStatusUpdater {
                 Ok(()) = self.shutting_down.changed() => {}
                 Ok(()) = self.devices.changed() => last_write = None,
                 () = self.images.notified() => {
-                    // A pull adds several names to an image.
+                    // One pull adds several names to an image, each of which is a change, so wait for the rest.
                     tokio::time::sleep(DEBOUNCE_DELAY).await;
                     last_write = None;
                 }
@@ -283,7 +284,7 @@ impl NodeStatusUpdater {
     }
 }
 
-/// Returns the handlers of the runtime with their features.
+/// Returns `status.runtimeHandlers`: the runtime's handlers, each with its features.
 fn runtime_handlers(features: &RuntimeFeatures) -> Value {
     // A runtime that does not list its handlers has at least the default one.
     let default = [(String::new(), Default::default())].into();
@@ -297,7 +298,8 @@ fn runtime_handlers(features: &RuntimeFeatures) -> Value {
     handlers.iter().map(handler).collect()
 }
 
-/// Returns the well-known labels of every node. Old manifests still use the beta labels.
+/// Returns the well-known labels that every node has. The beta labels are included because old manifests still use
+/// them.
 fn default_labels(name: &str) -> [(&'static str, &str); 5] {
     [
         ("kubernetes.io/hostname", name),
@@ -335,7 +337,7 @@ fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCou
     (capacity, allocatable)
 }
 
-/// Returns a node's `capacity` or `allocatable`.
+/// Formats resources as JSON for a node's `status.capacity` or `status.allocatable`.
 pub fn resources(capacity: &Capacity, max_pods: u32) -> Value {
     let mut all = json!({
         "cpu": Quantity::from_milli(capacity.cpu_milli).to_string(),
@@ -352,7 +354,7 @@ pub fn resources(capacity: &Capacity, max_pods: u32) -> Value {
 /// Returns the node's largest images in descending order of size. Like the kubelet, it reports at most 50.
 fn images(mut images: Vec<pb::Image>) -> Value {
     const MAX_IMAGES: usize = 50;
-    /// The number of names reported per image.
+    /// The maximum number of names reported per image.
     const MAX_NAMES_PER_IMAGE: usize = 5;
     images.sort_by(|a, b| (b.size, &a.id).cmp(&(a.size, &b.id)));
     let reported = images.into_iter().take(MAX_IMAGES).map(|i| {
@@ -393,7 +395,8 @@ fn node_info(runtime_version: &str) -> Value {
     })
 }
 
-/// Returns the conditions. The heartbeat time is `now`; the transition time only changes with the status.
+/// Returns the node's conditions, given its `old` status. The heartbeat time is `now`. A condition's transition time
+/// only changes when its `status` changes.
 pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
     let network = match &health.runtime_network_error {
         _ if !health.network_ready => Some("waiting for the pod network"),

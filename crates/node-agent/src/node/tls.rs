@@ -20,7 +20,8 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// Trusts `ca` (PEM), which is stored in `file`, and presents the credential if there is one.
+    /// Creates settings that trust `ca` (PEM) and present the credential, if there is one. `file` is where `set_ca`
+    /// stores new CAs.
     ///
     /// # Errors
     /// When the PEM is invalid.
@@ -54,11 +55,11 @@ impl NodeTls {
         Ok(())
     }
 
-    /// Replaces the CAs for all later connections, and stores them for the next start.
+    /// Replaces the CAs for all later connections, and stores them for the agent's next start.
     ///
     /// # Errors
-    /// When the new CAs cannot be used or stored, or do not overlap with the current CAs. Without an overlap, the node
-    /// could lose contact with its cluster permanently. The current CAs then stay in use.
+    /// When the new CAs cannot be used or stored, or include none of the current CAs (switching to such CAs could cut
+    /// the node off from its cluster permanently). After an error, the current CAs stay in use.
     pub fn set_ca(&self, ca: &str) -> Result<()> {
         let mut state = self.state.lock();
         if state.0 == ca {

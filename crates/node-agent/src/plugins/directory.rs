@@ -1,7 +1,8 @@
-//! The kubelet's directory, with the sockets of plugins and the volumes of CSI drivers.
+//! The kubelet's directory (normally `/var/lib/kubelet`), which holds plugin sockets and the volumes that CSI drivers
+//! mount.
 //!
 //! Another kubelet may use the same directory. Kybern therefore leaves a marker file when it creates the directory, and
-//! never removes a directory without one.
+//! never removes a directory that lacks this marker.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -18,14 +19,15 @@ use std::path::{Path, PathBuf};
 const SUBDIRECTORIES: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 /// The file that marks a directory as created by Kybern.
 const MARKER_FILE: &str = ".kybern";
-/// The same mode as the kubelet uses. It keeps other users away from the files in volumes, which may be world-readable.
+/// The permissions for the directories, as in the kubelet. They keep other users away from the files in volumes, which
+/// may be world-readable.
 const MODE: u32 = 0o750;
 
 /// Creates the kubelet's directory on a shared mount. CSI drivers mount volumes inside their own containers, and only a
 /// shared mount propagates those mounts to the node.
 ///
 /// # Errors
-/// When it cannot be created or mounted.
+/// When the directory cannot be created or mounted.
 pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     let dir = paths.kubelet_dir();
     create(dir)?;
@@ -123,7 +125,7 @@ fn is_shared(mountinfo: &str, dir: &Path) -> bool {
     let parse = |line: &str| {
         let mut fields = line.split(' ').skip(4);
         let point = PathBuf::from(unescape(fields.next()?));
-        // The mount's options precede the optional fields, which end with a dash.
+        // Skip the mount options. The optional fields follow them, and end with a dash.
         let is_shared = fields.skip(1).take_while(|f| *f != "-").any(|f| f.starts_with("shared:"));
         Some((point, is_shared))
     };

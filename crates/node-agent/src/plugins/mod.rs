@@ -31,9 +31,9 @@ use tonic::{Response, Status};
 pub struct Plugin {
     /// The plugin's name, for example `hostpath.csi.k8s.io`.
     pub name: String,
-    /// The socket of its service, as a path on this machine.
+    /// The socket of the plugin's gRPC service, as a path on this machine.
     pub endpoint: PathBuf,
-    /// The versions of the service that it supports, for example `1.0.0`.
+    /// The versions of that service that the plugin supports, for example `1.0.0`.
     pub versions: Vec<String>,
     /// The plugin's registration socket. It identifies the registration, because two plugins may have the same name,
     /// for example while one replaces the other.
@@ -43,10 +43,10 @@ pub struct Plugin {
 /// Handles the plugins of one type.
 #[async_trait::async_trait]
 pub trait PluginHandler: Send + Sync + 'static {
-    /// Returns the type, for example `CSIPlugin`.
+    /// Returns the plugin type that this handler accepts, for example `CSIPlugin`.
     fn plugin_type(&self) -> &'static str;
-    /// Registers a plugin, possibly not for the first time. An error is reported to the plugin, and the registration is
-    /// retried.
+    /// Registers a plugin. May be called more than once for the same plugin. An error is reported to the plugin, and
+    /// the registration is retried.
     ///
     /// The future is dropped if it takes too long or the plugin's socket is removed.
     ///
@@ -68,7 +68,7 @@ pub(crate) async fn call<T>(
     response.map(Response::into_inner).map_err(|status| Error::plugin(&status))
 }
 
-/// A socket in the directory, and the task that registers its plugin.
+/// A socket in `plugins_registry`, and the task that registers its plugin.
 struct PluginSocket {
     inode: u64,
     /// Cancelled when the socket has been removed. The task then ends.
@@ -91,7 +91,7 @@ pub struct PluginManager {
 }
 
 impl PluginManager {
-    /// Creates a manager with a handler for each supported type. `commands` go to the node's pods.
+    /// Creates a manager with a handler for each supported plugin type. `commands` sends commands to the node's pods.
     pub fn new(paths: Paths, handlers: Vec<Arc<dyn PluginHandler>>, commands: mpsc::Sender<Command>) -> Self {
         let (dir, registrar) = (paths.plugin_registry(), Arc::new(Registrar { paths, handlers, commands }));
         Self { dir, registrar, sockets: HashMap::new(), directories: HashMap::new() }
@@ -155,7 +155,7 @@ impl PluginManager {
             }
             match events.watch(&dir, ADDED | REMOVED) {
                 Ok(watch) => drop(self.directories.insert(watch, dir.clone())),
-                // It may have been removed meanwhile.
+                // The directory may have been removed in the meantime.
                 Err(error) => tracing::debug!(dir = %dir.display(), %error, "cannot watch a plugin directory"),
             }
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {

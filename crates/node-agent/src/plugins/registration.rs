@@ -19,13 +19,13 @@ use tonic::transport::Channel;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a handler, which may call the plugin's service and the API.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The delay before the first retry. It is short, because a new socket refuses connections until the plugin listens. It
-/// doubles after each failure.
+/// The delay before the first retry. It is short, because a new socket briefly refuses connections until the plugin
+/// starts listening. The delay doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 
-/// Registers plugins with the handlers of their types.
+/// Registers each plugin with the handler for its type.
 pub(super) struct Registrar {
     /// The paths of the node's files.
     pub(super) paths: Paths,
@@ -80,7 +80,7 @@ impl Registrar {
         }
         tracing::info!(name = plugin.name, endpoint = %plugin.endpoint.display(), "registered a plugin");
         // After a reboot, the volumes and devices of pods that were deleted in the meantime cannot be released until
-        // their plugin registers. If the queue is full, they are released a little later.
+        // their plugin registers, so retry that now. If the command queue is full, they are released a little later.
         self.commands.try_send(Command::RetryRemovals).ok();
         removed.run_until_cancelled(confirm(&mut client)).await;
         handler.deregister(&plugin);
@@ -103,8 +103,8 @@ async fn notify(client: &mut RegistrationClient<Channel>, error: &str) -> Result
     call(CALL_TIMEOUT, client.notify_registration_status(status)).await.map(drop)
 }
 
-/// Reports the success of a registration, and then waits forever. The plugin is already in use, so an error only delays
-/// the report.
+/// Tells the plugin that its registration succeeded, and then waits forever. The plugin is already in use, so a failed
+/// call is simply retried.
 async fn confirm(client: &mut RegistrationClient<Channel>) {
     let mut backoff = MIN_BACKOFF;
     while let Err(error) = notify(client, "").await {

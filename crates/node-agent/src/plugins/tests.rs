@@ -80,7 +80,7 @@ impl Fixture {
     }
 }
 
-/// A running plugin. Dropping it leaves its socket, as a crash does.
+/// A running plugin. Dropping it leaves its socket behind, as a crash would.
 struct RunningPlugin {
     socket: PathBuf,
     results: mpsc::UnboundedReceiver<pb::RegistrationStatus>,

@@ -20,7 +20,8 @@ impl PodWorker {
             return Ok(());
         }
         let ctx = self.context.clone();
-        // After a restart of the agent, a static pod has no status yet, so check the runtime.
+        // After a restart of the agent, a static pod has no status yet, so ask the runtime whether the pod has a
+        // sandbox.
         let is_running = context::was_started(pod)
             || self.is_static && !ctx.runtime.sandboxes(Some(&self.involved_object.uid)).await?.is_empty();
         if pod.metadata.deletion_timestamp.is_some() && !is_running {

@@ -40,7 +40,7 @@ impl RuntimeFeatures {
         Self { handlers: handlers.collect(), supplemental_groups_policy, ..self }
     }
 
-    /// Adds the features that a runtime has according to its version. Unknown runtimes add none.
+    /// Adds the features that follow from a runtime's name and version. Adds none for an unknown runtime.
     #[must_use]
     pub fn with_version(self, name: &str, version: &str) -> Self {
         let mut parts =
@@ -55,7 +55,7 @@ impl RuntimeFeatures {
     }
 }
 
-/// The taint of a node under memory pressure.
+/// The key of the taint that a node has while it is under memory pressure.
 const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
 /// Sysctls that only affect a pod's own namespaces.
@@ -74,8 +74,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// Returns the reason to reject a pod that needs a feature that the node lacks, or None. The message is used as is for
-/// the event; the pod's status prefixes it with "Pod was rejected: ".
+/// Returns a rejection if the pod needs a feature that the node lacks, and None otherwise. The event uses the
+/// rejection's message unchanged; the pod's status prefixes it with "Pod was rejected: ".
 pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
     let reject =
@@ -101,11 +101,11 @@ pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termin
 pub struct NodeConditions<'a> {
     /// True while the machine is shutting down.
     pub shutting_down: bool,
-    /// The resources under pressure.
+    /// The node's current pressure conditions.
     pub pressures: &'a [Pressure],
 }
 
-/// Returns the reason to reject a pod because of the node's current state, or None.
+/// Returns a rejection if the node's current state keeps it from admitting the pod, and None otherwise.
 pub fn node_state_rejection(pod: &Pod, state: &NodeConditions<'_>) -> Option<Termination> {
     let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
@@ -138,8 +138,8 @@ pub struct AdmissionNode<'a> {
     pub others: &'a [&'a PodRequests],
 }
 
-/// Returns the reason to reject a pod that does not fit the node. None if it is admitted. The node's taints do not
-/// apply to static pods.
+/// Returns a rejection if the pod does not fit on the node, and None otherwise. The node's taints do not apply to
+/// static pods.
 pub fn fit_rejection(
     pod: &Pod,
     requests: &PodRequests,
@@ -179,7 +179,7 @@ pub fn fit_rejection(
 fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String> {
     let is_set = |o: Option<bool>| o.unwrap_or(false);
     for sysctl in spec.security_context.iter().flat_map(|c| c.sysctls.iter().flatten()) {
-        // Both separators are valid in sysctl names.
+        // Sysctl names may use either `.` or `/` as the separator.
         let name = sysctl.name.replace('/', ".");
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kybern_api::quota;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The pod count as a resource. Every pod requests one.
+/// The resource that limits the number of pods on a node. Every pod requests one unit of it.
 pub const PODS: &str = "pods";
 /// The order in which insufficient resources are reported. Other resources follow these.
 const RESOURCE_ORDER: [&str; 4] = [PODS, "cpu", "memory", "ephemeral-storage"];
@@ -16,7 +16,7 @@ const RESOURCE_ORDER: [&str; 4] = [PODS, "cpu", "memory", "ephemeral-storage"];
 /// Amounts by resource: CPU in millicores, all others in whole units.
 pub type ResourceList = BTreeMap<String, i64>;
 
-/// A port on the node.
+/// A port on the node that a pod claims with `hostPort`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort {
     ip: String,
@@ -32,7 +32,7 @@ impl HostPort {
     }
 }
 
-/// The requests of a pod.
+/// What a pod needs from the node: resources and host ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodRequests {
     /// The pod's rank for preemption.
@@ -62,7 +62,7 @@ impl PodRequests {
             .filter(|(_, amount)| *amount > 0)
             .collect();
         if let Some(claim_status) = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref()) {
-            // Extended resources that a ResourceClaim provides are not counted by the node.
+            // Extended resources that a ResourceClaim provides do not count against the node's allocatable resources.
             amounts
                 .retain(|name, _| claim_status.request_mappings.iter().all(|mapping| mapping.resource_name != *name));
         }
@@ -128,7 +128,7 @@ impl AdmittedPods {
         self.requests.remove(uid);
         self.preempted.insert(uid.to_owned());
     }
-    /// Returns true if a preempted pod is still terminating.
+    /// Returns true if the pod has been preempted and is still terminating.
     pub fn is_preempted(&self, uid: &str) -> bool {
         self.preempted.contains(uid)
     }
@@ -147,8 +147,8 @@ pub fn sum_requests<'a>(pods: impl IntoIterator<Item = &'a PodRequests>, resourc
     pods.into_iter().map(|pod| pod.request(resource)).fold(0, i64::saturating_add)
 }
 
-/// Returns the resources that are insufficient for a pod, in the order in which they are reported. Extended resources
-/// that the node does not have are ignored.
+/// Returns the resources that the node does not have enough of for a pod, in the order in which they are reported.
+/// Extended resources that the node does not have at all are ignored.
 pub fn insufficient_resources(
     pod: &PodRequests,
     others: &[&PodRequests],

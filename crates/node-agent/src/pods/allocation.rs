@@ -66,13 +66,13 @@ impl PodWorker {
     pub(super) fn pod_limits(&self, pod: &Pod) -> (String, Limits) {
         let (context, uid) = (&self.context, &self.involved_object.uid);
         let mut limits = resources::pod_limits(pod, &context.huge_page_sizes);
-        // A quota would only throttle containers that have exclusive CPUs.
+        // Containers with exclusive CPUs need no CPU quota; it would only throttle them.
         limits.quota = limits.quota.filter(|_| !context.resources.has_exclusive_cpus(uid));
         (context.cgroups.pod_cgroup(resources::qos_class(pod), uid), limits)
     }
 
     /// Raises the limits of the pod's cgroup to the allocated ones, but never lowers them. This must happen before a
-    /// container is changed, because cgroup v1 rejects a container CPU limit above the pod's.
+    /// container is resized, because cgroup v1 rejects a container CPU limit above the pod's.
     pub(super) fn raise_pod_limits(&self, pod: &Pod) -> Result<()> {
         let (cgroup, desired) = self.pod_limits(pod);
         let current = self.context.cgroups.limits(&cgroup);
@@ -136,7 +136,7 @@ impl PodWorker {
         )))
     }
 
-    /// Records the resources of a container as applied.
+    /// Records that a container's resources have been applied in the runtime.
     pub(super) fn record_applied_resources(&mut self, pod: &Pod, c: &Container) -> Result<()> {
         let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone()).unwrap_or_default();
         let applied = resize::with_inherited_limits(&c.resources.clone().unwrap_or_default(), &pod_level);

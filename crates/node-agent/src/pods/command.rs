@@ -2,7 +2,7 @@
 
 use super::status::Termination;
 
-/// A command to the node's pods.
+/// A command for the node's pods.
 #[derive(Debug, Clone)]
 pub enum Command {
     /// Terminates a pod.
@@ -17,6 +17,7 @@ pub enum Command {
         /// The pod's UID.
         uid: String,
     },
-    /// Retries the cleanup of deleted pods. Sent when a plugin has registered, because the cleanup may need it.
+    /// Retries the cleanup of deleted pods. Sent when a plugin has registered, because the cleanup may need that
+    /// plugin.
     RetryRemovals,
 }

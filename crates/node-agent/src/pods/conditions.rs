@@ -91,7 +91,7 @@ fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusC
     set_condition(conditions, CONDITION_TYPE, Err((reason, String::new())), ctx);
 }
 
-/// Sets a condition that only exists while it is true.
+/// Sets a condition that only exists while it is true. If `reason_and_message` is None, the condition is removed.
 fn set_if_true(
     conditions: &mut Vec<PodCondition>,
     condition_type: &str,

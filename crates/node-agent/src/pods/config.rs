@@ -18,7 +18,7 @@ const MAX_FQDN: usize = 64;
 /// The longest short host name.
 const MAX_HOSTNAME: usize = 63;
 
-/// Returns the file on the node for a container's termination message.
+/// Returns the file on the node that holds a container's termination message.
 pub fn termination_log(paths: &Paths, uid: &str, container: &str, attempt: u32) -> PathBuf {
     paths.pod(uid).join("containers").join(container).join(attempt.to_string())
 }
@@ -170,7 +170,7 @@ pub fn etc_hosts(config: &Config, pod: &Pod, ips: &[String]) -> String {
     text
 }
 
-/// The parameters of a new container.
+/// The inputs for building a new container's configuration.
 #[derive(Clone, Copy)]
 pub struct ContainerParams<'a> {
     /// The pod.
@@ -179,7 +179,7 @@ pub struct ContainerParams<'a> {
     pub container: &'a Container,
     /// The restart count.
     pub attempt: u32,
-    /// The step of the crash loop backoff that the container has reached.
+    /// The step that the container has reached in its crash loop backoff.
     pub backoff_step: u32,
     /// The paths of the node's files.
     pub paths: &'a Paths,
@@ -191,7 +191,7 @@ pub struct ContainerParams<'a> {
     pub image: &'a pb::Image,
     /// The node's properties that affect the container's resources.
     pub node_resources: NodeResources<'a>,
-    /// The runtime ID of the container whose PID namespace an ephemeral container joins.
+    /// For an ephemeral container, the runtime ID of the container whose PID namespace it joins.
     pub target: Option<&'a str>,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
@@ -243,7 +243,7 @@ pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerCo
             .collect(),
         mounts,
         devices: volume_devices(params)?,
-        // Devices from plugins and claims are added later, once they are prepared.
+        // Devices from device plugins and ResourceClaims are added later, once they are prepared.
         cdi_devices: Vec::new(),
         labels,
         annotations: HashMap::from([
@@ -295,7 +295,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     std::fs::write(&file, "").map_err(Error::file("create", &file))?;
     use std::os::unix::fs::PermissionsExt;
-    // The container may run as any user.
+    // The file is world-writable, because the container may run as any user.
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o666)).map_err(Error::file("chmod", &file))?;
     mounts.push(bind_mount(log, &file, false));
     Ok((mounts, sub_paths))
@@ -416,7 +416,7 @@ mod tests {
         };
         let mounts = container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
         assert_eq!(mounts.collect::<Vec<_>>(), [true, false, true]);
-        // The volume is not accessed yet, because its file server might not respond.
+        // Building a subPath mount does not access the volume, whose file server might not respond.
         let sub_path = VolumeMount { name: "w".into(), sub_path: Some("sub".into()), ..VolumeMount::default() };
         let (mount, sub_path) = volume_mount(&params, 3, &sub_path).unwrap();
         let mount_point = PathBuf::from("/d/pods/u/sub-paths/w/a/3");

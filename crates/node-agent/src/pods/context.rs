@@ -52,13 +52,14 @@ pub struct PodContext {
     pub cgroups: Cgroups,
     /// The ConfigMaps and Secrets that pods refer to.
     pub references: ReferenceManager,
-    /// The checkpoints that let the node start pods while no server is reachable. None if the feature is off.
+    /// The checkpoints (pods saved on disk) that let the node start pods while no server is reachable. None if the
+    /// feature is off.
     pub checkpoints: Option<Arc<CheckpointStore>>,
     /// The service account tokens.
     pub tokens: TokenManager,
     /// The CSI volumes.
     pub csi: Arc<CsiVolumes>,
-    /// Writes with the node's identity.
+    /// Writes to the API with the node's identity.
     pub writer: Writer,
     /// Writes pod statuses. Fails immediately while no server is connected, so that pod workers are not blocked.
     pub status_writer: Writer,
@@ -74,7 +75,7 @@ pub struct PodContext {
     pub capacity: Capacity,
     /// The resources available to pods.
     pub allocatable: Capacity,
-    /// The huge page sizes in bytes that the kernel can limit.
+    /// The huge page sizes, in bytes, for which the kernel can enforce limits.
     pub huge_page_sizes: Vec<i64>,
     /// The informer for all Nodes.
     pub nodes: Arc<Informer>,
@@ -84,7 +85,7 @@ pub struct PodContext {
     pub admitted_pods: Mutex<AdmittedPods>,
     /// Notified when a pod has released its resources.
     pub pod_released: Notify,
-    /// The CPUs, memory and devices of containers.
+    /// Assigns CPUs, memory and devices to containers.
     pub resources: Arc<ResourceManagers>,
     /// The features of the node and its runtime.
     pub features: RuntimeFeatures,
@@ -96,7 +97,7 @@ pub struct PodContext {
     pub network_ready: watch::Receiver<bool>,
     /// True while the machine is shutting down.
     pub shutting_down: watch::Receiver<bool>,
-    /// The resources under pressure.
+    /// The node's current pressure conditions.
     pub pressures: watch::Receiver<Vec<Pressure>>,
     /// The `pods` API resource.
     pub pod_resource: Resource,
@@ -104,7 +105,7 @@ pub struct PodContext {
     pub node_uid: watch::Receiver<Option<String>>,
     /// The mirror pods, by the UID of their static pod.
     pub mirror_pods: Mutex<HashMap<String, Object>>,
-    /// Limits how many pods start at the same time. More would only slow each other down.
+    /// Limits how many pods start at the same time. If more started at once, they would only slow each other down.
     pub start_permits: Arc<Semaphore>,
     /// The sandboxes that are being created.
     pub sandbox_creations: SandboxCreations,
@@ -116,7 +117,7 @@ pub struct PodContext {
 /// before that.
 #[derive(Debug, Default)]
 pub struct SandboxCreations {
-    /// The start time of each creation. An entry can be upgraded only until its creation ends.
+    /// The start time of each creation. Its weak reference can be upgraded only until that creation ends.
     starts: Mutex<Vec<Weak<Instant>>>,
 }
 
@@ -130,7 +131,7 @@ impl SandboxCreations {
         starts.push(Arc::downgrade(&start));
         start
     }
-    /// Returns the start of the oldest creation that has not ended.
+    /// Returns the start time of the oldest creation that is still in progress.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.starts.lock().iter().filter_map(Weak::upgrade).map(|start| *start).min()
     }
@@ -146,8 +147,8 @@ pub fn start_permits() -> Arc<Semaphore> {
 }
 
 impl PodContext {
-    /// Subscribes a pod to changes of its sandbox and containers, and unsubscribes it from those that have been removed
-    /// since `before`.
+    /// Subscribes `notify` to changes to a pod's sandbox and containers, and unsubscribes it from those that have been
+    /// removed since the earlier observation `before`.
     pub(super) fn register_containers(&self, observed: &ObservedPod, before: &ObservedPod, notify: &Arc<Notify>) {
         let ids = observed.sandbox.iter().map(|s| &s.id).chain(observed.containers.iter().map(|c| &c.id));
         let mut notifiers = self.notifiers.lock();
@@ -173,8 +174,8 @@ impl PodContext {
     pub(super) fn own_node(&self) -> Option<Node> {
         self.nodes.get(&NamespacedName::new("", &*self.config.name))?.object.deserialize().ok()
     }
-    /// Returns the resources available to pods: those that the agent measures, the devices of plugins, and other
-    /// extended resources from the Node object.
+    /// Returns the resources available to pods: those that the agent measures, the devices that plugins offer, and
+    /// other extended resources from the Node object.
     pub(super) fn allocatable_resources(&self, node: Option<&Node>) -> ResourceList {
         let from_node = node.and_then(|n| n.status.as_ref()?.allocatable.as_ref()).into_iter().flatten();
         let from_node = from_node.filter_map(|(name, q)| Some((name.clone(), q.0.parse::<Quantity>().ok()?.value())));
@@ -185,7 +186,7 @@ impl PodContext {
     fn previously_admitted(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
         let is_untracked = |i: &&Item| i.object.metadata.uid != except && !admitted.contains(&i.object.metadata.uid);
         let store = self.node_pods.store();
-        // A pod that cannot be decoded does not run either.
+        // A pod that cannot be decoded is never run, so it can be skipped.
         let pods = store.iter().filter(is_untracked).filter_map(|i| i.object.deserialize::<Pod>().ok());
         pods.filter(was_admitted)
             .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), PodRequests::from_pod(&pod)))
@@ -256,12 +257,12 @@ impl PodContext {
         let requested = (taken("cpu"), taken("memory"));
         AvailableResources { allocatable, requested, static_policy: self.resources.policy_preventing_resize() }
     }
-    /// Returns the Services for a pod's environment variables.
+    /// Returns the Services from which a pod's environment variables are generated.
     pub(super) fn services_for(&self, pod: &Pod) -> Vec<Service> {
         let store = self.services.store();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let api = store.get(&NamespacedName::new("default", "kubernetes")).filter(|_| namespace != "default");
-        // A Service that cannot be decoded is skipped, because the pod is not responsible for it.
+        // A Service that cannot be decoded is skipped, because it should not keep the pod from starting.
         store.in_namespace(namespace).chain(api).filter_map(|i| i.object.deserialize().ok()).collect()
     }
 }

@@ -55,7 +55,7 @@ fn append_unique(list: &mut Vec<String>, additions: Vec<String>) {
     }
 }
 
-/// Parses a resolv.conf. The last search line takes effect, as in the C library.
+/// Parses a resolv.conf. If there are several `search` lines, the last one wins, as in the C library.
 fn parse_resolv_conf(text: &str) -> pb::DnsConfig {
     let mut out = pb::DnsConfig::default();
     for line in text.lines() {

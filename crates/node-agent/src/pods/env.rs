@@ -11,22 +11,22 @@ use k8s_openapi::api::core::v1::{Container, EnvVarSource, FileKeySelector, Pod, 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// The sources of an environment.
+/// The sources from which a container's environment variables are read.
 #[derive(Clone, Copy)]
 pub struct EnvSources<'a> {
     /// The pod.
     pub pod: &'a Pod,
-    /// The node's values for field references.
+    /// The values for downward API references that come from the node.
     pub context: &'a FieldContext,
     /// ConfigMaps and Secrets.
     pub lookup: &'a dyn ObjectLookup,
-    /// The Services of the pod's namespace, and default/kubernetes.
+    /// The Services in the pod's namespace, plus `default/kubernetes`.
     pub services: &'a [Service],
     /// The paths of the pod's volumes on the node, by name.
     pub volumes: &'a BTreeMap<String, PathBuf>,
 }
 
-/// Returns the environment as pairs of unique names and values.
+/// Returns the environment as name-value pairs. Each name occurs once.
 ///
 /// # Errors
 /// When a required ConfigMap, Secret, file or key is missing.
@@ -119,7 +119,7 @@ impl EnvSources<'_> {
         }
     }
 
-    /// Returns a variable's value. None if it is missing and optional.
+    /// Returns the value that a variable's `valueFrom` refers to. None if it is missing and optional.
     fn source_value(&self, container: &Container, source: &EnvVarSource) -> Result<Option<String>> {
         if let Some(f) = &source.field_ref {
             return fields::field_value(self.pod, self.context, &f.field_path).map(Some);

@@ -1,6 +1,6 @@
 //! Environment variables from files that an earlier container has written (`fileKeyRef`).
 //!
-//! The format is a subset of the shell's: `NAME='value'` and comments. The value is the literal text between the
+//! The format is a subset of shell syntax: `NAME='value'` and comments. The value is the literal text between the
 //! single quotes, and may span several lines.
 
 use crate::error::{Error, Result};
@@ -8,12 +8,12 @@ use crate::volumes::sub_path;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// The size limit of a file in bytes. The rest is not read.
+/// The maximum number of bytes to read from a file. Anything beyond that is ignored.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 const BLANK: [char; 2] = [' ', '\t'];
 
-/// Returns the value of `key` in the file `path` of a volume. None if either is missing. As in Kubernetes, an empty
-/// value counts as missing.
+/// Returns the value of `key` in the file at `path` in a volume. None if the file or the key is missing. As in
+/// Kubernetes, an empty value counts as missing.
 ///
 /// # Errors
 /// When the file cannot be read or parsed.

@@ -12,7 +12,7 @@ const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 /// A pod's usage of the node's disk, in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// The writable layer and logs of each container.
+    /// The size of each container's writable layer and logs, by container name.
     pub containers: BTreeMap<String, i64>,
     /// The size of each emptyDir volume on disk.
     pub volumes: BTreeMap<String, i64>,
@@ -29,7 +29,7 @@ pub fn has_disk_limits(pod: &Pod) -> bool {
     has_container_limit || spec.volumes.iter().flatten().any(has_size_limit)
 }
 
-/// Returns the eviction for an exceeded limit. None if the pod is within its limits.
+/// Returns the termination that evicts the pod if it exceeds a limit. None if the pod is within its limits.
 pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
     let evicted =
@@ -101,7 +101,7 @@ mod tests {
             "Container a exceeded its local ephemeral storage limit \"500\". "
         );
         let files = DiskUsage { files: 2000, ..DiskUsage::default() };
-        assert!(limit_violation(&pod([Some("500"), Some("500")], None), &files).is_some(), "CVE-2020-8557");
+        assert!(limit_violation(&pod([Some("500"), Some("500")], None), &files).is_some(), "see CVE-2020-8557");
         assert!(has_disk_limits(&pod([Some("1"), None], None)) && has_disk_limits(&pod([None, None], Some("1"))));
         assert!(!has_disk_limits(&pod([None, None], None)));
     }

@@ -14,7 +14,8 @@ use k8s_openapi::api::core::v1::Pod;
 const REMOVAL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 impl PodWorker {
-    /// Runs the planned actions. Returns false if nothing was changed, so the worker has to wait for an event.
+    /// Runs the planned actions. Returns false if nothing was changed, in which case the worker has to wait for an
+    /// event.
     pub(super) async fn run_plan(&mut self, pod: &Pod, observed: &ObservedPod, plan: &PodActions) -> Result<bool> {
         let mut acted = false;
         let starting: Vec<&str> = plan
@@ -92,7 +93,7 @@ impl PodWorker {
         Ok(true)
     }
 
-    /// Records a failed resize and schedules a retry. Returns true if the resize succeeded.
+    /// If the resize failed, records the error and schedules a retry. Returns true if the resize succeeded.
     fn record_resize(&mut self, result: Result<()>) -> bool {
         let Err(e) = result else { return true };
         self.resize.error = Some(e.to_string());
@@ -100,7 +101,8 @@ impl PodWorker {
         false
     }
 
-    /// Records a failed removal so that it is retried later. It does not block the pod's other actions.
+    /// If the removal failed, records that so it is retried later. The failure does not block the pod's other actions,
+    /// unless the runtime is unavailable.
     fn record_removal_failure(&self, id: &str, result: Result<()>) -> Result<()> {
         match result {
             Err(e) if !e.is_unavailable() => {
@@ -112,8 +114,8 @@ impl PodWorker {
         }
     }
 
-    /// Shortens the grace period of stops in progress if the pod is deleted again with a shorter one, or if the node is
-    /// now terminating it.
+    /// Shortens the grace period of containers that are already stopping, if the pod is deleted again with a shorter
+    /// one, or if the node is now terminating the pod.
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
         let node_grace = self.state.termination().and_then(|termination| termination.grace);
         let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };

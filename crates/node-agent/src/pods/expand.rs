@@ -1,6 +1,6 @@
 //! Expansion of `$(NAME)` in environment variables, commands and arguments.
 
-/// Replaces `$(NAME)` with the result of `lookup`. `$$` becomes `$`, and unknown references stay as they are.
+/// Replaces `$(NAME)` with the result of `lookup(NAME)`. `$$` becomes `$`, and unknown references stay as they are.
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! The downward API: a pod's fields and resources for its containers.
+//! The downward API, which exposes a pod's fields and resources to its containers.
 
 use super::resources;
 use crate::error::{Error, Result};
@@ -20,7 +20,7 @@ pub struct FieldContext {
     pub memory: i64,
 }
 
-/// Returns the field of a `fieldRef`.
+/// Returns the value of the field that a `fieldRef` points to.
 ///
 /// # Errors
 /// When the field is not available to containers.

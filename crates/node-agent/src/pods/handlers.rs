@@ -30,14 +30,14 @@ impl From<String> for HandlerError {
     }
 }
 
-/// A container as the target of a handler.
+/// The container that a probe or hook runs against.
 #[derive(Debug, Clone)]
 pub struct HandlerTarget {
     /// The container's runtime ID.
     pub id: String,
     /// The pod's address.
     pub ip: String,
-    /// The container's spec, for named ports.
+    /// The container's spec, used to resolve named ports.
     pub container: Container,
 }
 
@@ -62,8 +62,8 @@ impl HandlerTarget {
     }
 }
 
-/// Runs a command in the container. The runtime enforces the timeout. A timeout counts as a failure; other runtime
-/// errors do not.
+/// Runs a command in the container. The runtime enforces the timeout. A timeout is reported as `HandlerError::Failed`;
+/// other runtime errors are not, because they say nothing about the container's health.
 ///
 /// # Errors
 /// Returns the command's output if its exit code is not 0.
@@ -89,7 +89,7 @@ pub async fn exec(
     Err(HandlerError::Failed(String::from_utf8_lossy(&output).chars().take(MAX_OUTPUT).collect()))
 }
 
-/// The request of `grpc.health.v1.Health/Check`.
+/// The request message for `grpc.health.v1.Health/Check`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct HealthCheckRequest {
     #[prost(string, tag = "1")]
@@ -103,7 +103,7 @@ struct HealthCheckResponse {
     status: i32,
 }
 
-/// The names of the values of a [`HealthCheckResponse`]'s status.
+/// The name of each status in a [`HealthCheckResponse`], indexed by its number.
 const STATUS_NAMES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 const SERVING: i32 = 1;
 
@@ -157,7 +157,7 @@ pub(super) fn join_host_port(host: &str, port: impl std::fmt::Display) -> String
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-/// Opens a TCP connection. Errors contain the address and have the format of Go's errors, as in Kubernetes.
+/// Opens a TCP connection. Errors include the address and are worded like Go's, as in Kubernetes.
 pub(super) async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
     TcpStream::connect((host, port)).await.map_err(|e| {
         let text = e.to_string();

@@ -1,4 +1,4 @@
-//! HTTP requests of probes and lifecycle hooks. Certificates are not verified, as in Kubernetes.
+//! Sends the HTTP requests for probes and lifecycle hooks. Certificates are not verified, as in Kubernetes.
 
 use super::handlers::{HandlerError, HandlerTarget, dial, join_host_port};
 use http_body_util::{BodyExt, Empty};
@@ -57,7 +57,7 @@ pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Durati
     Ok(tokio::time::timeout(timeout, follow_redirects(url, action)).await.unwrap_or(Err(timeout_error))?)
 }
 
-/// Returns the error for a request without a response.
+/// Returns the error message for a request that got no response.
 fn request_error(url: &ProbeUrl, reason: &str) -> String {
     format!("Get \"{url}\": {reason}")
 }
@@ -120,7 +120,7 @@ async fn send_over(
     let response = sender.send_request(request).await;
     let response = response.map_err(|e| if e.is_incomplete_message() { "EOF".into() } else { e.to_string() })?;
     let outcome = classify_response(response.status().as_u16(), response.headers().get(http::header::LOCATION), url);
-    // Reading a part of the body avoids a connection reset that the server could report as an error.
+    // Reading part of the body avoids a connection reset that the server could report as an error.
     let _ = response.into_body().frame().await;
     Ok(outcome)
 }
@@ -225,7 +225,7 @@ mod tests {
         let prefix = format!("Get \"http://127.0.0.1:{port}/p\"");
         let timeout_error = get(&target, &action, Duration::from_millis(50)).await.unwrap_err();
         assert_eq!(timeout_error.to_string(), format!("{prefix}: {TIMEOUT_MESSAGE}"));
-        // The port is bound but not listening. A released port could be reused by another test.
+        // The port stays bound without listening, because another test could reuse it if it were released.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let port = closed.local_addr().unwrap().port();

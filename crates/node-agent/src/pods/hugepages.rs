@@ -7,7 +7,7 @@ use kybern_api::meta::quantity::Quantity;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The prefix of the resources' names.
+/// The prefix of huge page resource names.
 pub const RESOURCE_PREFIX: &str = "hugepages-";
 /// The emptyDir medium for huge pages. It may be followed by a page size, as in `HugePages-2Mi`.
 const MEDIUM: &str = "HugePages";
@@ -17,12 +17,12 @@ pub fn resource_name(size: i64) -> String {
     format!("{RESOURCE_PREFIX}{}", Quantity::from_bytes(size))
 }
 
-/// Returns the page size of a resource in bytes.
+/// Returns the page size in bytes for a resource name such as `hugepages-2Mi`.
 pub fn page_size(resource: &str) -> Option<i64> {
     resource.strip_prefix(RESOURCE_PREFIX)?.parse::<Quantity>().ok().map(Quantity::value).filter(|size| *size > 0)
 }
 
-/// Returns the name of a page size in the kernel's cgroups, such as `2MB`.
+/// Returns the name that the kernel's cgroup files use for a page size, such as `2MB`.
 pub fn kernel_name(size: i64) -> String {
     let mut units = ["B", "KB", "MB", "GB", "TB", "PB"].into_iter();
     let (mut size, mut unit) = (size, units.next().unwrap_or_default());
@@ -33,8 +33,8 @@ pub fn kernel_name(size: i64) -> String {
     format!("{size}{unit}")
 }
 
-/// Returns the reserved bytes by page size, including sizes without pages. `dir` is the kernel's
-/// `/sys/kernel/mm/hugepages`.
+/// Returns the bytes reserved for huge pages by page size, including sizes for which no pages are reserved. `dir` is
+/// the kernel's `/sys/kernel/mm/hugepages`.
 pub fn read_huge_pages(dir: &Path) -> BTreeMap<i64, i64> {
     // The directory does not exist on kernels without huge pages.
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -48,7 +48,7 @@ pub fn read_huge_pages(dir: &Path) -> BTreeMap<i64, i64> {
     found.collect()
 }
 
-/// Returns a container's requests in bytes by page size.
+/// Returns a container's huge page requests in bytes, by page size.
 pub fn container_requests(c: &Container) -> BTreeMap<i64, i64> {
     let requests = c.resources.iter().flat_map(|r| r.requests.iter().flatten());
     let bytes = |q: &str| q.parse::<Quantity>().ok().map(Quantity::value);

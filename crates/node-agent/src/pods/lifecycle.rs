@@ -6,7 +6,7 @@ use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::LifecycleHandler;
 use std::time::Duration;
 
-/// The maximum duration of any hook. Without it, a container whose hook hangs could never be stopped.
+/// The maximum duration of any hook. Without this limit, a container whose hook hangs could never be stopped.
 const MAX_DURATION: Duration = Duration::from_secs(3600);
 
 /// Runs a hook with a timeout.

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 
 /// The size in bytes at which a log is rotated.
 const MAX_SIZE: u64 = 10 << 20;
-/// The number of files per log, including the current one.
+/// The maximum number of files per log, including the current one.
 const MAX_FILES: usize = 5;
 
 /// Rotates the large logs of running containers.
 ///
 /// # Errors
-/// When the runtime's containers cannot be listed. Errors with a single log are logged, and the rotation is retried
-/// later.
+/// When the runtime's containers cannot be listed. If a single log cannot be rotated, that only causes a warning, and
+/// the rotation is retried later.
 pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) -> Result<()> {
     for c in runtime.containers(None).await? {
         if c.state() != pb::ContainerState::ContainerRunning {
@@ -53,7 +53,7 @@ async fn rotate_log(runtime: &dyn Runtime, id: &str, log: PathBuf, timestamp: &s
     let rotated = with_suffix(&log, timestamp);
     std::fs::rename(&log, &rotated).map_err(Error::file("rename", &log))?;
     if let Err(e) = runtime.reopen_log(id).await {
-        // The runtime keeps writing to the open file, so restore its name.
+        // The runtime is still writing to the renamed file, so restore its original name.
         std::fs::rename(&rotated, &log).map_err(Error::file("rename", &rotated))?;
         return Err(e);
     }
@@ -99,8 +99,8 @@ fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Removes a container's logs, including rotated files, for all attempts before `first_kept_attempt`. Errors are only logged,
-/// because they must not prevent the container from starting.
+/// Removes a container's logs, including rotated files, for all attempts before `first_kept_attempt`. Errors only cause
+/// a warning, because they must not prevent the container from starting.
 pub(super) fn remove_old_logs(dir: &Path, first_kept_attempt: u32) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

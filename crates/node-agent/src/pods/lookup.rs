@@ -1,4 +1,4 @@
-//! Finds pods and containers for logs, exec, attach, port-forward and the list of pods.
+//! Finds pods and containers in order to serve logs, exec, attach, port-forward and the node's pod list.
 
 use super::config;
 use crate::config::Paths;
@@ -12,7 +12,7 @@ use kybern_client::store::NamespacedName;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A container of this node.
+/// A container on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerRef {
     /// The container's runtime ID.
@@ -23,7 +23,7 @@ pub struct ContainerRef {
     pub log_path: PathBuf,
     /// True if it is running.
     pub running: bool,
-    /// The time of its creation.
+    /// The time when it was created.
     pub created: Timestamp,
 }
 
@@ -44,7 +44,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
         container: &str,
         previous: bool,
     ) -> Result<ContainerRef, Status>;
-    /// Returns the pod's sandbox, for port-forward.
+    /// Returns the ID of the pod's sandbox, for port-forward.
     ///
     /// # Errors
     /// Returns 404 if the pod is not on this node.
@@ -54,7 +54,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
     /// # Errors
     /// When the sandbox is not running.
     async fn sandbox_netns(&self, sandbox: &str) -> Result<PathBuf, Status>;
-    /// Returns the node's pods in the API.
+    /// Returns the node's pods as the API has them.
     fn pods(&self) -> Vec<Object>;
 }
 
@@ -73,7 +73,7 @@ impl RuntimeContainerLookup {
         Self { runtime, paths, pods }
     }
 
-    /// Returns the runtime ID in a container's `lastState`.
+    /// Returns the runtime ID of the container instance that the pod's status lists in `lastState`.
     fn last_terminated_id(&self, namespace: &str, pod: &str, container: &str) -> Option<String> {
         let status = self.pods.get(&NamespacedName::new(namespace, pod))?.object.deserialize::<Pod>().ok()?.status?;
         let statuses = [status.container_statuses, status.init_container_statuses, status.ephemeral_container_statuses];
@@ -157,7 +157,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 }
 
-/// Returns the network namespace in the runtime's information about a sandbox. CRI-O's sandboxes have no process.
+/// Returns the path of a sandbox's network namespace, given the runtime's information about the sandbox. The path comes
+/// from the sandbox's PID, or from its OCI spec with CRI-O, whose sandboxes have no process.
 pub(crate) fn netns_path(info: &serde_json::Value) -> Option<PathBuf> {
     if let Some(pid) = info["pid"].as_i64() {
         return (pid > 0).then(|| format!("/proc/{pid}/ns/net").into());
@@ -232,7 +233,8 @@ mod tests {
         };
         let ended = |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});
         assert_eq!(find(json!({}), "c", false).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
-        // The container is running again, or is waiting to be restarted.
+        // `lastState` holds the earlier instance if the container is running again, and the latest one if it is waiting
+        // to be restarted.
         assert_eq!(find(ended(&ids[0]), "", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/0.log"));
         assert_eq!(find(ended(&ids[1]), "c", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
         assert_eq!(find(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");

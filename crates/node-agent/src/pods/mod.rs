@@ -79,7 +79,7 @@ pub use context::{PodContext, SandboxCreations, start_permits};
 
 /// How long the agent waits for the API before it restores pods from checkpoints, if checkpoints are enabled.
 const API_WAIT: Duration = Duration::from_secs(5);
-/// The interval for listing all sandboxes and containers, in case an event was lost.
+/// How often all sandboxes and containers are listed (a relist), in case an event was lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 
 struct PodWorkerHandle {
@@ -109,7 +109,7 @@ pub struct PodWorkers {
     task_uids: HashMap<task::Id, String>,
     /// The state of each sandbox and container at the last relist.
     last_states: HashMap<String, i32>,
-    /// The start of the last relist.
+    /// The time when the last relist started.
     last_relist: Option<Instant>,
     /// The static pods in the current manifests.
     static_pods: Vec<Object>,
@@ -190,7 +190,7 @@ impl PodWorkers {
         self.workers.shutdown().await;
     }
 
-    /// Starts the pods that have checkpoints, without the API.
+    /// Starts the pods that have checkpoints, without waiting for the API.
     fn restore_pods(&mut self) {
         let pods = self.context.checkpoints.as_ref().map(|store| store.restore()).unwrap_or_default();
         tracing::info!(pods = pods.len(), "cannot reach any server; starting pods from their checkpoints");
@@ -228,7 +228,7 @@ impl PodWorkers {
         }
     }
 
-    /// Notifies the pod that owns a container that has exited. An empty ID notifies all pods.
+    /// Notifies the worker whose pod owns the exited container with this ID. An empty ID notifies all workers.
     fn notify_worker(&mut self, id: &str) {
         if id.is_empty() {
             self.handles.values().for_each(|h| h.notify.notify_one());
@@ -289,8 +289,8 @@ impl PodWorkers {
         self.start_static_pods();
     }
 
-    /// Starts the static pods. A changed manifest counts as a new pod with the same name. It waits until the old pod is
-    /// gone, because both may use the same host ports.
+    /// Starts the static pods. A changed manifest counts as a new pod with the same name. The new pod waits until the
+    /// old one is gone, because both may use the same host ports.
     fn start_static_pods(&mut self) {
         for pod in self.static_pods.clone() {
             let new = &pod.metadata;
@@ -373,7 +373,7 @@ impl PodWorkers {
 
     /// Notifies the pods whose containers changed without an event, and cleans up after deleted pods.
     async fn relist(&mut self) -> Result<()> {
-        // Read this before listing: every creation that has ended by now has its sandbox in the list.
+        // Read this before listing, so that every sandbox whose creation has ended by now is in the list.
         let oldest_creation = self.context.sandbox_creations.oldest();
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         self.clean_up_network(&sandboxes, oldest_creation).await;
@@ -393,7 +393,7 @@ impl PodWorkers {
             current_states.insert(id, state);
         }
         self.last_states = current_states;
-        // Until the informer has synced, any pod might still exist in the API.
+        // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {
             let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pods_with_files());
             let orphaned = orphaned.chain(self.context.resources.pods()).chain(self.orphans.pending());
@@ -441,9 +441,9 @@ async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
     }
 }
 
-/// Notifies a pod once CRI reports that a container has exited. CRI updates its state shortly after the exit event and
-/// sends no event itself, so this polls with growing delays. If all attempts are too early, the relist finds the
-/// change.
+/// Notifies a pod's worker once CRI reports that a container or sandbox has exited. The runtime updates its CRI state
+/// shortly after the exit event, without a further event, so this polls with growing delays. If the state is still
+/// unchanged after the last attempt, a later relist finds the change.
 async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<Notify>) {
     let (mut delay, mut is_sandbox) = (Duration::from_millis(5), false);
     for _ in 0..9 {

@@ -5,11 +5,11 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The interval between the first two events. It doubles each time.
 const MIN_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
-/// The longest interval. After a pod's first 25 events, the recorder allows it only one event in this interval, so
-/// backing off this far leaves room for the events about the pod's start.
+/// The longest interval. After a pod's first 25 events, the event recorder's rate limit allows the pod only one event
+/// per interval of this length. Backing off this far leaves room for the events that are recorded when the pod starts.
 const MAX_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
 
-/// The last reported failure of a pod's volumes.
+/// The volume failure that was last reported for a pod.
 pub(super) struct MountFailure {
     message: String,
     /// The time at which the same failure is reported again.
@@ -18,8 +18,8 @@ pub(super) struct MountFailure {
 }
 
 impl MountFailure {
-    /// Returns the failure to report after an attempt that failed at `now`, or None if it is too early. Attempts are
-    /// more frequent than events, so that a pod starts soon after its volumes become available.
+    /// Returns the failure to report after an attempt that failed at `now`, or None if it is too early to report it
+    /// again. Attempts are more frequent than events, so that a pod starts soon after its volumes become available.
     pub(super) fn next(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
         let interval = match last.filter(|l| l.message == message) {
             Some(last) if now < last.next_report => return None,
@@ -35,7 +35,7 @@ impl PodWorker {
     pub(super) fn report_volume_failure(&mut self, reason: &str, message: &str) {
         let now = self.context.clock.now();
         if let Some(failure) = MountFailure::next(self.mount_failure.as_ref(), message, now) {
-            // Volumes belong to the pod, not to a container.
+            // The event is about the pod rather than a container, because volumes belong to the pod.
             self.context.events.warn(&self.involved_object, reason, message.to_owned());
             self.mount_failure = Some(failure);
         }

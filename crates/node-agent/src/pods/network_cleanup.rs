@@ -2,8 +2,8 @@
 //! network namespaces.
 //!
 //! The runtime normally removes them along with the sandbox. They leak if the runtime was killed while creating the
-//! sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time, so every
-//! relist compares them with the runtime's sandboxes.
+//! sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time, so they are
+//! checked at every relist (the periodic listing of the runtime's sandboxes and containers).
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -19,11 +19,11 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a resource must be without a sandbox before it is removed. The runtime may still be creating a sandbox that
-/// was requested by another program, or by the agent before it restarted.
+/// How long a resource must be without a sandbox before it is removed. The delay is needed because the runtime may
+/// still be creating a sandbox that was requested by another program, or by the agent before it restarted.
 const MIN_AGE: Duration = Duration::from_secs(10);
 
-/// A resource that belongs to a sandbox.
+/// A network resource that belongs to a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SandboxResource {
     /// An IP address and its network interface, identified by the owner that the CNI plugin recorded. The owner is
@@ -41,7 +41,7 @@ struct LeakCandidate {
     unused_since: Option<Instant>,
 }
 
-/// Finds and removes stale resources.
+/// Finds and removes leaked network resources.
 #[derive(Debug, Default)]
 pub(super) struct NetworkCleanup {
     candidates: BTreeMap<SandboxResource, LeakCandidate>,
@@ -50,8 +50,8 @@ pub(super) struct NetworkCleanup {
 }
 
 impl NetworkCleanup {
-    /// Removes the resources that have belonged to none of the runtime's sandboxes for [`MIN_AGE`]. `oldest_creation`
-    /// is the start time of the oldest sandbox creation that was still in progress when the sandboxes were listed.
+    /// Removes the resources that have had no sandbox for at least [`MIN_AGE`]. `oldest_creation` is the start time of
+    /// the oldest sandbox creation that was still in progress when the sandboxes were listed.
     ///
     /// # Errors
     /// When the addresses cannot be listed, or a resource cannot be removed. The next check tries again.
@@ -108,7 +108,7 @@ impl NetworkCleanup {
         names
     }
 
-    /// Records the resources that have no sandbox, and returns those that are stale.
+    /// Records the resources that have no sandbox, and returns those that have been unused for at least `MIN_AGE`.
     fn update_candidates(
         &mut self,
         unowned: BTreeSet<SandboxResource>,
@@ -182,7 +182,8 @@ mod tests {
 
     const POD_CIDR: &str = "10.42.9.0/24";
 
-    /// A node with one sandbox, `s1`, and the address of the node's own network check.
+    /// A node with one sandbox, `s1`. A second address, owned by `check`, is the one that the node uses for its own
+    /// network check.
     struct TestNode {
         cleanup: NetworkCleanup,
         runtime: FakeRuntime,
@@ -259,7 +260,8 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    /// The runtime was killed before it recorded the sandbox. The CNI plugin may finish even later.
+    /// Simulates a runtime that was killed before it recorded the sandbox. The CNI plugin may finish even later than
+    /// that.
     #[tokio::test(start_paused = true)]
     async fn the_network_of_an_incomplete_sandbox_is_removed() {
         let mut node = TestNode::new();
@@ -273,7 +275,8 @@ mod tests {
         assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
     }
 
-    /// For example, containerd ignores CNI errors when it removes a sandbox that was never fully created.
+    /// Such a leak happens, for example, because containerd ignores CNI errors when it removes a sandbox that was never
+    /// fully created.
     #[tokio::test(start_paused = true)]
     async fn network_leaked_by_a_removed_sandbox_is_removed() {
         let mut node = TestNode::new();
@@ -293,7 +296,7 @@ mod tests {
         node.check(4).await.unwrap();
         drop(failed);
         node.check(4).await.unwrap();
-        assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "each may belong to the remaining creation");
+        assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "the ongoing creation may own either one");
         node.add_sandbox("slow");
         drop(slow);
         // Later creations do not delay the removal.
@@ -304,7 +307,7 @@ mod tests {
         assert_eq!(node.remaining(), (list(&["s1", "check", "slow"]), list(&["cni-s1", "cni-slow"])));
     }
 
-    /// The plugin was killed before it had written the owner, or the machine lost power.
+    /// An address has no owner if the CNI plugin was killed before it wrote the owner, or if the machine lost power.
     #[tokio::test(start_paused = true)]
     async fn an_address_without_an_owner_is_released() {
         let mut node = TestNode::new();

@@ -1,4 +1,4 @@
-//! Reads a pod's state from the runtime before every plan.
+//! Reads a pod's state from the runtime. The pod's worker does this each time before it plans its next actions.
 
 use crate::error::Result;
 use crate::runtime::{CONTAINER_NAME, Runtime};
@@ -37,7 +37,7 @@ pub struct Sandbox {
     pub id: String,
     /// True if its process and network are running.
     pub ready: bool,
-    /// The number of earlier sandboxes of the pod.
+    /// The number of sandboxes that the pod had before this one.
     pub attempt: u32,
     /// The pod's addresses. Empty if it uses the node's network.
     pub ips: Vec<String>,
@@ -60,13 +60,13 @@ pub enum RuntimeState {
     Unknown,
 }
 
-/// A container.
+/// One instance of a container, as the runtime reports it.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct ObservedContainer {
     /// The container's runtime ID.
     pub id: String,
-    /// The name in the pod.
+    /// The container's name in the pod's spec.
     pub name: String,
     /// The restart count of this instance.
     pub attempt: u32,
@@ -94,7 +94,7 @@ pub struct ObservedContainer {
     pub user: Option<core::ContainerUser>,
     /// The container paths of the mounts that are recursively read-only.
     pub recursive_read_only: BTreeSet<String>,
-    /// The backoff step with which it was started.
+    /// The step of the crash loop backoff at which it was started.
     #[serde(rename = "step")]
     pub backoff_step: u32,
 }
@@ -115,7 +115,7 @@ impl ObservedPod {
     pub fn previous(&self, name: &str) -> Option<&ObservedContainer> {
         self.containers.iter().filter(|c| c.name == name).nth(1)
     }
-    /// Returns true if this is the latest sandbox.
+    /// Returns true if `sandbox` is the ID of the pod's latest sandbox.
     pub fn is_latest(&self, sandbox: &str) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.id == sandbox)
     }
@@ -138,11 +138,11 @@ fn timestamp_from_nanos(nanos: i64) -> Option<Timestamp> {
     (nanos > 0).then(|| Timestamp::from_nanosecond(i128::from(nanos)).ok()).flatten()
 }
 
-/// Reads the pod's state from the runtime. Unchanged parts are taken from `before`: a ready sandbox keeps its
-/// addresses, and a running container keeps its status.
+/// Reads the pod's state from the runtime. Unchanged parts are taken from the earlier observation `before`: a ready
+/// sandbox keeps its addresses, and a running container keeps its status.
 ///
 /// # Errors
-/// When a runtime call fails. Objects that disappear in the meantime are skipped.
+/// When a runtime call fails. Sandboxes and containers that disappear in the meantime are skipped.
 pub async fn observe(runtime: &dyn Runtime, uid: &str, before: &ObservedPod) -> Result<ObservedPod> {
     let (mut sandboxes, listed) = tokio::try_join!(runtime.sandboxes(Some(uid)), runtime.containers(Some(uid)))?;
     sandboxes.sort_by_key(|s| (s.metadata.as_ref().map_or(0, |m| m.attempt), s.created_at));

@@ -29,7 +29,7 @@ struct Removal {
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The removals that have not succeeded yet.
+/// Tracks the deleted pods whose removal has not succeeded yet.
 #[derive(Default)]
 pub(super) struct OrphanCleanup {
     removals: Arc<Mutex<HashMap<String, Removal>>>,
@@ -62,8 +62,8 @@ impl OrphanCleanup {
         self.remove(context, self.pending());
     }
 
-    /// Returns the UIDs of the pods whose removal has not succeeded yet. A cgroup may be all that is left of such a
-    /// pod.
+    /// Returns the UIDs of the pods whose removal has not succeeded yet. Such a pod may not be found any other way,
+    /// because a cgroup may be all that is left of it.
     pub(super) fn pending(&self) -> Vec<String> {
         self.removals.lock().keys().cloned().collect()
     }
@@ -73,7 +73,8 @@ impl OrphanCleanup {
         self.removals.lock().values_mut().for_each(|removal| removal.next_attempt = now);
     }
 
-    /// Cancels the removal of a pod that has reappeared, as a static pod can. The future waits for any running attempt.
+    /// Cancels the removal of a pod that has reappeared, which can happen with a static pod. The returned future waits
+    /// for any attempt that is in progress.
     pub(super) fn cancel_removal(&self, uid: &str) -> impl Future<Output = ()> + use<> {
         let lock = self.removals.lock().remove(uid).map(|r| r.lock);
         async move {
@@ -83,7 +84,7 @@ impl OrphanCleanup {
         }
     }
 
-    /// Starts an attempt if one is due. Returns its lock, and true for the first attempt.
+    /// Starts an attempt if one is due. Returns the guard to hold during the attempt, and whether it is the first one.
     fn start_attempt(&self, uid: &str) -> Option<(OwnedMutexGuard<()>, bool)> {
         let (mut removals, now) = (self.removals.lock(), Instant::now());
         let is_first = !removals.contains_key(uid);

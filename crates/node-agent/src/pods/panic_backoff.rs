@@ -1,4 +1,4 @@
-//! Logs and counts panics in the tasks of pods, and computes the backoff before a task is restarted.
+//! Logs and counts panics in a pod's tasks, and computes the backoff before a task is restarted.
 
 use crate::events::InvolvedObject;
 use kybern_node_support::supervise::record;
@@ -11,14 +11,14 @@ pub(super) const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest backoff. The backoff is reset if the task ran for longer than this before it panicked.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(300);
 
-/// The panics of one task.
+/// Tracks one task's panics and its restart backoff.
 #[derive(Debug)]
 pub(super) struct PanicBackoff {
     /// The number of panics since the agent started.
     count: u32,
     /// The backoff after the next panic.
     backoff: Duration,
-    /// The time of the task's last start.
+    /// The time when the task last started.
     started_at: Instant,
 }
 

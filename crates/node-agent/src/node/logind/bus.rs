@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-/// The timeout of a method call.
+/// The timeout for a method call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination of a call.
@@ -24,7 +24,7 @@ pub(super) struct BusObject {
     pub(super) path: &'static str,
 }
 
-/// The bus itself.
+/// The destination for calls to the bus itself.
 const BUS: BusObject = BusObject { name: "org.freedesktop.DBus", path: "/org/freedesktop/DBus" };
 
 /// A file descriptor received over the bus. It is closed on drop.
@@ -64,7 +64,7 @@ impl Bus {
         Ok(bus)
     }
 
-    /// Subscribes to signals.
+    /// Subscribes to the signals that match `rule`.
     pub(super) async fn add_match(&mut self, rule: &str) -> io::Result<()> {
         self.call(BUS, "org.freedesktop.DBus", "AddMatch", &[Value::text(rule)]).await.map(drop)
     }
@@ -86,7 +86,7 @@ impl Bus {
         Err(io::Error::other(format!("the system bus refused the connection: {reply}")))
     }
 
-    /// Calls a method. Returns the reply with its first file descriptor.
+    /// Calls a method. Returns the reply and the first file descriptor attached to it, if any.
     pub(super) async fn call(
         &mut self,
         object: BusObject,

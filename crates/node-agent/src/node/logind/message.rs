@@ -19,7 +19,7 @@ pub(super) const DESTINATION: u8 = 6;
 const SIGNATURE: u8 = 8;
 pub(super) const UNIX_FDS: u8 = 9;
 
-/// The length of the header before its fields.
+/// The length of the fixed part of the header, which precedes the header fields.
 const FIXED_HEADER_LEN: usize = 16;
 /// The maximum size of a message. The protocol allows 128 MiB, but no expected message comes close to 1 MiB.
 const MAX_MESSAGE_LEN: usize = 1 << 20;
@@ -95,11 +95,11 @@ impl Message {
             _ => 0,
         }
     }
-    /// Returns the first value of the body if it is a string.
+    /// Reads the first value in the body as a string. Its type is not checked.
     pub(super) fn first_text(&self) -> Option<String> {
         Reader { bytes: &self.body, offset: 0 }.text().ok()
     }
-    /// Returns the first value of the body if it is a number or boolean.
+    /// Reads the first value in the body as a number, which is also how a boolean is encoded. Its type is not checked.
     pub(super) fn first_number(&self) -> Option<u32> {
         Reader { bytes: &self.body, offset: 0 }.number().ok()
     }
@@ -165,7 +165,7 @@ fn protocol_error(problem: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the system bus sent {problem}"))
 }
 
-/// Decodes values. A bus on the same machine has the same byte order.
+/// Decodes values in native byte order, because the bus runs on the same machine.
 struct Reader<'a> {
     bytes: &'a [u8],
     offset: usize,

@@ -40,7 +40,8 @@ impl PendingShutdown {
     }
 }
 
-/// Waits until logind announces a shutdown.
+/// Takes an inhibitor lock, tells logind to delay a shutdown for up to `delay`, and waits until logind announces a
+/// shutdown.
 ///
 /// # Errors
 /// When logind does not respond, or the connection to the bus is lost. Returns `NotFound` if there is no system bus.
@@ -62,7 +63,7 @@ pub(super) async fn wait_for_shutdown(
     Ok(PendingShutdown { bus, inhibitor_lock: lock })
 }
 
-/// Waits until logind announces a shutdown or, if `shutting_down` is false, its cancellation.
+/// Waits until logind announces that a shutdown has begun or, if `shutting_down` is false, that it was cancelled.
 async fn wait_for_signal(bus: &mut Bus, shutting_down: bool) -> io::Result<()> {
     loop {
         let signal = bus.next_signal().await?;

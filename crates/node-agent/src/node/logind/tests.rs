@@ -1,4 +1,4 @@
-//! Tests with a fake bus, so systemd is not needed.
+//! Tests the logind client against a fake bus, so that systemd is not needed.
 
 use super::message::{INTERFACE, METHOD_RETURN, Message, REPLY_SERIAL, SIGNAL, UNIX_FDS};
 use super::*;
@@ -18,7 +18,7 @@ fn read_line(stream: &mut UnixStream) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Returns the serial number, member and first argument of the next call.
+/// Returns the serial number, method name and first argument of the next call.
 fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, String) {
     loop {
         if let Some((call, length)) = Message::decode(received).unwrap() {
