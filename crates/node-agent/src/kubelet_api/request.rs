@@ -114,7 +114,7 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Translates a URI to a request for [`StreamServices`].
+/// Translates a URI to a request for the handlers in `StreamServices`.
 fn find_target(uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);

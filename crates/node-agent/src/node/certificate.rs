@@ -281,11 +281,13 @@ fn signing_request_object(name: &str, csr: &str, is_serving: bool) -> serde_json
 fn approval_warning(node: &str, request_name: &str, is_serving: bool) -> String {
     if is_serving {
         format!(
-            "the request for the kubelet's serving certificate waits for approval; run `kubectl certificate approve {request_name}`"
+            "the request for the kubelet's serving certificate waits for approval; \
+             run `kubectl certificate approve {request_name}`"
         )
     } else {
         format!(
-            "the certificate request for node {node:?} waits for approval, because the cluster may have another node with this name; run `kubectl certificate approve {request_name}` or set another --node-name"
+            "the certificate request for node {node:?} waits for approval, because the cluster may have another node \
+             with this name; run `kubectl certificate approve {request_name}` or set another --node-name"
         )
     }
 }
