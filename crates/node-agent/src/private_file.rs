@@ -43,13 +43,13 @@ fn replace_with(file: &Path, content: &[u8], sync: fn(&File) -> io::Result<()>) 
     if let Some(dir) = file.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
-    let new = file.with_extension("new");
+    let temporary = file.with_extension("new");
     // A temporary file left over from a crash may have different permissions.
-    remove(&new)?;
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
+    remove(&temporary)?;
+    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     out.write_all(content)?;
     sync(&out)?;
-    std::fs::rename(&new, file)
+    std::fs::rename(&temporary, file)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ type ObjectKey = (&'static str, String, String);
 
 struct WatchedObject {
     informer: Arc<Informer>,
-    users: HashMap<String, Arc<Notify>>,
+    notifiers_by_pod: HashMap<String, Arc<Notify>>,
     cancel: CancellationToken,
 }
 
@@ -101,18 +101,18 @@ impl ReferenceManager {
         }
         self.volumes.lock().retain(|(pod, _), _| pod != uid);
         self.entries.lock().retain(|_, entry| {
-            entry.users.remove(uid);
-            if entry.users.is_empty() {
+            entry.notifiers_by_pod.remove(uid);
+            if entry.notifiers_by_pod.is_empty() {
                 entry.cancel.cancel();
             }
-            !entry.users.is_empty()
+            !entry.notifiers_by_pod.is_empty()
         });
     }
 
     fn watch(&self, key: ObjectKey, uid: &str, notify: &Arc<Notify>) -> Arc<Informer> {
         let mut entries = self.entries.lock();
         let entry = entries.entry(key.clone()).or_insert_with(|| self.start_watch(key));
-        entry.users.insert(uid.to_owned(), notify.clone());
+        entry.notifiers_by_pod.insert(uid.to_owned(), notify.clone());
         entry.informer.clone()
     }
 
@@ -129,11 +129,11 @@ impl ReferenceManager {
             while let Some(Some(_)) = stop.run_until_cancelled(changes.recv()).await {
                 let Some(entries) = entries.upgrade() else { return };
                 if let Some(entry) = entries.lock().get(&key) {
-                    entry.users.values().for_each(|u| u.notify_one());
+                    entry.notifiers_by_pod.values().for_each(|notify| notify.notify_one());
                 }
             }
         });
-        WatchedObject { informer, users: HashMap::new(), cancel }
+        WatchedObject { informer, notifiers_by_pod: HashMap::new(), cancel }
     }
 
     fn object(&self, resource: &'static str, namespace: &str, name: &str) -> Option<Object> {
@@ -245,28 +245,28 @@ pub async fn wait_for_sync(informers: Vec<Arc<Informer>>) {
 fn referenced_names(pod: &Pod) -> BTreeSet<(&'static str, String)> {
     let mut found = BTreeSet::new();
     let Some(spec) = &pod.spec else { return found };
-    let mut config_map = |name: &str| found.extend([("configmaps", name.to_owned())]);
+    let mut add_config_map = |name: &str| found.extend([("configmaps", name.to_owned())]);
     let ephemeral: Vec<Container> = spec::ephemeral(spec).collect();
     let containers = || spec::declared(spec).map(|(c, _)| c).chain(&ephemeral);
     for c in containers() {
-        c.env_from.iter().flatten().filter_map(|f| f.config_map_ref.as_ref()).for_each(|r| config_map(&r.name));
+        c.env_from.iter().flatten().filter_map(|f| f.config_map_ref.as_ref()).for_each(|r| add_config_map(&r.name));
         let sources = c.env.iter().flatten().filter_map(|e| e.value_from.as_ref());
-        sources.filter_map(|s| s.config_map_key_ref.as_ref()).for_each(|r| config_map(&r.name));
+        sources.filter_map(|s| s.config_map_key_ref.as_ref()).for_each(|r| add_config_map(&r.name));
     }
     let volumes = || spec.volumes.iter().flatten();
     let projected = |v: &'_ Volume| v.projected.clone().into_iter().flat_map(|p| p.sources.unwrap_or_default());
-    volumes().filter_map(|v| v.config_map.as_ref()).for_each(|m| config_map(&m.name));
-    volumes().flat_map(projected).filter_map(|s| s.config_map).for_each(|m| config_map(&m.name));
+    volumes().filter_map(|v| v.config_map.as_ref()).for_each(|m| add_config_map(&m.name));
+    volumes().flat_map(projected).filter_map(|s| s.config_map).for_each(|m| add_config_map(&m.name));
 
-    let mut secret = |name: &str| found.extend([("secrets", name.to_owned())]);
+    let mut add_secret = |name: &str| found.extend([("secrets", name.to_owned())]);
     for c in containers() {
-        c.env_from.iter().flatten().filter_map(|f| f.secret_ref.as_ref()).for_each(|r| secret(&r.name));
+        c.env_from.iter().flatten().filter_map(|f| f.secret_ref.as_ref()).for_each(|r| add_secret(&r.name));
         let sources = c.env.iter().flatten().filter_map(|e| e.value_from.as_ref());
-        sources.filter_map(|s| s.secret_key_ref.as_ref()).for_each(|r| secret(&r.name));
+        sources.filter_map(|s| s.secret_key_ref.as_ref()).for_each(|r| add_secret(&r.name));
     }
-    volumes().filter_map(|v| v.secret.as_ref()?.secret_name.as_deref()).for_each(&mut secret);
-    volumes().flat_map(projected).filter_map(|s| s.secret).for_each(|s| secret(&s.name));
-    spec.image_pull_secrets.iter().flatten().for_each(|s| secret(&s.name));
+    volumes().filter_map(|v| v.secret.as_ref()?.secret_name.as_deref()).for_each(&mut add_secret);
+    volumes().flat_map(projected).filter_map(|s| s.secret).for_each(|s| add_secret(&s.name));
+    spec.image_pull_secrets.iter().flatten().for_each(|s| add_secret(&s.name));
     found
 }
 

@@ -176,9 +176,9 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
             let running: Vec<(&str, &str)> = running.map(|c| (c.name.as_str(), c.id.as_str())).collect();
             resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut out);
         }
-        (None, Some(dead)) => {
-            out.actions.push(Action::StopSandbox(dead.id.clone()));
-            out.actions.push(Action::CreateSandbox(dead.attempt + 1));
+        (None, Some(dead_sandbox)) => {
+            out.actions.push(Action::StopSandbox(dead_sandbox.id.clone()));
+            out.actions.push(Action::CreateSandbox(dead_sandbox.attempt + 1));
         }
         (None, None) => out.actions.push(Action::CreateSandbox(0)),
     }
@@ -200,32 +200,32 @@ pub(super) fn should_restart(
     pod: &Pod,
     observed: &ObservedPod,
     c: &core::Container,
-    role: ContainerType,
+    container_type: ContainerType,
     instance: &ObservedContainer,
     code: i32,
 ) -> bool {
-    matches!(role, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(c)
-        || spec::is_restartable(pod, c, role, code)
-        || role != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, instance)
+    matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(c)
+        || spec::is_restartable(pod, c, container_type, code)
+        || container_type != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, instance)
 }
 
 /// Returns the final instance of a container and its exit code. None if the container has not exited or will restart.
 fn final_instance<'a>(
     input: &PlanInput<'a>,
     c: &core::Container,
-    role: ContainerType,
+    container_type: ContainerType,
 ) -> Option<(&'a ObservedContainer, i32)> {
     let latest = input.observed.latest(&c.name)?;
     let code = exit_code(latest)?;
-    (!should_restart(input.pod, input.observed, c, role, latest, code)).then_some((latest, code))
+    (!should_restart(input.pod, input.observed, c, container_type, latest, code)).then_some((latest, code))
 }
 
 /// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
 fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
-    let started = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
-    let mut init = spec::declared(spec).filter(|(_, role)| *role == ContainerType::Init);
-    let init_failed =
-        !started && init.any(|(c, role)| final_instance(input, c, role).is_some_and(|(_, code)| code != 0));
+    let has_main_container_instance = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
+    let mut init = spec::declared(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
+    let init_failed = !has_main_container_instance
+        && init.any(|(c, container_type)| final_instance(input, c, container_type).is_some_and(|(_, code)| code != 0));
     init_failed
         || (!spec.containers.is_empty()
             && spec.containers.iter().all(|c| final_instance(input, c, ContainerType::Main).is_some()))
@@ -249,15 +249,17 @@ pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Opti
 fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
     let mut out = PodActions::default();
     let sidecars = spec::sidecars(spec);
-    let position = |c: &ObservedContainer| sidecars.iter().position(|n| *n == c.name);
+    let sidecar_index = |c: &ObservedContainer| sidecars.iter().position(|n| *n == c.name);
     let is_ephemeral = |c: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == c.name);
     let running: Vec<&ObservedContainer> = input.observed.running().collect();
     for c in running.iter().filter(|c| !input.flags.stopping.contains(&c.id)) {
-        let after = match position(c) {
+        let after = match sidecar_index(c) {
             None => Vec::new(),
             Some(index) => {
-                let stop_first = running.iter().filter(|o| !is_ephemeral(o) && position(o).is_none_or(|p| p > index));
-                stop_first.map(|o| o.id.clone()).collect()
+                let stop_first = running
+                    .iter()
+                    .filter(|other| !is_ephemeral(other) && sidecar_index(other).is_none_or(|p| p > index));
+                stop_first.map(|other| other.id.clone()).collect()
             }
         };
         let message = format!("Stopping container {}", c.name);
@@ -285,9 +287,9 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
 
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
 fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
-    let in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
+    let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
     // Exited init containers may already have been removed. If a main container exists, they must have finished.
-    let initialized = spec.containers.iter().any(|c| in_sandbox(&c.name).is_some());
+    let initialized = spec.containers.iter().any(|c| latest_in_sandbox(&c.name).is_some());
     // A main container that had finished before the sandbox was lost must not run again. Its old sandbox is kept as the
     // record that it finished.
     let finished_instance =
@@ -300,15 +302,16 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, o
     for c in spec::ephemeral(spec).filter(|c| input.observed.latest(&c.name).is_none()) {
         out.actions.push(Action::Start { name: c.name, attempt: 0, step: 0 });
     }
-    for (c, role) in spec::declared(spec) {
-        let latest = in_sandbox(&c.name).or_else(|| finished_instance(c).filter(|_| role == ContainerType::Main));
-        let can_continue = match role {
+    for (c, container_type) in spec::declared(spec) {
+        let latest = latest_in_sandbox(&c.name)
+            .or_else(|| finished_instance(c).filter(|_| container_type == ContainerType::Main));
+        let can_continue = match container_type {
             ContainerType::Sidecar => initialized || latest.is_some_and(|l| input.flags.started.contains(&l.id)),
             ContainerType::Init => initialized || latest.is_some_and(|l| exit_code(l) == Some(0)),
             ContainerType::Main | ContainerType::Ephemeral => !waits_for_post_start(input, c, latest),
         };
-        if role != ContainerType::Init || !can_continue {
-            plan_container(input, spec, c, role, latest, out);
+        if container_type != ContainerType::Init || !can_continue {
+            plan_container(input, spec, c, container_type, latest, out);
         }
         if !can_continue {
             return;
@@ -327,7 +330,7 @@ fn plan_container(
     input: &PlanInput<'_>,
     spec: &core::PodSpec,
     c: &core::Container,
-    role: ContainerType,
+    container_type: ContainerType,
     instance: Option<&ObservedContainer>,
     out: &mut PodActions,
 ) {
@@ -357,11 +360,15 @@ fn plan_container(
             out.actions.push(Action::Remove(latest.id.clone()));
             plan_restart(input, c, latest, out);
         }
-        RuntimeState::Unknown if should_restart(input.pod, input.observed, c, role, latest, UNKNOWN_EXIT_CODE) => {
+        RuntimeState::Unknown
+            if should_restart(input.pod, input.observed, c, container_type, latest, UNKNOWN_EXIT_CODE) =>
+        {
             out.actions.push(Action::Remove(latest.id.clone()));
             plan_restart(input, c, latest, out);
         }
-        RuntimeState::Exited if should_restart(input.pod, input.observed, c, role, latest, latest.exit_code) => {
+        RuntimeState::Exited
+            if should_restart(input.pod, input.observed, c, container_type, latest, latest.exit_code) =>
+        {
             plan_restart(input, c, latest, out)
         }
         RuntimeState::Exited | RuntimeState::Unknown => {}
@@ -491,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_doubles_to_five_minutes() {
+    fn backoff_doubles_up_to_five_minutes() {
         let seconds: Vec<i64> = (0..8).map(|s| backoff(s).as_secs()).collect();
         assert_eq!(seconds, [0, 10, 20, 40, 80, 160, 300, 300]);
     }

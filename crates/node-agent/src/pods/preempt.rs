@@ -65,8 +65,8 @@ fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResou
     while !missing.is_empty() {
         let key = |(_, r): &OtherPod<'_>| (distance(&missing, r), r.request("memory"), r.request("cpu"));
         let best = (0..pods.len()).min_by(|a, b| {
-            let ((x, xm, xc), (y, ym, yc)) = (key(&pods[*a]), key(&pods[*b]));
-            x.total_cmp(&y).then(xm.cmp(&ym)).then(xc.cmp(&yc))
+            let ((a_distance, a_memory, a_cpu), (b_distance, b_memory, b_cpu)) = (key(&pods[*a]), key(&pods[*b]));
+            a_distance.total_cmp(&b_distance).then(a_memory.cmp(&b_memory)).then(a_cpu.cmp(&b_cpu))
         })?;
         let chosen = pods.swap_remove(best);
         missing = subtract_requests(&missing, &[chosen]);
@@ -79,10 +79,10 @@ fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResou
 /// fraction that would still be missing.
 fn distance(missing: &MissingResources, pod: &PodRequests) -> f64 {
     let share = |(resource, amount): &(String, i64)| {
-        let rest = amount.saturating_sub(pod.request(resource)).max(0);
+        let still_missing = amount.saturating_sub(pod.request(resource)).max(0);
         // The shares are only compared with each other, so rounding does not matter.
         #[expect(clippy::cast_precision_loss, reason = "the precision of a float is enough for a share")]
-        let share = rest as f64 / *amount as f64;
+        let share = still_missing as f64 / *amount as f64;
         share * share
     };
     missing.iter().map(share).sum()

@@ -35,11 +35,11 @@ pub struct ProbeWorker {
     pub started_at: Instant,
 }
 
-fn duration_or(value: Option<i32>, default: u64) -> Duration {
+fn positive_seconds_or(value: Option<i32>, default: u64) -> Duration {
     Duration::from_secs(value.and_then(|v| u64::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default))
 }
 
-fn threshold(value: Option<i32>, default: u32) -> u32 {
+fn threshold_or(value: Option<i32>, default: u32) -> u32 {
     value.and_then(|v| u32::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default)
 }
 
@@ -71,7 +71,7 @@ impl ProbeWorker {
             return;
         }
         let c = &self.target.container;
-        self.set_flag(|flags, id| flags.post_start_running.remove(&id));
+        self.update_flags(|flags, id| flags.post_start_running.remove(&id));
         // A container that has already started skips its startup probe when the agent restarts.
         if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
             && !self.wait_for_startup(startup).await
@@ -79,7 +79,7 @@ impl ProbeWorker {
             let message = format!("Container {} failed startup probe, will be restarted", c.name);
             return self.mark_unhealthy(message, startup.termination_grace_period_seconds);
         }
-        self.set_flag(|flags, id| flags.started.insert(id));
+        self.update_flags(|flags, id| flags.started.insert(id));
         tokio::join!(
             self.run_readiness_probe(c.readiness_probe.as_ref()),
             self.run_liveness_probe(c.liveness_probe.as_ref())
@@ -105,18 +105,18 @@ impl ProbeWorker {
         !is_failure
     }
 
-    fn set_flag(&self, change: impl FnOnce(&mut ContainerFlags, String) -> bool) {
+    fn update_flags(&self, change: impl FnOnce(&mut ContainerFlags, String) -> bool) {
         if change(&mut self.flags.lock(), self.target.id.clone()) {
             self.notify.notify_one();
         }
     }
     /// Marks the container to be stopped, with the probe's grace period or the pod's.
     fn mark_unhealthy(&self, message: String, grace: Option<i64>) {
-        self.set_flag(|flags, id| flags.unhealthy.insert(id, Unhealthy { message, grace }).is_none());
+        self.update_flags(|flags, id| flags.unhealthy.insert(id, Unhealthy { message, grace }).is_none());
     }
 
-    fn has_flag(&self, set: impl FnOnce(&ContainerFlags) -> &BTreeSet<String>) -> bool {
-        set(&self.flags.lock()).contains(&self.target.id)
+    fn has_flag(&self, select_flag: impl FnOnce(&ContainerFlags) -> &BTreeSet<String>) -> bool {
+        select_flag(&self.flags.lock()).contains(&self.target.id)
     }
 
     fn is_stopping(&self) -> bool {
@@ -125,15 +125,15 @@ impl ProbeWorker {
 
     /// Runs a probe once.
     async fn run_probe(&self, probe: &Probe) -> Result<(), HandlerError> {
-        let timeout = duration_or(probe.timeout_seconds, 1);
-        if let Some(a) = &probe.exec {
-            handlers::exec(&*self.runtime, &self.target, a, timeout).await
-        } else if let Some(a) = &probe.http_get {
-            http_action::get(&self.target, a, timeout).await
-        } else if let Some(a) = &probe.tcp_socket {
-            handlers::tcp(&self.target, a, timeout).await
-        } else if let Some(a) = &probe.grpc {
-            handlers::grpc(&self.target, a, timeout).await
+        let timeout = positive_seconds_or(probe.timeout_seconds, 1);
+        if let Some(action) = &probe.exec {
+            handlers::exec(&*self.runtime, &self.target, action, timeout).await
+        } else if let Some(action) = &probe.http_get {
+            http_action::get(&self.target, action, timeout).await
+        } else if let Some(action) = &probe.tcp_socket {
+            handlers::tcp(&self.target, action, timeout).await
+        } else if let Some(action) = &probe.grpc {
+            handlers::grpc(&self.target, action, timeout).await
         } else {
             Ok(())
         }
@@ -142,26 +142,26 @@ impl ProbeWorker {
     /// Runs a probe periodically until `is_done` returns true. `is_done` receives the numbers of consecutive successes
     /// and failures. While a container is being stopped, only its readiness probe continues, because it may still serve
     /// requests.
-    async fn repeat_probe(&self, kind: &str, probe: &Probe, mut is_done: impl FnMut(u32, u32) -> bool) {
+    async fn repeat_probe(&self, probe_type: &str, probe: &Probe, mut is_done: impl FnMut(u32, u32) -> bool) {
         let delay = Duration::from_secs(probe.initial_delay_seconds.map_or(0, |s| s.max(0).unsigned_abs().into()));
         tokio::time::sleep_until(self.started_at + delay).await;
-        let mut ticks = tokio::time::interval(duration_or(probe.period_seconds, 10));
+        let mut ticks = tokio::time::interval(positive_seconds_or(probe.period_seconds, 10));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut successes, mut failures) = (0u32, 0u32);
         loop {
             ticks.tick().await;
-            if kind != "Readiness" && self.is_stopping() {
+            if probe_type != "Readiness" && self.is_stopping() {
                 return;
             }
             match self.run_probe(probe).await {
                 Ok(()) => (successes, failures) = (successes.saturating_add(1), 0),
                 Err(HandlerError::Failed(error)) => {
                     (successes, failures) = (0, failures.saturating_add(1));
-                    self.events.warn(&self.involved_object, "Unhealthy", format!("{kind} probe failed: {error}"));
+                    self.events.warn(&self.involved_object, "Unhealthy", format!("{probe_type} probe failed: {error}"));
                 }
                 // There is no result, so the previous one stays.
                 Err(e) => {
-                    let message = format!("{kind} probe errored and resulted in unknown state: {e}");
+                    let message = format!("{probe_type} probe errored and resulted in unknown state: {e}");
                     self.events.warn(&self.involved_object, "Unhealthy", message);
                     continue;
                 }
@@ -173,7 +173,7 @@ impl ProbeWorker {
     }
 
     async fn wait_for_startup(&self, probe: &Probe) -> bool {
-        let failure_threshold = threshold(probe.failure_threshold, 3);
+        let failure_threshold = threshold_or(probe.failure_threshold, 3);
         let mut passed = false;
         self.repeat_probe("Startup", probe, |successes, failures| {
             passed = successes > 0;
@@ -184,17 +184,17 @@ impl ProbeWorker {
     }
 
     async fn run_readiness_probe(&self, probe: Option<&Probe>) {
-        let Some(probe) = probe else { return self.set_flag(|flags, id| flags.ready.insert(id)) };
+        let Some(probe) = probe else { return self.update_flags(|flags, id| flags.ready.insert(id)) };
         let (success_threshold, failure_threshold) =
-            (threshold(probe.success_threshold, 1), threshold(probe.failure_threshold, 3));
+            (threshold_or(probe.success_threshold, 1), threshold_or(probe.failure_threshold, 3));
         let mut ready = self.has_flag(|flags| &flags.ready);
         self.repeat_probe("Readiness", probe, |successes, failures| {
             if !ready && successes >= success_threshold {
                 ready = true;
-                self.set_flag(|flags, id| flags.ready.insert(id));
+                self.update_flags(|flags, id| flags.ready.insert(id));
             } else if ready && failures >= failure_threshold {
                 ready = false;
-                self.set_flag(|flags, id| flags.ready.remove(&id));
+                self.update_flags(|flags, id| flags.ready.remove(&id));
             }
             false
         })
@@ -203,7 +203,7 @@ impl ProbeWorker {
 
     async fn run_liveness_probe(&self, probe: Option<&Probe>) {
         let Some(probe) = probe else { return };
-        let failure_threshold = threshold(probe.failure_threshold, 3);
+        let failure_threshold = threshold_or(probe.failure_threshold, 3);
         self.repeat_probe("Liveness", probe, |_, failures| failures >= failure_threshold).await;
         let message = format!("Container {} failed liveness probe, will be restarted", self.target.container.name);
         self.mark_unhealthy(message, probe.termination_grace_period_seconds);

@@ -81,7 +81,7 @@ fn container_resources(c: &Container) -> ResourceRequirements {
 }
 
 /// Returns true if a resource differs. The values are compared, so `1` equals `1000m`.
-fn is_resized(a: &ResourceRequirements, b: &ResourceRequirements, name: &str) -> bool {
+fn resource_differs(a: &ResourceRequirements, b: &ResourceRequirements, name: &str) -> bool {
     let amount = |list: &Option<BTreeMap<String, ApiQuantity>>| {
         list.as_ref().and_then(|l| l.get(name)).and_then(|q| q.0.parse::<Quantity>().ok())
     };
@@ -89,8 +89,8 @@ fn is_resized(a: &ResourceRequirements, b: &ResourceRequirements, name: &str) ->
 }
 
 /// Returns true if CPU or memory differ.
-fn is_any_resized(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
-    RESIZABLE.iter().any(|name| is_resized(a, b, name))
+fn cpu_or_memory_differs(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
+    RESIZABLE.iter().any(|name| resource_differs(a, b, name))
 }
 
 /// Returns a container's resources as they are applied. A container without a CPU or memory limit inherits the
@@ -109,7 +109,7 @@ pub fn with_inherited_limits(
 }
 
 /// Returns the containers that can be resized: all but ephemeral ones.
-fn resizable(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+fn resizable_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec::declared(spec).map(|(c, _)| c)
 }
 
@@ -122,7 +122,7 @@ pub fn allocate_resources(
 ) -> Option<PendingResize> {
     let spec = pod.spec.as_ref()?;
     let desired: BTreeMap<String, ResourceRequirements> =
-        resizable(spec).map(|c| (c.name.clone(), container_resources(c))).collect();
+        resizable_containers(spec).map(|c| (c.name.clone(), container_resources(c))).collect();
     let pod_level = spec.resources.clone().unwrap_or_default();
     if state.pod_allocated.is_none() {
         // The pod is new, or an older version of the agent allocated its resources. That version did not apply
@@ -133,7 +133,7 @@ pub fn allocate_resources(
         state.pod_allocated = Some(pod_level.clone());
     }
     let changed = |old: Option<&ResourceRequirements>, new: &ResourceRequirements| {
-        old.is_some_and(|old| is_any_resized(old, new))
+        old.is_some_and(|old| cpu_or_memory_differs(old, new))
     };
     if !changed(state.pod_allocated.as_ref(), &pod_level)
         && !desired.iter().any(|(name, r)| changed(state.allocated.get(name), r))
@@ -197,9 +197,9 @@ fn needs_restart(c: &Container, changed: &[&str]) -> bool {
 }
 
 /// Returns true if the pod's cgroup does not have the allocated pod-level resources yet.
-fn is_pod_outdated(state: &PodResourceState) -> bool {
+fn is_pod_cgroup_outdated(state: &PodResourceState) -> bool {
     let states = state.pod_applied.as_ref().zip(state.pod_allocated.as_ref());
-    states.is_some_and(|(applied, allocated)| is_any_resized(applied, allocated))
+    states.is_some_and(|(applied, allocated)| cpu_or_memory_differs(applied, allocated))
 }
 
 /// Returns true if a running container, or its pod, does not have the allocated resources yet.
@@ -207,14 +207,14 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     let pod_level = state.pod_allocated.clone().unwrap_or_default();
     state.applied.iter().filter(|(name, _)| is_running(name)).any(|(name, applied)| {
         let desired = state.allocated.get(name).map(|container| with_inherited_limits(container, &pod_level));
-        is_pod_outdated(state) || desired.is_some_and(|desired| is_any_resized(applied, &desired))
+        is_pod_cgroup_outdated(state) || desired.is_some_and(|desired| cpu_or_memory_differs(applied, &desired))
     })
 }
 
-/// Returns a pod's total `requests` or `limits`, as selected by `list`. None if there are none.
-pub fn total(pod: &Pod, list: &str) -> Option<BTreeMap<String, ApiQuantity>> {
+/// Returns a pod's total `requests` or `limits`, as selected by `field`. None if there are none.
+pub fn total(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
-    let amounts = quota::pod::pod_resources(&spec, list).into_iter().filter(|(_, amount)| !amount.is_zero());
+    let amounts = quota::pod::pod_resources(&spec, field).into_iter().filter(|(_, amount)| !amount.is_zero());
     let total: BTreeMap<String, ApiQuantity> =
         amounts.map(|(name, amount)| (name.to_string(), ApiQuantity(amount.to_string()))).collect();
     (!total.is_empty()).then_some(total)
@@ -237,7 +237,7 @@ pub fn applied_resources(
         with_allocated_resources(pod, &applied)
     });
     let pod = before_resize.as_ref().unwrap_or(pod);
-    let cgroup = resources::pod_limits(pod, &[]);
+    let cgroup_limits = resources::pod_limits(pod, &[]);
     let list = |list: &str, (cpu, memory): (bool, bool)| {
         let mut amounts = total(pod, list).unwrap_or_default();
         amounts.retain(|name, _| match name.as_str() {
@@ -248,7 +248,7 @@ pub fn applied_resources(
         (!amounts.is_empty()).then_some(amounts)
     };
     let applied = ResourceRequirements {
-        limits: list("limits", (cgroup.quota.is_some(), cgroup.memory.is_some())),
+        limits: list("limits", (cgroup_limits.quota.is_some(), cgroup_limits.memory.is_some())),
         requests: list("requests", (true, true)),
         claims: None,
     };
@@ -260,11 +260,11 @@ pub fn applied_resources(
 pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)], grace: i64, out: &mut PodActions) {
     let Some(spec) = &pod.spec else { return };
     let pod_level = spec.resources.clone().unwrap_or_default();
-    for c in resizable(spec) {
+    for c in resizable_containers(spec) {
         let Some((_, id)) = running.iter().find(|(name, _)| *name == c.name) else { continue };
         let Some(applied) = state.applied.get(&c.name) else { continue };
         let desired = with_inherited_limits(&container_resources(c), &pod_level);
-        let changed: Vec<&str> = RESIZABLE.into_iter().filter(|n| is_resized(applied, &desired, n)).collect();
+        let changed: Vec<&str> = RESIZABLE.into_iter().filter(|n| resource_differs(applied, &desired, n)).collect();
         if changed.is_empty() {
             continue;
         }
@@ -276,7 +276,7 @@ pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)
             Action::Resize { id, name }
         });
     }
-    if is_pod_outdated(state) && !running.is_empty() {
+    if is_pod_cgroup_outdated(state) && !running.is_empty() {
         out.actions.push(Action::ResizePod);
     }
 }
@@ -301,7 +301,7 @@ mod tests {
         state
     }
 
-    fn planned(state: &PodResourceState, pod: &Pod) -> Vec<Action> {
+    fn planned_actions(state: &PodResourceState, pod: &Pod) -> Vec<Action> {
         let mut out = PodActions::default();
         plan_resizes(&with_allocated_resources(pod, state), state, &[("a", "a0")], 7, &mut out);
         out.actions
@@ -312,15 +312,15 @@ mod tests {
         let mut state = applied_state("1");
         let same = pod("1000m", json!([]));
         assert_eq!(
-            (allocate_resources(&mut state, &same, || AVAILABLE), planned(&state, &same)),
+            (allocate_resources(&mut state, &same, || AVAILABLE), planned_actions(&state, &same)),
             (None, vec![]),
             "the same amount in another unit"
         );
         let more = pod("1500m", json!([]));
         assert_eq!(allocate_resources(&mut state, &more, || AVAILABLE), None);
-        assert_eq!(planned(&state, &more), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(planned_actions(&state, &more), [Action::Resize { id: "a0".into(), name: "a".into() }]);
         state.applied = state.allocated.clone();
-        assert_eq!(planned(&state, &more), []);
+        assert_eq!(planned_actions(&state, &more), []);
     }
 
     #[test]
@@ -332,7 +332,7 @@ mod tests {
         let infeasible = allocate_resources(&mut state, &pod("3", json!([])), || AVAILABLE).unwrap();
         assert_eq!(infeasible.reason, "Infeasible");
         assert_eq!(infeasible.message, "Node didn't have enough capacity: cpu, requested: 3000, capacity: 2000");
-        assert_eq!((&state, planned(&state, &pod("3", json!([])))), (&before, vec![]));
+        assert_eq!((&state, planned_actions(&state, &pod("3", json!([])))), (&before, vec![]));
     }
 
     #[test]
@@ -351,10 +351,10 @@ mod tests {
         let mut state = applied_state("1");
         let restart = pod("500m", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
         assert_eq!(allocate_resources(&mut state, &restart, || AVAILABLE), None);
-        assert!(matches!(&planned(&state, &restart)[..], [Action::Stop { grace: 7, .. }]));
+        assert!(matches!(&planned_actions(&state, &restart)[..], [Action::Stop { grace: 7, .. }]));
         let other = pod("400m", json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]));
         assert_eq!(allocate_resources(&mut state, &other, || AVAILABLE), None);
-        assert!(matches!(&planned(&state, &other)[..], [Action::Resize { .. }]));
+        assert!(matches!(&planned_actions(&state, &other)[..], [Action::Resize { .. }]));
     }
 
     #[test]
@@ -367,13 +367,13 @@ mod tests {
         let resources = |pod: Pod| pod.spec.unwrap().resources;
         let mut state = PodResourceState::default();
         assert_eq!(allocate_resources(&mut state, &pod("1"), || AVAILABLE), None);
-        assert_eq!(planned(&state, &pod("1")), []);
+        assert_eq!(planned_actions(&state, &pod("1")), []);
         assert_eq!(allocate_resources(&mut state, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
         assert_eq!(resources(with_allocated_resources(&pod("1600m"), &state)), resources(pod("1")));
         assert_eq!(allocate_resources(&mut state, &pod("1500m"), || AVAILABLE), None);
-        assert_eq!(planned(&state, &pod("1500m")), [Action::ResizePod]);
+        assert_eq!(planned_actions(&state, &pod("1500m")), [Action::ResizePod]);
         state.pod_applied = state.pod_allocated.clone();
-        assert_eq!(planned(&state, &pod("1500m")), []);
+        assert_eq!(planned_actions(&state, &pod("1500m")), []);
     }
 
     /// Older versions of the agent saved neither the pod-level resources nor the limits that containers inherit.
@@ -388,9 +388,9 @@ mod tests {
         let state = json!({"allocated": containers, "applied": containers});
         let mut restored: PodResourceState = serde_json::from_value(state).unwrap();
         assert_eq!(allocate_resources(&mut restored, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
-        assert_eq!(planned(&restored, &pod("1600m")), []);
+        assert_eq!(planned_actions(&restored, &pod("1600m")), []);
         assert_eq!(allocate_resources(&mut restored, &pod("1500m"), || AVAILABLE), None);
-        assert_eq!(planned(&restored, &pod("1500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(planned_actions(&restored, &pod("1500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
     }
 
     #[test]
@@ -404,7 +404,7 @@ mod tests {
         state.applied = state.allocated.clone();
         assert_eq!(allocate_resources(&mut state, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
         assert_eq!(allocate_resources(&mut state, &pod("500m"), || AVAILABLE), None);
-        assert_eq!(planned(&state, &pod("500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(planned_actions(&state, &pod("500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
     }
 
     #[test]

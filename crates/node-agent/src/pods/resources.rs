@@ -147,8 +147,9 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     let memory = limit_of("memory").map_or(0, Quantity::value);
     // Pods get no swap. Cgroup v1 limits swap together with memory, so there only containers with a memory limit can be
     // restricted.
-    let has_swap_limit = node.memory_control.swap == SwapControl::Separate;
-    let files = [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", has_swap_limit)];
+    let can_limit_swap_separately = node.memory_control.swap == SwapControl::Separate;
+    let files =
+        [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", can_limit_swap_separately)];
     let supported = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
     pb::LinuxContainerResources {
         cpu_shares: cgroup::cpu_shares(requested),
@@ -212,12 +213,13 @@ mod tests {
 
     #[test]
     fn a_pod_has_limits_only_if_all_its_containers_do() {
-        let half = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
-        let both = pod_limits(&pod(json!([{"name": "a", "resources": half}, {"name": "b", "resources": half}])), &[]);
-        assert_eq!((both.quota, both.memory), (Some(100_000), Some(128 << 20)));
-        let one = pod_limits(&pod(json!([{"name": "a", "resources": half}, {"name": "b"}])), &[]);
-        assert_eq!((one.quota, one.memory), (None, None));
-        assert_eq!(one.shares, Some(512));
+        let half_cpu = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
+        let both_limited =
+            pod_limits(&pod(json!([{"name": "a", "resources": half_cpu}, {"name": "b", "resources": half_cpu}])), &[]);
+        assert_eq!((both_limited.quota, both_limited.memory), (Some(100_000), Some(128 << 20)));
+        let one_limited = pod_limits(&pod(json!([{"name": "a", "resources": half_cpu}, {"name": "b"}])), &[]);
+        assert_eq!((one_limited.quota, one_limited.memory), (None, None));
+        assert_eq!(one_limited.shares, Some(512));
     }
 
     #[test]
@@ -232,22 +234,26 @@ mod tests {
             c
         };
         let (plain, sidecar) = (json!({}), json!({"restartPolicy": "Always"}));
-        let mains = json!([c("a", "1", plain.clone()), c("b", "1", plain.clone())]);
-        assert_eq!(cpu_request(json!({"containers": mains, "overhead": {"cpu": "100m"}})), 2100);
+        let main_containers = json!([c("a", "1", plain.clone()), c("b", "1", plain.clone())]);
+        assert_eq!(cpu_request(json!({"containers": main_containers, "overhead": {"cpu": "100m"}})), 2100);
         let init = json!([c("s", "500m", sidecar), c("i", "2", plain)]);
-        assert_eq!(cpu_request(json!({"containers": mains, "initContainers": init})), 2500);
-        assert_eq!(cpu_request(json!({"containers": mains, "resources": {"requests": {"cpu": "3"}}})), 3000);
+        assert_eq!(cpu_request(json!({"containers": main_containers, "initContainers": init})), 2500);
+        assert_eq!(cpu_request(json!({"containers": main_containers, "resources": {"requests": {"cpu": "3"}}})), 3000);
     }
 
     #[test]
     fn huge_pages_are_limited_to_the_requests() {
-        let two = json!({"requests": {"hugepages-2Mi": "4Mi"}, "limits": {"hugepages-2Mi": "4Mi"}});
-        let both = pod(json!([{"name": "a", "resources": two}, {"name": "b", "resources": two}, {"name": "c"}]));
+        let two_pages = json!({"requests": {"hugepages-2Mi": "4Mi"}, "limits": {"hugepages-2Mi": "4Mi"}});
+        let test_pod =
+            pod(json!([{"name": "a", "resources": two_pages}, {"name": "b", "resources": two_pages}, {"name": "c"}]));
         let sizes = [2 << 20, 1 << 30];
-        assert_eq!(pod_limits(&both, &sizes).huge_pages, [("2MB".to_owned(), 8 << 20), ("1GB".to_owned(), 0)].into());
+        assert_eq!(
+            pod_limits(&test_pod, &sizes).huge_pages,
+            [("2MB".to_owned(), 8 << 20), ("1GB".to_owned(), 0)].into()
+        );
         let node = NodeResources { memory: 1 << 30, huge_page_sizes: &sizes, memory_control: MemoryControl::default() };
-        let limits = |c: usize| {
-            let resources = linux_resources(&both, &both.spec.as_ref().unwrap().containers[c], node);
+        let limits = |index: usize| {
+            let resources = linux_resources(&test_pod, &test_pod.spec.as_ref().unwrap().containers[index], node);
             resources.hugepage_limits.into_iter().map(|l| (l.page_size, l.limit)).collect::<Vec<_>>()
         };
         assert_eq!(limits(0), [("1GB".to_owned(), 0), ("2MB".to_owned(), 4 << 20)]);
@@ -257,9 +263,9 @@ mod tests {
     #[test]
     fn containers_have_oom_groups_and_no_swap() {
         let pod = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi"}}}, {"name": "b"}]));
-        let settings = |c: usize, control: MemoryControl| {
+        let settings = |index: usize, control: MemoryControl| {
             let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };
-            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], node);
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[index], node);
             let unified: BTreeMap<String, String> = resources.unified.into_iter().collect();
             (
                 resources.memory_swap_limit_in_bytes,
@@ -285,8 +291,8 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         assert_eq!(qos_class(&pod), QosClass::Guaranteed);
         let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
-        let limits = |c: usize| {
-            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[c], node);
+        let limits = |index: usize| {
+            let resources = linux_resources(&pod, &pod.spec.as_ref().unwrap().containers[index], node);
             (resources.cpu_quota, resources.memory_limit_in_bytes)
         };
         assert_eq!([limits(0), limits(1)], [(100_000, 2 << 20), (50_000, 1 << 20)]);
@@ -294,8 +300,8 @@ mod tests {
 
     #[test]
     fn oom_scores_follow_requests() {
-        let burst = pod(json!([{"name": "a", "resources": {"requests": {"memory": "1Gi"}}}]));
-        let c = &burst.spec.unwrap().containers[0];
+        let burstable = pod(json!([{"name": "a", "resources": {"requests": {"memory": "1Gi"}}}]));
+        let c = &burstable.spec.unwrap().containers[0];
         assert_eq!(oom_score_adj(c, QosClass::Burstable, 4 << 30), 750);
         assert_eq!(oom_score_adj(c, QosClass::Burstable, 1 << 30), 3);
         assert_eq!(oom_score_adj(c, QosClass::Guaranteed, 1 << 30), -997);

@@ -61,16 +61,16 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
     }
     let (cgroup, limits) = worker.pod_limits(pod);
     context.cgroups.ensure(&cgroup, &limits)?;
-    let (mut sandbox_config, omitted) =
+    let (mut sandbox_config, dns_warnings) =
         config::sandbox_config(&context.config, pod, attempt, &cgroup, context.seccomp)?;
     if let Some(userns) = context.user_namespaces.for_pod(&context.paths, pod)? {
         user_namespaces::apply_to_sandbox(&userns, &mut sandbox_config);
     }
-    for text in omitted {
-        context.events.warn(&worker.involved_object, "DNSConfigForming", text);
+    for warning in dns_warnings {
+        context.events.warn(&worker.involved_object, "DNSConfigForming", warning);
     }
-    let logs = std::path::PathBuf::from(&sandbox_config.log_directory);
-    std::fs::create_dir_all(&logs).map_err(Error::file("create", &logs))?;
+    let log_dir = std::path::PathBuf::from(&sandbox_config.log_directory);
+    std::fs::create_dir_all(&log_dir).map_err(Error::file("create", &log_dir))?;
     worker.acquire_start_permit().await;
     let _creation = context.sandbox_creations.register();
     if worker.is_termination_requested() {
@@ -95,8 +95,11 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
 async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
     let context = &worker.context;
     wait_for_sync(worker.references.unsynced.clone()).await;
-    let (fields, csi, now) = (field_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
-    let result = volumes::set_up(&context.paths, pod, &fields, &context.references, &context.tokens, &csi, now).await;
+    let (downward_api_context, csi, now) =
+        (field_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
+    let result =
+        volumes::set_up(&context.paths, pod, &downward_api_context, &context.references, &context.tokens, &csi, now)
+            .await;
     if let Err(e) = result {
         tracing::debug!(pod = worker.involved_object.name, error = %e, "cannot set up the volumes yet");
     }

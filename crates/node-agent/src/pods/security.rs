@@ -48,13 +48,13 @@ fn int64_value(value: Option<i64>) -> Option<pb::Int64Value> {
     value.map(|value| pb::Int64Value { value })
 }
 
-fn supplemental_groups(pod: Option<&PodSecurityContext>) -> Vec<i64> {
-    let Some(pod) = pod else { return Vec::new() };
-    pod.supplemental_groups.iter().flatten().copied().chain(pod.fs_group).collect()
+fn supplemental_groups(pod_context: Option<&PodSecurityContext>) -> Vec<i64> {
+    let Some(pod_context) = pod_context else { return Vec::new() };
+    pod_context.supplemental_groups.iter().flatten().copied().chain(pod_context.fs_group).collect()
 }
 
-fn supplemental_groups_policy(pod: Option<&PodSecurityContext>) -> i32 {
-    match pod.and_then(|pod| pod.supplemental_groups_policy.as_deref()) {
+fn supplemental_groups_policy(pod_context: Option<&PodSecurityContext>) -> i32 {
+    match pod_context.and_then(|pod_context| pod_context.supplemental_groups_policy.as_deref()) {
         Some("Strict") => pb::SupplementalGroupsPolicy::Strict,
         _ => pb::SupplementalGroupsPolicy::Merge,
     }
@@ -67,7 +67,7 @@ const SECCOMP_PROFILE_DIR: &str = "/var/lib/kubelet/seccomp";
 /// Returns the seccomp profile in the spec. The default is the runtime's profile if the kernel supports seccomp.
 fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::SecurityProfile {
     use pb::security_profile::ProfileType;
-    let (kind, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.clone())) {
+    let (profile_type, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.clone())) {
         Some(("Unconfined", _)) => (ProfileType::Unconfined, String::new()),
         Some(("Localhost", path)) => {
             (ProfileType::Localhost, format!("{SECCOMP_PROFILE_DIR}/{}", path.unwrap_or_default()))
@@ -75,19 +75,19 @@ fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::Sec
         None if !supported => (ProfileType::Unconfined, String::new()),
         _ => (ProfileType::RuntimeDefault, String::new()),
     };
-    pb::SecurityProfile { profile_type: kind.into(), localhost_ref }
+    pb::SecurityProfile { profile_type: profile_type.into(), localhost_ref }
 }
 
 /// Returns the AppArmor profile. None leaves it to the runtime.
 fn apparmor_profile(profile: Option<&AppArmorProfile>) -> Option<pb::SecurityProfile> {
     use pb::security_profile::ProfileType;
     let profile = profile?;
-    let (kind, localhost_ref) = match profile.type_.as_str() {
+    let (profile_type, localhost_ref) = match profile.type_.as_str() {
         "Unconfined" => (ProfileType::Unconfined, String::new()),
         "Localhost" => (ProfileType::Localhost, profile.localhost_profile.clone().unwrap_or_default()),
         _ => (ProfileType::RuntimeDefault, String::new()),
     };
-    Some(pb::SecurityProfile { profile_type: kind.into(), localhost_ref })
+    Some(pb::SecurityProfile { profile_type: profile_type.into(), localhost_ref })
 }
 
 /// Returns true if the kernel supports seccomp.
@@ -95,19 +95,19 @@ pub fn seccomp_supported() -> bool {
     std::fs::read_to_string("/proc/self/status").is_ok_and(|s| s.lines().any(|l| l.starts_with("Seccomp:")))
 }
 
-fn privileged(c: &Container) -> bool {
+fn is_privileged(c: &Container) -> bool {
     c.security_context.as_ref().and_then(|s| s.privileged).unwrap_or(false)
 }
 
 /// Returns the sandbox's security context.
 pub fn sandbox_security_context(spec: &PodSpec, seccomp_supported: bool) -> pb::LinuxSandboxSecurityContext {
-    let pod = spec.security_context.as_ref();
+    let pod_context = spec.security_context.as_ref();
     pb::LinuxSandboxSecurityContext {
         namespace_options: Some(namespace_options(spec)),
-        run_as_user: int64_value(pod.and_then(|p| p.run_as_user)),
-        run_as_group: int64_value(pod.and_then(|p| p.run_as_user.and(p.run_as_group))),
-        supplemental_groups: supplemental_groups(pod),
-        supplemental_groups_policy: supplemental_groups_policy(pod),
+        run_as_user: int64_value(pod_context.and_then(|p| p.run_as_user)),
+        run_as_group: int64_value(pod_context.and_then(|p| p.run_as_user.and(p.run_as_group))),
+        supplemental_groups: supplemental_groups(pod_context),
+        supplemental_groups_policy: supplemental_groups_policy(pod_context),
         privileged: spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(privileged),
         // The pod's profile only applies to its containers. It may be too strict for the sandbox itself.
         seccomp: Some(seccomp_profile(None, seccomp_supported)),
@@ -145,15 +145,15 @@ pub struct SecurityContextParams<'a> {
 pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<pb::LinuxContainerSecurityContext> {
     let (c, image) = (params.container, params.image);
     let spec = params.pod.spec.clone().unwrap_or_default();
-    let pod = spec.security_context.as_ref();
+    let pod_context = spec.security_context.as_ref();
     let context = c.security_context.clone().unwrap_or_default();
-    let user = context.run_as_user.or(pod.and_then(|p| p.run_as_user));
-    let group = context.run_as_group.or(pod.and_then(|p| p.run_as_group));
-    if context.run_as_non_root.or(pod.and_then(|p| p.run_as_non_root)) == Some(true) {
+    let user = context.run_as_user.or(pod_context.and_then(|p| p.run_as_user));
+    let group = context.run_as_group.or(pod_context.and_then(|p| p.run_as_group));
+    if context.run_as_non_root.or(pod_context.and_then(|p| p.run_as_non_root)) == Some(true) {
         check_not_root(params, user)?;
     }
     let image_uid = image.uid.as_ref().map(|u| u.value);
-    let by_name = user.is_none() && image_uid.is_none() && !image.username.is_empty();
+    let uses_image_username = user.is_none() && image_uid.is_none() && !image.username.is_empty();
     let privileged = context.privileged.unwrap_or(false);
     let unmasked = privileged || context.proc_mount.as_deref() == Some("Unmasked");
     let mut namespaces = namespace_options(&spec);
@@ -161,25 +161,26 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         namespaces.pid = pb::NamespaceMode::Target.into();
         namespaces.target_id = target.into();
     }
-    let profile = context.seccomp_profile.as_ref().or(pod.and_then(|p| p.seccomp_profile.as_ref()));
-    let apparmor = context.app_armor_profile.as_ref().or(pod.and_then(|p| p.app_armor_profile.as_ref()));
+    let profile = context.seccomp_profile.as_ref().or(pod_context.and_then(|p| p.seccomp_profile.as_ref()));
+    let apparmor = context.app_armor_profile.as_ref().or(pod_context.and_then(|p| p.app_armor_profile.as_ref()));
     let mut seccomp = seccomp_profile(profile, params.seccomp);
     seccomp.localhost_ref = params.paths.on_machine(Path::new(&seccomp.localhost_ref)).display().to_string();
-    let paths = |list: &[&str]| if unmasked { Vec::new() } else { list.iter().map(|p| (*p).to_owned()).collect() };
+    let unless_unmasked =
+        |list: &[&str]| if unmasked { Vec::new() } else { list.iter().map(|p| (*p).to_owned()).collect() };
     Ok(pb::LinuxContainerSecurityContext {
         capabilities: Some(capabilities(&context)),
         privileged,
         namespace_options: Some(namespaces),
         // CRI requires a user whenever a group is set, so fall back to the image's user, or root.
-        run_as_user: int64_value(user.or(image_uid).or(group.filter(|_| !by_name).map(|_| 0))),
+        run_as_user: int64_value(user.or(image_uid).or(group.filter(|_| !uses_image_username).map(|_| 0))),
         run_as_group: int64_value(group),
-        run_as_username: if by_name { image.username.clone() } else { String::new() },
+        run_as_username: if uses_image_username { image.username.clone() } else { String::new() },
         readonly_rootfs: context.read_only_root_filesystem.unwrap_or(false),
-        supplemental_groups: supplemental_groups(pod),
-        supplemental_groups_policy: supplemental_groups_policy(pod),
+        supplemental_groups: supplemental_groups(pod_context),
+        supplemental_groups_policy: supplemental_groups_policy(pod_context),
         no_new_privs: context.allow_privilege_escalation == Some(false),
-        masked_paths: paths(&MASKED_PATHS),
-        readonly_paths: paths(&READ_ONLY_PATHS),
+        masked_paths: unless_unmasked(&MASKED_PATHS),
+        readonly_paths: unless_unmasked(&READ_ONLY_PATHS),
         // Privileged containers are not restricted.
         seccomp: (!privileged).then_some(seccomp),
         apparmor: apparmor_profile(apparmor),
@@ -218,16 +219,16 @@ mod tests {
     use serde_json::json;
 
     fn build_context(
-        pod: serde_json::Value,
+        pod_context: serde_json::Value,
         container: serde_json::Value,
         image: pb::Image,
     ) -> Result<pb::LinuxContainerSecurityContext> {
-        let spec = json!({"containers": [], "securityContext": pod});
-        let pod =
+        let spec = json!({"containers": [], "securityContext": pod_context});
+        let pod_context =
             serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
         let c = serde_json::from_value(json!({"name": "c", "securityContext": container})).unwrap();
         container_security_context(&SecurityContextParams {
-            pod: &pod.unwrap(),
+            pod: &pod_context.unwrap(),
             container: &c,
             image: &image,
             target: None,
@@ -242,8 +243,8 @@ mod tests {
         for profile in [json!({"type": "Localhost", "localhostProfile": ""}), json!({"type": "Localhost"})] {
             let context = build_context(json!({}), json!({"seccompProfile": profile}), pb::Image::default()).unwrap();
             // The runtime cannot load this profile, so it does not create the container.
-            let kind = context.seccomp.unwrap().profile_type();
-            assert_eq!(kind, pb::security_profile::ProfileType::Localhost);
+            let profile_type = context.seccomp.unwrap().profile_type();
+            assert_eq!(profile_type, pb::security_profile::ProfileType::Localhost);
         }
     }
 
@@ -294,10 +295,10 @@ mod tests {
     #[test]
     fn seccomp_is_on_by_default() {
         use pb::security_profile::ProfileType;
-        let profile = |pod, container| {
-            build_context(pod, container, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type())
+        let profile = |pod_context, container| {
+            build_context(pod_context, container, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type())
         };
-        let with_profile = |kind: &str| json!({"seccompProfile": {"type": kind}});
+        let with_profile = |profile_type: &str| json!({"seccompProfile": {"type": profile_type}});
         assert_eq!(profile(json!({}), json!({})), Some(ProfileType::RuntimeDefault));
         assert_eq!(profile(with_profile("Unconfined"), json!({})), Some(ProfileType::Unconfined));
         assert_eq!(

@@ -51,7 +51,10 @@ pub fn declared(spec: &PodSpec) -> impl Iterator<Item = (&Container, ContainerTy
 
 /// Returns the names of the sidecars in the order in which they start.
 pub fn sidecars(spec: &PodSpec) -> Vec<&str> {
-    declared(spec).filter(|(_, role)| *role == ContainerType::Sidecar).map(|(c, _)| c.name.as_str()).collect()
+    declared(spec)
+        .filter(|(_, container_type)| *container_type == ContainerType::Sidecar)
+        .map(|(c, _)| c.name.as_str())
+        .collect()
 }
 
 /// Returns the ephemeral containers as ordinary containers.
@@ -61,10 +64,11 @@ pub fn ephemeral(spec: &PodSpec) -> impl Iterator<Item = Container> {
 
 /// Returns a container of any type by name.
 pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, ContainerType)> {
-    let declared = declared(spec).find(|(c, _)| c.name == name).map(|(c, role)| (Cow::Borrowed(c), role));
-    declared.or_else(|| {
-        let mut all = spec.ephemeral_containers.iter().flatten();
-        all.find(|c| c.name == name).map(|c| (Cow::Owned(to_container(c)), ContainerType::Ephemeral))
+    let found =
+        declared(spec).find(|(c, _)| c.name == name).map(|(c, container_type)| (Cow::Borrowed(c), container_type));
+    found.or_else(|| {
+        let mut ephemeral_containers = spec.ephemeral_containers.iter().flatten();
+        ephemeral_containers.find(|c| c.name == name).map(|c| (Cow::Owned(to_container(c)), ContainerType::Ephemeral))
     })
 }
 
@@ -79,8 +83,8 @@ pub fn field_path(spec: &PodSpec, name: &str) -> Option<String> {
 }
 
 /// Returns the target container of an ephemeral container.
-pub fn target_container<'a>(spec: &'a PodSpec, ephemeral: &str) -> Option<&'a str> {
-    let found = spec.ephemeral_containers.iter().flatten().find(|c| c.name == ephemeral)?;
+pub fn target_container<'a>(spec: &'a PodSpec, ephemeral_name: &str) -> Option<&'a str> {
+    let found = spec.ephemeral_containers.iter().flatten().find(|c| c.name == ephemeral_name)?;
     found.target_container_name.as_deref().filter(|n| !n.is_empty())
 }
 
@@ -111,8 +115,8 @@ fn to_container(e: &EphemeralContainer) -> Container {
 
 /// Returns true if a container with this exit code is restarted. A restart rule takes precedence over the container's
 /// restart policy, which takes precedence over the pod's.
-pub fn is_restartable(pod: &Pod, c: &Container, role: ContainerType, exit_code: i32) -> bool {
-    match role {
+pub fn is_restartable(pod: &Pod, c: &Container, container_type: ContainerType, exit_code: i32) -> bool {
+    match container_type {
         ContainerType::Ephemeral => return false,
         _ if restarts_all_containers(c, exit_code) => return true,
         ContainerType::Sidecar => return true,
@@ -185,7 +189,7 @@ mod tests {
         ]}));
         assert_eq!([0, 42].map(|code| restarts_all_containers(&restart_all, code)), [false, true]);
         assert_eq!([&restart_all, &with_rule].map(can_restart_all_containers), [true, false]);
-        for (c, role, code, expected) in [
+        for (c, container_type, code, expected) in [
             (&container(json!({})), ContainerType::Main, 1, false),
             (&with_rule, ContainerType::Main, 42, true),
             (&with_rule, ContainerType::Main, 1, false),
@@ -197,7 +201,7 @@ mod tests {
             (&on_failure, ContainerType::Ephemeral, 1, false),
             (&container(json!({"restartPolicy": "Always"})), ContainerType::Sidecar, 0, true),
         ] {
-            assert_eq!(is_restartable(&pod, c, role, code), expected, "{c:?} {role:?} {code}");
+            assert_eq!(is_restartable(&pod, c, container_type, code), expected, "{c:?} {container_type:?} {code}");
         }
     }
 
@@ -208,8 +212,11 @@ mod tests {
             "ephemeralContainers": [{"name": "d", "image": "x", "targetContainerName": "a", "tty": true}],
         }))
         .unwrap();
-        let (found, role) = find(&spec, "d").unwrap();
-        assert_eq!((found.image.as_deref(), found.tty, role), (Some("x"), Some(true), ContainerType::Ephemeral));
+        let (found, container_type) = find(&spec, "d").unwrap();
+        assert_eq!(
+            (found.image.as_deref(), found.tty, container_type),
+            (Some("x"), Some(true), ContainerType::Ephemeral)
+        );
         assert_eq!((target_container(&spec, "d"), target_container(&spec, "a")), (Some("a"), None));
         assert_eq!(find(&spec, "s").unwrap().1, ContainerType::Sidecar);
         assert!(find(&spec, "x").is_none());

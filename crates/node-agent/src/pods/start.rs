@@ -77,7 +77,7 @@ pub(super) async fn start_container(
     observed: &ObservedPod,
     name: &str,
     attempt: u32,
-    step: u32,
+    backoff_step: u32,
 ) -> Result<bool> {
     let now = worker.context.clock.now();
     if worker.waiting_containers.get(name).is_some_and(|waiting| {
@@ -88,8 +88,7 @@ pub(super) async fn start_container(
     }
     let spec = pod.spec.clone().unwrap_or_default();
     let Some((c, _)) = spec::find(&spec, name) else { return Ok(false) };
-    let start =
-        ContainerStart { pod, observed, container: &c, attempt, backoff_step: step, retry_at: now + RETRY_DELAY };
+    let start = ContainerStart { pod, observed, container: &c, attempt, backoff_step, retry_at: now + RETRY_DELAY };
     match start.run(worker).await {
         Ok(id) => {
             worker.waiting_containers.remove(name);
@@ -139,17 +138,17 @@ fn record_waiting(
 }
 
 /// Records the events of a container that has to wait.
-fn record_waiting_events(events: &EventRecorder, subject: &InvolvedObject, image: &str, waiting: &WaitingReason) {
+fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, image: &str, waiting: &WaitingReason) {
     let WaitingReason { reason, message } = waiting;
     match reason.as_str() {
         _ if message.is_empty() => return,
-        "ErrImagePull" => events.warn(subject, "Failed", format!("Failed to pull image {image:?}: {message}")),
-        "ImagePullBackOff" => events.normal(subject, "BackOff", message.clone()),
-        "ErrImageNeverPull" => events.warn(subject, "ErrImageNeverPull", message.clone()),
-        "InvalidImageName" | "ImageInspectError" => events.warn(subject, "InspectFailed", message.clone()),
-        _ => return events.warn(subject, "Failed", format!("Error: {message}")),
+        "ErrImagePull" => events.warn(event_object, "Failed", format!("Failed to pull image {image:?}: {message}")),
+        "ImagePullBackOff" => events.normal(event_object, "BackOff", message.clone()),
+        "ErrImageNeverPull" => events.warn(event_object, "ErrImageNeverPull", message.clone()),
+        "InvalidImageName" | "ImageInspectError" => events.warn(event_object, "InspectFailed", message.clone()),
+        _ => return events.warn(event_object, "Failed", format!("Error: {message}")),
     }
-    events.warn(subject, "Failed", format!("Error: {reason}"));
+    events.warn(event_object, "Failed", format!("Error: {reason}"));
 }
 
 /// The reason why a container was not started.
@@ -188,48 +187,50 @@ impl ContainerStart<'_> {
         let (pod, c) = (self.pod, self.container);
         // The referenced objects include the image pull Secrets.
         wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
-        let reference = c.image.as_deref().unwrap_or_default();
+        let image_reference = c.image.as_deref().unwrap_or_default();
         let event_object = worker.container_object(pod, &c.name);
         let (image, pulled) =
-            ensure_image(worker, pod, &event_object, reference, c.image_pull_policy.as_deref()).await?;
+            ensure_image(worker, pod, &event_object, image_reference, c.image_pull_policy.as_deref()).await?;
         let images = ensure_image_volumes(worker, pod).await?;
         let mounted = set_up_volumes(worker, pod, self.observed).await;
         let mut mounted = mounted.map_err(|e| match e {
             // The pod is notified when the volume has been mounted.
-            Error::VolumePending => self.wait("", String::new()),
-            e => self.wait("FailedMount", e.to_string()),
+            Error::VolumePending => self.waiting_error("", String::new()),
+            e => self.waiting_error("FailedMount", e.to_string()),
         })?;
         worker.mount_failure = None;
         mounted.images = images;
         let (mut container_config, sub_paths) = self
             .container_config(&worker.context, &image, &mounted)
             .and_then(|config| self.prepare_log_dir(&worker.context).map(|()| config))
-            .map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?;
+            .map_err(|e| self.waiting_error("CreateContainerConfigError", e.to_string()))?;
         self.bind_sub_paths(worker, sub_paths).await?;
         let edits = tokio::select! {
             edits = worker.context.resources.prepare_container(pod, c, worker.context.features.cdi) => edits,
             // A device plugin may be slow or hang.
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
-        edits.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))?.apply(&mut container_config);
-        let Some(sandbox) = &self.observed.sandbox else { return Err(self.wait("", String::new())) };
+        edits
+            .map_err(|e| self.waiting_error("CreateContainerConfigError", e.to_string()))?
+            .apply(&mut container_config);
+        let Some(sandbox) = &self.observed.sandbox else { return Err(self.waiting_error("", String::new())) };
         worker.acquire_start_permit().await;
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }
-        worker.context.events.normal(&event_object, "Pulled", pulled_message(reference, pulled));
-        worker.context.puller.mark_pull_used(&worker.involved_object.uid, reference);
+        worker.context.events.normal(&event_object, "Pulled", pulled_message(image_reference, pulled));
+        worker.context.puller.mark_pull_used(&worker.involved_object.uid, image_reference);
         self.create_and_start(worker, sandbox, container_config, &event_object).await
     }
 
     /// Returns the error that makes the container wait with this reason.
-    fn wait(&self, reason: &str, message: String) -> StartError {
+    fn waiting_error(&self, reason: &str, message: String) -> StartError {
         StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, until: self.retry_at }
     }
 
     /// Converts a runtime error. The container waits, unless the runtime is unavailable.
     fn runtime_error(&self, reason: &str, e: Error) -> StartError {
-        if e.is_unavailable() { StartError::Error(e) } else { self.wait(reason, e.to_string()) }
+        if e.is_unavailable() { StartError::Error(e) } else { self.waiting_error(reason, e.to_string()) }
     }
 
     /// Returns the cgroup of the pod.
@@ -278,7 +279,7 @@ impl ContainerStart<'_> {
             result = task => result.unwrap_or_else(|e| Err(Error::Pod(e.to_string()))),
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
-        result.map_err(|e| self.wait("CreateContainerConfigError", e.to_string()))
+        result.map_err(|e| self.waiting_error("CreateContainerConfigError", e.to_string()))
     }
 
     /// Creates the container's log directory and removes old logs. Keeps the logs of the previous attempt and of all
@@ -438,11 +439,11 @@ pub(super) fn start_probes(
     is_new: bool,
 ) {
     let spec = pod.spec.clone().unwrap_or_default();
-    let Some((container, role)) = spec::find(&spec, name) else { return };
+    let Some((container, container_type)) = spec::find(&spec, name) else { return };
     let mut is_new = is_new;
     {
         let mut flags = worker.flags.lock();
-        if !is_new && role != ContainerType::Ephemeral {
+        if !is_new && container_type != ContainerType::Ephemeral {
             restore_flags(pod, id, &mut flags);
         }
         let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());

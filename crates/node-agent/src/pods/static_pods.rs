@@ -97,16 +97,17 @@ impl StaticPodSource {
 
 /// Parses a manifest as a pod of this node. It is validated like a pod that is sent to the API.
 fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) -> std::result::Result<Object, String> {
-    let def = kybern_api::kinds::find("", "pods").ok_or("the Pod kind is not defined")?;
-    let served = def.served.first().ok_or("pods are not served")?;
-    let kind = if path.extension().is_some_and(|e| e == "json") { BodyType::Json } else { BodyType::Yaml };
-    let decoded = codec::decode_body(kind, text, def, served, FieldValidation::Strict).map_err(|s| s.message)?;
+    let pod_kind = kybern_api::kinds::find("", "pods").ok_or("the Pod kind is not defined")?;
+    let served_version = pod_kind.served.first().ok_or("pods are not served")?;
+    let body_type = if path.extension().is_some_and(|e| e == "json") { BodyType::Json } else { BodyType::Yaml };
+    let decoded = codec::decode_body(body_type, text, pod_kind, served_version, FieldValidation::Strict)
+        .map_err(|s| s.message)?;
     let mut pod = decoded.tree;
-    apply_defaults(&mut pod, text, path, node, now)?;
-    let ctx = Context { def, subresource: "", now, dual_stack: false };
-    def.strategy.prepare(&ctx, &mut pod, None);
+    set_static_pod_fields(&mut pod, text, path, node, now)?;
+    let ctx = Context { def: pod_kind, subresource: "", now, dual_stack: false };
+    pod_kind.strategy.prepare(&ctx, &mut pod, None);
     let mut causes = Vec::new();
-    def.strategy.validate(&ctx, &pod, None, &mut causes);
+    pod_kind.strategy.validate(&ctx, &pod, None, &mut causes);
     if let Some(cause) = causes.first() {
         return Err(format!("{}: {}", cause.field, cause.message));
     }
@@ -117,7 +118,7 @@ fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) ->
 }
 
 /// Sets the fields that make a manifest a pod of this node.
-fn apply_defaults(
+fn set_static_pod_fields(
     pod: &mut Value,
     text: &[u8],
     path: &Path,
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_becomes_a_pod_of_this_node() {
+    fn a_manifest_becomes_a_pod_on_this_node() {
         let pod = parsed(VALID_MANIFEST).unwrap();
         assert_eq!((pod.metadata.name.as_str(), pod.metadata.namespace.as_str()), ("web-n1", "kube-system"));
         let tree: Value = pod.tree().unwrap();

@@ -123,7 +123,7 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
         .map(|c| container_status(ctx, old.container_statuses.as_deref(), c, ContainerType::Main))
         .collect();
     if ctx.finished {
-        terminate_unknown(&mut init, &mut main);
+        mark_unobserved_exits(&mut init, &mut main);
     }
     let ephemeral: Vec<ContainerStatus> = spec::ephemeral(&spec)
         .map(|c| container_status(ctx, old.ephemeral_container_statuses.as_deref(), &c, ContainerType::Ephemeral))
@@ -171,9 +171,9 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         return "Failed".into();
     }
     let latest = |c: &core::Container| ctx.observed.latest(&c.name);
-    let will_restart = |c: &core::Container, role: ContainerType, code: i32| match latest(c) {
-        Some(ended) => plan::should_restart(ctx.pod, ctx.observed, c, role, ended, code),
-        None => spec::is_restartable(ctx.pod, c, role, code),
+    let will_restart = |c: &core::Container, container_type: ContainerType, code: i32| match latest(c) {
+        Some(ended) => plan::should_restart(ctx.pod, ctx.observed, c, container_type, ended, code),
+        None => spec::is_restartable(ctx.pod, c, container_type, code),
     };
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
     for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
@@ -196,7 +196,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
             Some(l) if l.state != RuntimeState::Created => {}
             _ if is_deleted_and_finished => ended.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
-                return if ended.is_empty() && !any_started(ctx, spec) {
+                return if ended.is_empty() && !has_any_main_container_started(ctx, spec) {
                     "Pending".into()
                 } else {
                     phase_while_waiting(reported)
@@ -218,7 +218,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     if ended.iter().all(|(_, code)| *code == 0) { "Succeeded".into() } else { "Failed".into() }
 }
 
-fn any_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
+fn has_any_main_container_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
     spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some_and(|l| l.started.is_some()))
 }
 
@@ -239,7 +239,7 @@ fn unknown_state() -> ContainerState {
 }
 
 /// Returns the last state of a container that was removed to restart all containers of the pod.
-fn restarted_state() -> ContainerState {
+fn removed_for_restart_state() -> ContainerState {
     let terminated = ContainerStateTerminated {
         exit_code: UNKNOWN_EXIT_CODE,
         reason: Some("RestartingAllContainers".into()),
@@ -255,7 +255,7 @@ fn restart_count(attempt: u32) -> i32 {
 
 /// Marks the containers of a finished pod as terminated with an unknown status if their exit was not observed. Init
 /// containers that never started, and the containers after them, stay waiting.
-fn terminate_unknown(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
+fn mark_unobserved_exits(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
     let ended = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
     let is_waiting = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
     let has_run = |s: &ContainerStatus| !is_waiting(&s.state) || ended(&s.last_state);
@@ -307,7 +307,7 @@ fn waiting_state(reason: &str, message: &str) -> ContainerState {
     }
 }
 
-fn ended_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> ContainerState {
+fn exited_container_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> ContainerState {
     ContainerState { terminated: Some(terminated_state(ctx, c)), ..Default::default() }
 }
 
@@ -315,19 +315,19 @@ fn container_status(
     ctx: &StatusContext<'_>,
     reported: Option<&[ContainerStatus]>,
     c: &core::Container,
-    role: ContainerType,
+    container_type: ContainerType,
 ) -> ContainerStatus {
     let latest = ctx.observed.latest(&c.name);
     let old_status = reported.into_iter().flatten().find(|s| s.name == c.name);
-    let Some(latest) = latest else { return missing_container_status(ctx, old_status, c, role) };
-    let (state, last) = container_states(ctx, c, latest, role);
+    let Some(latest) = latest else { return missing_container_status(ctx, old_status, c, container_type) };
+    let (state, last_state) = container_states(ctx, c, latest, container_type);
     let previous = || ctx.observed.previous(&c.name).filter(|p| p.state == RuntimeState::Exited);
-    let last = last.or_else(|| previous().map(|p| ended_state(ctx, p)));
+    let last_state = last_state.or_else(|| previous().map(|p| exited_container_state(ctx, p)));
     let removed = ctx.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == latest.attempt);
-    let last = last.or_else(|| removed.map(|_| restarted_state()));
+    let last_state = last_state.or_else(|| removed.map(|_| removed_for_restart_state()));
     let running = latest.state == RuntimeState::Running;
     let started = running && ctx.flags.started.contains(&latest.id);
-    let ready = match role {
+    let ready = match container_type {
         ContainerType::Init => latest.state == RuntimeState::Exited && latest.exit_code == 0,
         ContainerType::Ephemeral => false,
         ContainerType::Main | ContainerType::Sidecar => started && ctx.flags.ready.contains(&latest.id),
@@ -335,9 +335,9 @@ fn container_status(
     let allocated = ctx.resources.allocated.get(&c.name);
     let applied = ctx.resources.applied.get(&c.name).filter(|_| running);
     // Limits that the container inherits from the pod are not reported, as in Kubernetes.
-    let is_limited = c.resources.as_ref().is_some_and(|resources| resources.limits.is_some());
+    let has_own_limits = c.resources.as_ref().is_some_and(|resources| resources.limits.is_some());
     let to_report = |r: &ResourceRequirements| ResourceRequirements {
-        limits: r.limits.clone().filter(|_| is_limited),
+        limits: r.limits.clone().filter(|_| has_own_limits),
         ..r.clone()
     };
     ContainerStatus {
@@ -349,9 +349,9 @@ fn container_status(
         container_id: Some(ctx.container_id(latest)),
         restart_count: restart_count(latest.attempt),
         state: Some(state),
-        last_state: Some(last.or_else(|| old_status.and_then(|old| old.last_state.clone())).unwrap_or_default()),
+        last_state: Some(last_state.or_else(|| old_status.and_then(|old| old.last_state.clone())).unwrap_or_default()),
         ready,
-        started: (role != ContainerType::Ephemeral).then_some(started),
+        started: (container_type != ContainerType::Ephemeral).then_some(started),
         volume_mounts: mount_statuses(c, &latest.recursive_read_only),
         user: latest.user.clone(),
         ..Default::default()
@@ -382,33 +382,39 @@ fn container_states(
     ctx: &StatusContext<'_>,
     c: &core::Container,
     latest: &ObservedContainer,
-    role: ContainerType,
+    container_type: ContainerType,
 ) -> (ContainerState, Option<ContainerState>) {
     match latest.state {
         RuntimeState::Running => {
             let running = ContainerStateRunning { started_at: latest.started.map(to_time) };
             (ContainerState { running: Some(running), ..Default::default() }, None)
         }
-        RuntimeState::Created => (default_waiting_state(ctx, c, role), None),
+        RuntimeState::Created => (default_waiting_state(ctx, c, container_type), None),
         RuntimeState::Unknown => (unknown_state(), None),
         RuntimeState::Exited => match ctx.waiting.get(&c.name) {
             Some(w)
-                if !(w.reason.is_empty() || ctx.finished || role == ContainerType::Init && latest.exit_code == 0) =>
+                if !(w.reason.is_empty()
+                    || ctx.finished
+                    || container_type == ContainerType::Init && latest.exit_code == 0) =>
             {
-                (waiting_state(&w.reason, &w.message), Some(ended_state(ctx, latest)))
+                (waiting_state(&w.reason, &w.message), Some(exited_container_state(ctx, latest)))
             }
-            _ => (ended_state(ctx, latest), None),
+            _ => (exited_container_state(ctx, latest), None),
         },
     }
 }
 
 /// Returns the waiting state of a container. If no specific reason is recorded, the reason is `PodInitializing` in a
 /// pod with init containers, and `ContainerCreating` otherwise.
-fn default_waiting_state(ctx: &StatusContext<'_>, c: &core::Container, role: ContainerType) -> ContainerState {
+fn default_waiting_state(
+    ctx: &StatusContext<'_>,
+    c: &core::Container,
+    container_type: ContainerType,
+) -> ContainerState {
     let has_init = ctx.pod.spec.as_ref().is_some_and(|s| s.init_containers.as_ref().is_some_and(|i| !i.is_empty()));
     match ctx.waiting.get(&c.name).filter(|w| !w.reason.is_empty()) {
         Some(w) => waiting_state(&w.reason, &w.message),
-        None if has_init && role != ContainerType::Ephemeral => waiting_state("PodInitializing", ""),
+        None if has_init && container_type != ContainerType::Ephemeral => waiting_state("PodInitializing", ""),
         None => waiting_state("ContainerCreating", ""),
     }
 }
@@ -418,28 +424,29 @@ fn missing_container_status(
     ctx: &StatusContext<'_>,
     old_status: Option<&ContainerStatus>,
     c: &core::Container,
-    role: ContainerType,
+    container_type: ContainerType,
 ) -> ContainerStatus {
     // The last reported status may predate the container's removal.
     let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
     let removed = removed.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
-    let reported_end = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
-    if let Some(old) = reported_end
-        && (ctx.finished || removed.is_none() && matches!(role, ContainerType::Init | ContainerType::Sidecar))
+    let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
+    if let Some(old) = terminated_status
+        && (ctx.finished || removed.is_none() && matches!(container_type, ContainerType::Init | ContainerType::Sidecar))
     {
         return old.clone();
     }
-    let last_state = removed.map(|_| restarted_state()).or_else(|| old_status.and_then(|old| old.last_state.clone()));
+    let last_state =
+        removed.map(|_| removed_for_restart_state()).or_else(|| old_status.and_then(|old| old.last_state.clone()));
     ContainerStatus {
         name: c.name.clone(),
         image: c.image.clone().unwrap_or_default(),
         image_id: String::new(),
         restart_count: removed
             .map_or_else(|| old_status.map_or(0, plan::next_restart_count), |count| count.saturating_add(1)),
-        state: Some(default_waiting_state(ctx, c, role)),
+        state: Some(default_waiting_state(ctx, c, container_type)),
         last_state: Some(last_state.unwrap_or_default()),
         ready: false,
-        started: (role != ContainerType::Ephemeral).then_some(false),
+        started: (container_type != ContainerType::Ephemeral).then_some(false),
         volume_mounts: mount_statuses(c, &BTreeSet::new()),
         ..Default::default()
     }
@@ -499,7 +506,9 @@ mod tests {
             for (pointer, expected) in &case.expect {
                 let conditions = status["conditions"].as_array().unwrap();
                 let found = match pointer.strip_prefix("condition ") {
-                    Some(kind) => conditions.iter().find(|c| c["type"] == kind).map(|c| c["status"].clone()),
+                    Some(condition_type) => {
+                        conditions.iter().find(|c| c["type"] == condition_type).map(|c| c["status"].clone())
+                    }
                     None => status.pointer(pointer).cloned(),
                 };
                 assert_eq!(&found.unwrap_or_default(), expected, "{}: {pointer} in {status:#}", case.name);

@@ -134,16 +134,19 @@ impl PodWorker {
                 self.context.status_writer.create(ObjectPath { name: "", ..path }, &mirror).await.map(drop)
             }
             (None, None) => Ok(()),
-            (Some(m), _) if m.metadata.deletion_timestamp.is_some() => {
-                let options =
-                    DeleteOptions { uid: Some(m.metadata.uid.to_string()), grace: Some(0), ..Default::default() };
+            (Some(mirror_pod), _) if mirror_pod.metadata.deletion_timestamp.is_some() => {
+                let options = DeleteOptions {
+                    uid: Some(mirror_pod.metadata.uid.to_string()),
+                    grace: Some(0),
+                    ..Default::default()
+                };
                 self.context.status_writer.delete(path, &options).await.map(drop)
             }
-            (Some(m), _) => {
-                let tree: Value = m.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
+            (Some(mirror_pod), _) => {
+                let tree: Value = mirror_pod.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
                 let old = tree.get("status").cloned().unwrap_or_else(|| json!({}));
                 let Some(diff) = merge_diff(&old, &status) else { return Ok(()) };
-                let patch = json!({ "metadata": { "uid": m.metadata.uid }, "status": diff });
+                let patch = json!({ "metadata": { "uid": mirror_pod.metadata.uid }, "status": diff });
                 self.context
                     .status_writer
                     .patch(ObjectPath { subresource: "status", ..path }, MERGE_PATCH, &patch)

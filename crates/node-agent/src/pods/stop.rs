@@ -39,7 +39,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
     let stop = StopTask {
         runtime: worker.context.runtime.clone(),
         events: worker.context.events.clone(),
-        subject: worker.container_object(pod, stop.name),
+        event_object: worker.container_object(pod, stop.name),
         id: stop.id.to_owned(),
         hook: hook.zip(target),
         after: stop.after.to_vec(),
@@ -64,7 +64,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
 struct StopTask {
     runtime: Arc<dyn Runtime>,
     events: EventRecorder,
-    subject: InvolvedObject,
+    event_object: InvolvedObject,
     id: String,
     hook: Option<(LifecycleHandler, HandlerTarget)>,
     after: Vec<String>,
@@ -79,7 +79,7 @@ impl StopTask {
             && !grace.is_zero()
             && let Err(error) = lifecycle::run_hook(&*self.runtime, target, hook, grace).await
         {
-            self.events.warn(&self.subject, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
+            self.events.warn(&self.event_object, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
         // After the grace period, the container is stopped even if the others are still running.
         let _ = tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running, &self.after))

@@ -6,13 +6,13 @@ use crate::tail::tail;
 use k8s_openapi::api::core::v1::Pod;
 
 /// The longest termination message in bytes.
-const MAX_MESSAGE: u64 = 4096;
+const MAX_MESSAGE_BYTES: u64 = 4096;
 /// The maximum size of a message that is taken from a log, in bytes and in lines.
-const MAX_LOG_MESSAGE: usize = 2048;
+const MAX_LOG_MESSAGE_BYTES: usize = 2048;
 const MAX_LOG_LINES: usize = 80;
 /// The number of bytes read from the end of a log. The runtime writes lines of at most 16 KiB, so this contains a
 /// complete one.
-const LOG_TAIL: u64 = 32 << 10;
+const LOG_TAIL_BYTES: u64 = 32 << 10;
 
 /// Returns an exited container's message: the runtime's message, followed by the one that the container wrote.
 pub(super) fn termination_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
@@ -26,7 +26,7 @@ pub(super) fn termination_message(context: &PodContext, pod: &Pod, c: &ObservedC
 
 fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
     let (namespace, name, uid) = config::identity(pod);
-    let text = tail(&config::termination_log(&context.paths, uid, &c.name, c.attempt), MAX_MESSAGE);
+    let text = tail(&config::termination_log(&context.paths, uid, &c.name, c.attempt), MAX_MESSAGE_BYTES);
     let found = pod.spec.as_ref().and_then(|s| spec::find(s, &c.name));
     let falls_back_to_logs =
         found.is_some_and(|(c, _)| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
@@ -34,12 +34,12 @@ fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> St
         return text;
     }
     let log = context.paths.pod_logs(namespace, name, uid).join(config::log_path(&c.name, c.attempt));
-    log_tail(&tail(&log, LOG_TAIL))
+    message_from_log(&tail(&log, LOG_TAIL_BYTES))
 }
 
 /// Returns the container's output from the last lines of a CRI log, whose fields are time, stream, tag and text. The
 /// tag `P` marks a partial line, which had no line break.
-fn log_tail(log: &str) -> String {
+fn message_from_log(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     let mut output = String::new();
     for line in &lines[lines.len().saturating_sub(MAX_LOG_LINES)..] {
@@ -50,7 +50,7 @@ fn log_tail(log: &str) -> String {
             output.push('\n');
         }
     }
-    let cut = output.len().saturating_sub(MAX_LOG_MESSAGE);
+    let cut = output.len().saturating_sub(MAX_LOG_MESSAGE_BYTES);
     let cut = (cut..=output.len()).find(|i| output.is_char_boundary(*i)).unwrap_or(output.len());
     output.split_off(cut)
 }
@@ -69,10 +69,10 @@ mod tests {
             ("", String::new()),
             (&many, "x\n".repeat(MAX_LOG_LINES)),
         ] {
-            assert_eq!(log_tail(log), message, "{log}");
+            assert_eq!(message_from_log(log), message, "{log}");
         }
         let long = format!("T stdout F {}\n", "\u{e9}".repeat(3000));
-        let message = log_tail(&long);
-        assert!(message.len() <= MAX_LOG_MESSAGE && message.ends_with("\u{e9}\n"));
+        let message = message_from_log(&long);
+        assert!(message.len() <= MAX_LOG_MESSAGE_BYTES && message.ends_with("\u{e9}\n"));
     }
 }

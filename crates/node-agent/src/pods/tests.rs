@@ -46,7 +46,7 @@ struct TestNode {
 }
 
 fn start_node() -> TestNode {
-    start_node_with(&[])
+    start_node_with_cgroup_controllers(&[])
 }
 
 /// Creates a fake cgroup v1 hierarchy with these controllers in a directory.
@@ -59,7 +59,7 @@ fn create_cgroups(dir: &Path, controllers: &[&str]) -> Cgroups {
 }
 
 /// Starts a node with these cgroup v1 controllers.
-fn start_node_with(controllers: &[&str]) -> TestNode {
+fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
     let (dir, cancel, api) = (tempfile::tempdir().unwrap(), CancellationToken::new(), MemoryApi::default());
     let transport: Arc<dyn Transport> = Arc::new(api.clone());
     let runtime = Arc::new(FakeRuntime::with_images(&[IMAGE]));
@@ -163,7 +163,7 @@ impl TestNode {
         self.api.tree(&self.pods, "ns", "p").unwrap_or_default()["status"].clone()
     }
     /// Returns the IDs of the pod's running containers.
-    fn running(&self, uid: &str) -> Vec<String> {
+    fn running_containers(&self, uid: &str) -> Vec<String> {
         let state = self.runtime.state.lock();
         let containers = state.containers.values().map(|(_, c)| c).filter(|c| c.labels[POD_UID] == uid);
         containers.filter(|c| c.state() == pb::ContainerState::ContainerRunning).map(|c| c.id.clone()).collect()
@@ -193,7 +193,7 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
     for relists in [false, true] {
         let node = start_node();
         let old = node.create_pod().await;
-        wait_until("the first pod runs", || !node.running(&old).is_empty()).await;
+        wait_until("the first pod runs", || !node.running_containers(&old).is_empty()).await;
         if relists {
             node.api.disconnect_watches();
         }
@@ -203,7 +203,7 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
             node.api.compact();
         }
         wait_until("the first pod is removed", || !node.has_sandbox(&old)).await;
-        wait_until("the second pod runs", || !node.running(&new).is_empty()).await;
+        wait_until("the second pod runs", || !node.running_containers(&new).is_empty()).await;
         wait_until("its status is reported", || node.status()["phase"] == "Running").await;
         assert_ne!(old, new);
     }
@@ -215,11 +215,12 @@ async fn notifiers_of_removed_containers_are_dropped() {
     let (node, mut test_pod) = (start_node(), pod());
     test_pod["spec"]["restartPolicy"] = "Always".into();
     let uid = node.create(&test_pod).await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     for _ in 0..4 {
-        let old = node.running(&uid);
+        let old = node.running_containers(&uid);
         node.runtime.exit(&old[0], 1);
-        wait_until("the container has restarted", || node.running(&uid).iter().any(|id| !old.contains(id))).await;
+        wait_until("the container has restarted", || node.running_containers(&uid).iter().any(|id| !old.contains(id)))
+            .await;
     }
     wait_until("only existing containers have notifiers", || {
         let state = node.runtime.state.lock();
@@ -234,7 +235,7 @@ async fn notifiers_of_removed_containers_are_dropped() {
 async fn an_evicted_pod_fails_and_keeps_its_reason() {
     let node = start_node();
     let uid = node.create_pod().await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     let other = Termination { reason: "Preempting".into(), ..Termination::default() };
     for termination in [eviction(), other] {
         node.commands.send(Command::Terminate { uid: uid.clone(), termination }).await.unwrap();
@@ -296,8 +297,8 @@ async fn a_pod_whose_volume_hangs_is_evicted() {
 async fn a_pod_that_ended_by_itself_is_not_terminated_later() {
     let node = start_node();
     let uid = node.create_pod().await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
-    node.runtime.exit(&node.running(&uid)[0], 0);
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    node.runtime.exit(&node.running_containers(&uid)[0], 0);
     wait_until("the pod has succeeded", || node.status()["phase"] == "Succeeded").await;
     node.commands.send(Command::Terminate { uid, termination: eviction() }).await.unwrap();
     let deadline = json!({"spec": {"activeDeadlineSeconds": 0}});
@@ -313,7 +314,7 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     manifest["metadata"]["uid"] = "u1".into();
     let manifest = parse_object(manifest.to_string().as_bytes()).unwrap();
     node.manifests.send_replace(vec![manifest.clone()]);
-    wait_until("the pod runs", || !node.running("u1").is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers("u1").is_empty()).await;
     node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
     node.manifests.send_replace(Vec::new());
     wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
@@ -321,7 +322,7 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     // Give the agent time to see the manifest.
     tokio::time::sleep(Duration::from_millis(10)).await;
     node.runtime.state.lock().failing.clear();
-    wait_until("the pod runs again", || !node.running("u1").is_empty()).await;
+    wait_until("the pod runs again", || !node.running_containers("u1").is_empty()).await;
     assert_eq!(node.count_calls("RunPodSandbox"), 2);
 }
 
@@ -336,21 +337,21 @@ async fn a_changed_static_pod_starts_after_the_old_one_is_gone() {
         parse_object(manifest.to_string().as_bytes()).unwrap()
     };
     node.manifests.send_replace(vec![manifest("old")]);
-    wait_until("the pod runs", || !node.running("old").is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers("old").is_empty()).await;
     node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
     node.manifests.send_replace(vec![manifest("new")]);
     wait_until("the old pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
     assert!(!node.has_sandbox("new"));
     node.runtime.state.lock().failing.clear();
-    wait_until("the new pod runs", || !node.running("new").is_empty()).await;
+    wait_until("the new pod runs", || !node.running_containers("new").is_empty()).await;
     assert!(!node.has_sandbox("old"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_deleted_by_force_still_gets_a_stop_signal() {
+async fn a_force_deleted_pod_still_gets_a_stop_signal() {
     let node = start_node();
     let uid = node.create_pod().await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     node.delete_pod().await;
     wait_until("the pod is removed", || !node.has_sandbox(&uid)).await;
     assert_eq!(node.runtime.state.lock().grace_periods, [Duration::from_secs(2)]);
@@ -393,7 +394,7 @@ async fn eviction_shortens_the_grace_period_of_a_deleted_pod() {
     test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
     test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 600}}});
     let uid = node.create(&test_pod).await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     let deletion = json!({"deletionTimestamp": "2026-01-01T00:10:00Z", "deletionGracePeriodSeconds": 600});
     node.writer.patch(node.path("p", ""), MERGE_PATCH, &json!({"metadata": deletion})).await.unwrap();
     tokio::time::sleep(Duration::from_secs(60)).await;
@@ -411,13 +412,13 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
     let watcher = json!({"name": "w", "image": IMAGE, "restartPolicy": "Never", "restartPolicyRules": [rule]});
     test_pod["spec"]["containers"].as_array_mut().unwrap().push(watcher);
     let uid = node.create(&test_pod).await;
-    wait_until("the pod runs", || node.running(&uid).len() == 2).await;
+    wait_until("the pod runs", || node.running_containers(&uid).len() == 2).await;
     for count in 1..=2 {
-        let old = node.running(&uid);
+        let old = node.running_containers(&uid);
         let is_watcher = |id: &&String| node.runtime.state.lock().containers[*id].1.labels[CONTAINER_NAME] == "w";
         node.runtime.exit(old.iter().find(is_watcher).unwrap(), 88);
         let is_new = |ids: Vec<String>| ids.len() == 2 && ids.iter().all(|id| !old.contains(id));
-        wait_until("all containers run again", || is_new(node.running(&uid))).await;
+        wait_until("all containers run again", || is_new(node.running_containers(&uid))).await;
         let is_counted = |c: &Value| {
             c["restartCount"] == count && c["lastState"]["terminated"]["reason"] == "RestartingAllContainers"
         };
@@ -437,11 +438,11 @@ fn limited_containers(cpu: &str, resize_policy: &str) -> Value {
 
 /// Cgroup v1 rejects a pod CPU limit that is below the limits of its containers.
 #[tokio::test(start_paused = true)]
-async fn a_pods_cpu_limit_is_lowered_after_its_containers() {
-    let (node, mut test_pod) = (start_node_with(&["cpu"]), pod());
+async fn a_pods_cpu_limit_is_lowered_only_after_its_containers_limits() {
+    let (node, mut test_pod) = (start_node_with_cgroup_controllers(&["cpu"]), pod());
     test_pod["spec"]["containers"] = limited_containers("800m", "NotRequired");
     let uid = node.create(&test_pod).await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     let file = node.dir.path().join(format!("cgroup/cpu/n1/kubepods/burstable/pod{uid}/cpu.cfs_quota_us"));
     let quota = || std::fs::read_to_string(&file).unwrap();
     node.runtime.state.lock().failing.insert("UpdateContainerResources", "busy".into());
@@ -455,11 +456,11 @@ async fn a_pods_cpu_limit_is_lowered_after_its_containers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_container_that_restarts_for_a_resize_changes_the_pods_limit() {
-    let (node, mut test_pod) = (start_node_with(&["cpu"]), pod());
+    let (node, mut test_pod) = (start_node_with_cgroup_controllers(&["cpu"]), pod());
     test_pod["spec"]["restartPolicy"] = "Always".into();
     test_pod["spec"]["containers"] = limited_containers("400m", "RestartContainer");
     let uid = node.create(&test_pod).await;
-    wait_until("the pod runs", || !node.running(&uid).is_empty()).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     let file = node.dir.path().join(format!("cgroup/cpu/n1/kubepods/burstable/pod{uid}/cpu.cfs_quota_us"));
     for (cpu, quota) in [("800m", "80000"), ("200m", "20000")] {
         let change = json!({"spec": {"containers": limited_containers(cpu, "RestartContainer")}});

@@ -21,7 +21,7 @@ const IDS_PER_POD: u32 = 65_536;
 /// The end of the 32-bit ID space, in units of [`IDS_PER_POD`].
 const SLOT_COUNT: u32 = 65_536;
 /// The file that records a pod's IDs.
-const FILE: &str = "userns";
+const IDS_FILE: &str = "userns";
 /// The prefix of the line in `/etc/subuid` and `/etc/subgid` that lists the IDs available to pods.
 const SUBID_LINE_PREFIX: &str = "kubelet:";
 
@@ -46,7 +46,7 @@ impl UserNamespaces {
         let host_id = match read_first_id(&dir)? {
             Some(first_id) => first_id,
             None => {
-                let free = find_free_ids(&paths.pods())?;
+                let free = find_free_range_start(&paths.pods())?;
                 write_first_id(&dir, free)?;
                 free
             }
@@ -66,7 +66,7 @@ pub(super) fn is_requested(pod: &Pod) -> bool {
 /// # Errors
 /// When its file cannot be removed.
 pub(super) fn release(paths: &Paths, uid: &str) -> Result<()> {
-    let file = paths.pod(uid).join(FILE);
+    let file = paths.pod(uid).join(IDS_FILE);
     private_file::remove(&file).map_err(Error::file("remove", &file))
 }
 
@@ -90,20 +90,21 @@ pub(super) fn apply_to_container(userns: &pb::UserNamespace, container: &mut pb:
 }
 
 /// Returns the first ID of the lowest free range.
-fn find_free_ids(pods: &Path) -> Result<u32> {
+fn find_free_range_start(pods_dir: &Path) -> Result<u32> {
     let mut used = BTreeSet::new();
-    for pod in std::fs::read_dir(pods).into_iter().flatten().flatten() {
+    for pod in std::fs::read_dir(pods_dir).into_iter().flatten().flatten() {
         used.extend(read_first_id(&pod.path())?);
     }
     // Without these files, all IDs are available.
     let [users, groups] = ["/etc/subuid", "/etc/subgid"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
-    let mut free = available_ids(&users, &groups)?.map(|n| n * IDS_PER_POD).filter(|first| !used.contains(first));
+    let mut free =
+        available_slots(&users, &groups)?.map(|slot| slot * IDS_PER_POD).filter(|first| !used.contains(first));
     free.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
 }
 
 /// Returns the IDs available to pods, in units of [`IDS_PER_POD`]: the subordinate IDs of the user `kubelet`, or else
 /// all IDs from 65536 up.
-fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
+fn available_slots(users: &str, groups: &str) -> Result<Range<u32>> {
     let [users, groups] =
         [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
     let invalid =
@@ -123,7 +124,7 @@ fn available_ids(users: &str, groups: &str) -> Result<Range<u32>> {
 
 /// Returns the first ID of the pod with this directory. None if it has no user namespace.
 fn read_first_id(dir: &Path) -> Result<Option<u32>> {
-    let file = dir.join(FILE);
+    let file = dir.join(IDS_FILE);
     let text = match std::fs::read(&file) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         text => text.map_err(Error::file("read", &file))?,
@@ -142,7 +143,7 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
 /// Records a pod's IDs in the kubelet's file format.
 fn write_first_id(dir: &Path, first: u32) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
-    let (file, ids) = (dir.join(FILE), json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]));
+    let (file, ids) = (dir.join(IDS_FILE), json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]));
     let record = json!({ "uidMappings": ids, "gidMappings": ids }).to_string();
     private_file::replace_until_reboot(&file, record).map_err(Error::file("write", &file))
 }
@@ -173,17 +174,17 @@ mod tests {
         release(&paths, "a").unwrap();
         assert_eq!(first_id("d"), a);
         for lost in ["", "\0\0"] {
-            std::fs::write(paths.pod("d").join(FILE), lost).unwrap();
+            std::fs::write(paths.pod("d").join(IDS_FILE), lost).unwrap();
             assert_eq!([first_id("after a power cut"), first_id("d")], [a, b + 65_536]);
         }
-        std::fs::write(paths.pod("d").join(FILE), "{}").unwrap();
+        std::fs::write(paths.pod("d").join(IDS_FILE), "{}").unwrap();
         let error = UserNamespaces::default().for_pod(&paths, &pod("e", false)).unwrap_err().to_string();
         assert!(error.ends_with("d/userns: the file has no ids"), "{error}");
     }
 
     #[test]
     fn an_administrator_can_choose_the_ids() {
-        let available = |users: &str, groups: &str| available_ids(users, groups).map_err(|e| e.to_string());
+        let available = |users: &str, groups: &str| available_slots(users, groups).map_err(|e| e.to_string());
         let others = "root:1:5\nkubelets:65536:65536\n";
         assert_eq!(available(others, ""), Ok(1..SLOT_COUNT));
         let with_kubelet = format!("{others}kubelet:131072:7208960\n");

@@ -221,15 +221,15 @@ impl PodWorker {
 
     /// Runs until the pod is gone.
     pub(super) async fn run(mut self) {
-        let mut pod = self.latest.clone();
-        let mut last: Option<Object> = None;
+        let mut pod_watch = self.latest.clone();
+        let mut last_known: Option<Object> = None;
         let mut vanished = false;
         loop {
-            let current = pod.borrow_and_update().clone();
+            let current = pod_watch.borrow_and_update().clone();
             // If the pod reappears, it gets a new worker once this one has removed it.
             vanished |= current.is_none();
-            last = current.or(last);
-            let Some(object) = &last else { return };
+            last_known = current.or(last_known);
+            let Some(object) = &last_known else { return };
             let context = self.context.clone();
             let mut pod_released = std::pin::pin!(context.pod_released.notified());
             pod_released.as_mut().enable();
@@ -249,12 +249,12 @@ impl PodWorker {
                 Err(e) => {
                     let delay = (RETRY_DELAY * (1 << self.failures.min(8))).min(MAX_RETRY_DELAY);
                     self.failures += 1;
-                    tracing::warn!(pod = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
+                    tracing::warn!(pod_watch = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
                     Some(self.context.clock.now() + delay)
                 }
             };
             tokio::select! {
-                () = self.wait_for_change(&mut pod, wake_at) => {}
+                () = self.wait_for_change(&mut pod_watch, wake_at) => {}
                 () = pod_released, if self.resize.pending.is_some() => {}
             }
         }
@@ -281,14 +281,14 @@ impl PodWorker {
 
     /// Waits until the pod must be synced again. The watch event caused by the worker's own status report is ignored,
     /// unless checkpoints are enabled, because they include the status.
-    async fn wait_for_change(&self, pod: &mut watch::Receiver<Option<Object>>, wake_at: Option<Timestamp>) {
+    async fn wait_for_change(&self, pod_watch: &mut watch::Receiver<Option<Object>>, wake_at: Option<Timestamp>) {
         let timer = self.sleep_until(wake_at);
         tokio::pin!(timer);
         loop {
             tokio::select! {
-                changed = pod.changed() => {
+                changed = pod_watch.changed() => {
                     let is_own_report =
-                        pod.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_report.revision);
+                        pod_watch.borrow().as_ref().is_some_and(|p| Some(p.revision) == self.last_report.revision);
                     if changed.is_err() || !is_own_report || self.context.checkpoints.is_some() {
                         return;
                     }
@@ -497,8 +497,8 @@ impl PodWorker {
         {
             let mut flags = self.flags.lock();
             let flags = &mut *flags;
-            for set in [&mut flags.started, &mut flags.ready, &mut flags.stopping, &mut flags.post_start_running] {
-                set.retain(|id| running.contains(id));
+            for ids in [&mut flags.started, &mut flags.ready, &mut flags.stopping, &mut flags.post_start_running] {
+                ids.retain(|id| running.contains(id));
             }
             flags.unhealthy.retain(|id, _| running.contains(id));
             flags.failed_removals.retain(|id, _| observed.contains(id));

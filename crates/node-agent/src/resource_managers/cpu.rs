@@ -42,15 +42,16 @@ impl StaticCpuPolicy {
 
     /// Returns the NUMA nodes that can provide `count` CPUs for a container.
     pub fn hints(&self, machine: &Machine, assignments: &Assignments, uid: &str, count: usize) -> Vec<TopologyHint> {
-        let node = |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
+        let node_mask =
+            |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
         let (free, reusable) = (self.free_cpus(machine, assignments), assignments.reusable_cpus(uid));
         if free.len() + reusable.len() < count {
             return IMPOSSIBLE.to_vec();
         }
         let units = ResourceUnits {
-            all: machine.cpus.keys().copied().map(node).collect(),
-            available: free.iter().map(node).collect(),
-            reusable: reusable.iter().map(node).collect(),
+            all: machine.cpus.keys().copied().map(node_mask).collect(),
+            available: free.iter().map(node_mask).collect(),
+            reusable: reusable.iter().map(node_mask).collect(),
         };
         units.hints(machine, count)
     }
@@ -86,11 +87,12 @@ impl StaticCpuPolicy {
                 ))
             });
         }
-        let is_local = |cpu: &u32| nodes.is_none_or(|n| machine.cpus.get(cpu).is_some_and(|p| n.contains(p.node)));
+        let is_local =
+            |cpu: &u32| nodes.is_none_or(|n| machine.cpus.get(cpu).is_some_and(|location| n.contains(location.node)));
         let local: CpuSet = free.iter().filter(is_local).collect();
         let chosen = choose_cpus(machine, &local, count.min(local.len())).unwrap_or_default();
-        let rest = choose_cpus(machine, &free.difference(&chosen), count - chosen.len()).unwrap_or_default();
-        Ok(chosen.union(&rest))
+        let remote = choose_cpus(machine, &free.difference(&chosen), count - chosen.len()).unwrap_or_default();
+        Ok(chosen.union(&remote))
     }
 }
 
@@ -158,26 +160,26 @@ mod tests {
         let policy = StaticCpuPolicy { full_cores: true, ..policy("0") };
         let allocate = |count| policy.allocate(&machine, &assignments(&[("a", false, "1")]), "b", count, None);
         assert_eq!(allocate(4).unwrap().to_string(), "2-3,6-7");
-        let text = |count| match allocate(count) {
+        let error_message = |count| match allocate(count) {
             Err(AllocationError::SmtAlignment(message)) => message,
             other => panic!("{other:?}"),
         };
-        assert_eq!(text(3), "SMT Alignment Error: requested 3 cpus not multiple cpus per core = 2");
+        assert_eq!(error_message(3), "SMT Alignment Error: requested 3 cpus not multiple cpus per core = 2");
         let expected = "SMT Alignment Error: not enough free physical CPUs: available physical CPUs = 4, requested";
-        assert!(text(6).starts_with(expected), "{}", text(6));
+        assert!(error_message(6).starts_with(expected), "{}", error_message(6));
     }
 
     #[test]
     fn hints_follow_the_free_cpus() {
         let machine = machine(2, 1, 2, 1);
-        let nodes = |taken: &str, count| {
+        let hinted_nodes = |taken: &str, count| {
             let hints = policy("0").hints(&machine, &assignments(&[("a", false, taken)]), "b", count);
             let describe = |hint: TopologyHint| (hint.nodes.map(|n| n.iter().collect::<Vec<u32>>()), hint.preferred);
             hints.into_iter().map(describe).collect::<Vec<_>>()
         };
-        assert_eq!(nodes("", 1), [(Some(vec![0]), true), (Some(vec![1]), true), (Some(vec![0, 1]), false)]);
-        assert_eq!(nodes("", 2), [(Some(vec![1]), true), (Some(vec![0, 1]), false)]);
-        assert_eq!(nodes("2", 2), [(Some(vec![0, 1]), false)]);
-        assert_eq!(nodes("2", 3), [(None, false)]);
+        assert_eq!(hinted_nodes("", 1), [(Some(vec![0]), true), (Some(vec![1]), true), (Some(vec![0, 1]), false)]);
+        assert_eq!(hinted_nodes("", 2), [(Some(vec![1]), true), (Some(vec![0, 1]), false)]);
+        assert_eq!(hinted_nodes("2", 2), [(Some(vec![0, 1]), false)]);
+        assert_eq!(hinted_nodes("2", 3), [(None, false)]);
     }
 }

@@ -42,12 +42,12 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
     let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), missing: count };
     let sockets: BTreeSet<u32> = machine.cpus.values().map(|location| location.socket).collect();
     // The larger level comes first: a NUMA node can span several sockets, or a socket several NUMA nodes.
-    let [first, second] =
+    let [outer, inner] =
         if sockets.len() >= machine.nodes.len() { [Level::Node, Level::Socket] } else { [Level::Socket, Level::Node] };
-    allocation.take_whole(&[first]);
-    allocation.take_whole(&[first, second]);
-    allocation.take_whole(&[first, second, Level::Core]);
-    for core in allocation.groups(&[first, second, Level::Core]) {
+    allocation.take_whole(&[outer]);
+    allocation.take_whole(&[outer, inner]);
+    allocation.take_whole(&[outer, inner, Level::Core]);
+    for core in allocation.groups(&[outer, inner, Level::Core]) {
         allocation.take(&core[..core.len().min(allocation.missing)]);
     }
     Some(allocation.chosen)
@@ -57,7 +57,7 @@ impl Allocation<'_> {
     /// Returns the free CPUs grouped by `levels`, where each level subdivides the previous one. At each level, the
     /// groups with the fewest free CPUs come first.
     fn groups(&self, levels: &[Level]) -> Vec<Vec<u32>> {
-        divide(self.machine, self.free.iter().collect(), levels)
+        group_by_levels(self.machine, self.free.iter().collect(), levels)
     }
 
     /// Takes each unit of the last level that is completely free and not larger than the rest of the request.
@@ -82,7 +82,7 @@ impl Allocation<'_> {
     }
 }
 
-fn divide(machine: &Machine, cpus: Vec<u32>, levels: &[Level]) -> Vec<Vec<u32>> {
+fn group_by_levels(machine: &Machine, cpus: Vec<u32>, levels: &[Level]) -> Vec<Vec<u32>> {
     let Some((level, rest)) = levels.split_first() else { return vec![cpus] };
     let mut groups: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     for (cpu, location) in cpus.into_iter().filter_map(|cpu| Some((cpu, machine.cpus.get(&cpu)?))) {
@@ -90,7 +90,7 @@ fn divide(machine: &Machine, cpus: Vec<u32>, levels: &[Level]) -> Vec<Vec<u32>> 
     }
     let mut groups: Vec<Vec<u32>> = groups.into_values().collect();
     groups.sort_by_key(Vec::len);
-    groups.into_iter().flat_map(|group| divide(machine, group, rest)).collect()
+    groups.into_iter().flat_map(|group| group_by_levels(machine, group, rest)).collect()
 }
 
 #[cfg(test)]

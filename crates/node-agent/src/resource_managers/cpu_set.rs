@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The highest CPU ID that a list may contain. The kernel's own limit is lower.
-const CPU_MAX: u32 = 65_535;
+const MAX_CPU_ID: u32 = 65_535;
 
 /// A set of CPUs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +72,7 @@ impl FromStr for CpuSet {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a list of CPUs such as 0-3,8");
-        let cpu = |text: &str| text.trim().parse::<u32>().ok().filter(|cpu| *cpu <= CPU_MAX).ok_or_else(invalid);
+        let cpu = |text: &str| text.trim().parse::<u32>().ok().filter(|cpu| *cpu <= MAX_CPU_ID).ok_or_else(invalid);
         let mut cpus = BTreeSet::new();
         for part in text.trim().split(',').filter(|part| !part.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

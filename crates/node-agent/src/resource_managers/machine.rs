@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The highest NUMA node ID that the managers support.
-const NODE_MAX: u32 = 63;
+const MAX_NODE_ID: u32 = 63;
 
 /// The location of a CPU in the machine's topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,12 +43,12 @@ impl Machine {
     /// Reads the topology from the sysfs directory `devices/system`. `memory` is the machine's total memory, which is
     /// used if the kernel has no NUMA support.
     pub fn read(system: &Path, memory: u64) -> Self {
-        let text = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-        let online: CpuSet = text(&system.join("cpu/online")).parse().unwrap_or_default();
-        let (mut nodes, mut node_of) = (BTreeMap::new(), BTreeMap::new());
+        let read_file = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+        let online: CpuSet = read_file(&system.join("cpu/online")).parse().unwrap_or_default();
+        let (mut nodes, mut node_by_cpu) = (BTreeMap::new(), BTreeMap::new());
         for (id, dir) in node_directories(&system.join("node")) {
-            let cpus: CpuSet = text(&dir.join("cpulist")).parse().unwrap_or_default();
-            node_of.extend(cpus.iter().map(|cpu| (cpu, id)));
+            let cpus: CpuSet = read_file(&dir.join("cpulist")).parse().unwrap_or_default();
+            node_by_cpu.extend(cpus.iter().map(|cpu| (cpu, id)));
             nodes.insert(id, read_node(&dir));
         }
         if nodes.is_empty() {
@@ -56,11 +56,11 @@ impl Machine {
         }
         let location = |cpu: u32| {
             let dir = system.join(format!("cpu/cpu{cpu}/topology"));
-            let siblings: CpuSet = text(&dir.join("thread_siblings_list")).parse().unwrap_or_default();
+            let siblings: CpuSet = read_file(&dir.join("thread_siblings_list")).parse().unwrap_or_default();
             CpuLocation {
-                node: node_of.get(&cpu).copied().unwrap_or(0),
+                node: node_by_cpu.get(&cpu).copied().unwrap_or(0),
                 // The kernel reports -1 if the socket is unknown.
-                socket: text(&dir.join("physical_package_id")).trim().parse().unwrap_or(0),
+                socket: read_file(&dir.join("physical_package_id")).trim().parse().unwrap_or(0),
                 core: siblings.iter().next().unwrap_or(cpu),
             }
         };
@@ -82,15 +82,15 @@ fn node_directories(dir: &Path) -> Vec<(u32, std::path::PathBuf)> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let node = |entry: std::fs::DirEntry| {
         let id = entry.file_name().to_str()?.strip_prefix("node")?.parse().ok()?;
-        (id <= NODE_MAX).then(|| (id, entry.path()))
+        (id <= MAX_NODE_ID).then(|| (id, entry.path()))
     };
     entries.filter_map(node).collect()
 }
 
 fn read_node(dir: &Path) -> NumaNode {
-    let text = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
+    let read_file = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     // Node 0 MemTotal:       16384 kB
-    let total = text("meminfo").lines().find_map(|line| {
+    let total = read_file("meminfo").lines().find_map(|line| {
         let (_, amount) = line.split_once("MemTotal:")?;
         amount.split_whitespace().next()?.parse::<u64>().ok()
     });
@@ -103,7 +103,7 @@ fn read_node(dir: &Path) -> NumaNode {
     NumaNode {
         memory: total.unwrap_or(0).saturating_mul(1024),
         huge_pages: pages.collect(),
-        distances: text("distance").split_whitespace().filter_map(|d| d.parse().ok()).collect(),
+        distances: read_file("distance").split_whitespace().filter_map(|d| d.parse().ok()).collect(),
     }
 }
 
@@ -157,7 +157,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn this_machine_has_cpus_and_a_node() {
+    fn this_machine_has_cpus_and_a_numa_node() {
         let machine = Machine::read(Path::new("/sys/devices/system"), 1);
         assert!(!machine.cpus.is_empty() && !machine.nodes.is_empty());
     }

@@ -61,13 +61,13 @@ impl StaticMemoryPolicy {
         let mut nodes: BTreeMap<u32, NodeUsage> = allocatable.map(|(id, amounts)| (id, unused(amounts))).collect();
         for pod in assignments.0.values() {
             for ((mask, resource), memory) in memory_of_pod(pod) {
-                let mut rest = memory.peak;
+                let mut remaining = memory.peak;
                 for node in nodes.iter_mut().filter(|(id, _)| mask.contains(**id)).map(|(_, node)| node) {
                     node.group = Some(mask);
                     let free = node.free.entry(resource.clone()).or_default();
-                    let taken = rest.min(*free);
+                    let taken = remaining.min(*free);
                     *free -= taken;
-                    rest -= taken;
+                    remaining -= taken;
                 }
             }
         }
@@ -88,22 +88,22 @@ impl StaticMemoryPolicy {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| amounts(node).get(resource)).sum()
         };
-        let could_suffice =
+        let has_enough_allocatable =
             |mask: &NodeMask| requested.iter().all(|(r, size)| total(*mask, NodeUsage::allocatable, r) >= *size);
-        let suffices = |mask: &NodeMask| {
+        let has_enough_free = |mask: &NodeMask| {
             let reusable =
                 |resource: &String| pod_memory.get(&(*mask, resource.clone())).map_or(0, PodMemory::reusable);
             requested.iter().all(|(r, size)| total(*mask, NodeUsage::free, r).saturating_add(reusable(r)) >= *size)
         };
         // A node that serves a group of nodes cannot serve another group or a single node.
-        let is_joinable = |mask: &NodeMask| {
+        let matches_existing_groups = |mask: &NodeMask| {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| node.group).all(|group| group == *mask)
         };
         let all: NodeMask = machine.nodes.keys().copied().collect();
-        let candidates: Vec<NodeMask> = all.subsets().into_iter().filter(could_suffice).collect();
+        let candidates: Vec<NodeMask> = all.subsets().into_iter().filter(has_enough_allocatable).collect();
         let min_nodes = candidates.iter().map(|mask| mask.count()).min();
-        let usable = candidates.into_iter().filter(is_joinable).filter(suffices);
+        let usable = candidates.into_iter().filter(matches_existing_groups).filter(has_enough_free);
         let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
         let hints: Vec<TopologyHint> = usable.map(hint).collect();
         if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
@@ -122,10 +122,10 @@ impl StaticMemoryPolicy {
         nodes: Option<NodeMask>,
     ) -> Result<Vec<MemoryBlock>, AllocationError> {
         let hints = self.hints(machine, assignments, uid, requested);
-        let contains = |hint: &&TopologyHint| {
+        let includes_nodes = |hint: &&TopologyHint| {
             hint.nodes.is_some_and(|group| nodes.is_none_or(|nodes| group.intersection(nodes) == nodes))
         };
-        let best = hints.iter().filter(contains).min_by_key(|h| (!h.preferred, h.nodes.map(|n| (n.count(), n))));
+        let best = hints.iter().filter(includes_nodes).min_by_key(|h| (!h.preferred, h.nodes.map(|n| (n.count(), n))));
         let Some(mask) = best.and_then(|hint| hint.nodes) else {
             let reason = match nodes {
                 None => "failed to get the default NUMA affinity, no NUMA nodes with enough memory is available",

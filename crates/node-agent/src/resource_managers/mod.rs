@@ -76,7 +76,7 @@ pub struct ResourceManagers {
     /// Manages the devices of ResourceClaims. None if there is no API connection.
     pub claims: Option<Arc<ClaimManager>>,
     /// Held while NUMA-aligned resources are allocated to a pod, so that its topology hints stay valid.
-    alignment: tokio::sync::Mutex<()>,
+    alignment_lock: tokio::sync::Mutex<()>,
     /// Notified when the shared CPU pool changes.
     shared_cpus_changed: Notify,
 }
@@ -125,7 +125,7 @@ impl ResourceManagers {
             file: StateFile::default(),
             devices,
             claims,
-            alignment: tokio::sync::Mutex::default(),
+            alignment_lock: tokio::sync::Mutex::default(),
             shared_cpus_changed: Notify::new(),
         }
     }
@@ -195,19 +195,21 @@ impl ResourceManagers {
         let is_aligned = self.policies.settings.topology != TopologyPolicy::None;
         // The lock may be held during a call for a device plugin's preferred allocation. Pods without aligned resources
         // skip it, so that such a call does not delay them.
-        let needs_lock = is_aligned && requests.iter().any(|request| self.can_align(request));
-        let _alignment = if needs_lock { Some(self.alignment.lock().await) } else { None };
+        let needs_lock = is_aligned && requests.iter().any(|request| self.needs_alignment(request));
+        let _alignment = if needs_lock { Some(self.alignment_lock.lock().await) } else { None };
         // After a restart, the agent admits a pod again unless its status shows that it has started. Skip alignment in
         // that case, because the hints would count the pod's own resources as taken.
         let pod_nodes = match is_aligned && self.policies.settings.align_pods {
-            true if requests.iter().any(|request| self.has_resources(uid, request)) => Some(None),
-            true => Some(self.align(uid, &pod_request(requests))?),
+            true if requests.iter().any(|request| self.has_allocated_resources(uid, request)) => Some(None),
+            true => Some(self.choose_numa_nodes(uid, &pod_request(requests))?),
             false => None,
         };
         for request in requests {
             let nodes = match pod_nodes {
                 Some(nodes) => nodes,
-                None if is_aligned && !self.has_resources(uid, request) => self.align(uid, request)?,
+                None if is_aligned && !self.has_allocated_resources(uid, request) => {
+                    self.choose_numa_nodes(uid, request)?
+                }
                 None => None,
             };
             self.reserve_devices(uid, request, nodes).await?;
@@ -217,7 +219,7 @@ impl ResourceManagers {
     }
 
     /// Returns true if a container already has CPUs, memory or devices allocated.
-    fn has_resources(&self, uid: &str, request: &ContainerRequest) -> bool {
+    fn has_allocated_resources(&self, uid: &str, request: &ContainerRequest) -> bool {
         let is_assigned = self.assignments.lock().of_container(uid, &request.name).is_some();
         let has_devices =
             |resource: &String| self.devices.inventory().allocation(uid, &request.name, resource).is_some();
@@ -225,7 +227,7 @@ impl ResourceManagers {
     }
 
     /// Returns true if a container needs resources that belong to NUMA nodes.
-    fn can_align(&self, request: &ContainerRequest) -> bool {
+    fn needs_alignment(&self, request: &ContainerRequest) -> bool {
         let ResourcePolicies { cpu, memory, .. } = &self.policies;
         (cpu.is_some() && request.cpus > 0)
             || (memory.is_some() && !request.memory.is_empty())
@@ -233,7 +235,11 @@ impl ResourceManagers {
     }
 
     /// Returns the NUMA nodes from which a container should get its resources. None means any node.
-    fn align(&self, uid: &str, request: &ContainerRequest) -> std::result::Result<Option<NodeMask>, AllocationError> {
+    fn choose_numa_nodes(
+        &self,
+        uid: &str,
+        request: &ContainerRequest,
+    ) -> std::result::Result<Option<NodeMask>, AllocationError> {
         let mut hints = Vec::new();
         let machine = &self.policies.machine;
         {

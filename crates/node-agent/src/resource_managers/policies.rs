@@ -70,10 +70,10 @@ fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_mi
 fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved: i64) -> Result<StaticMemoryPolicy> {
     let expected = u64::try_from(reserved).unwrap_or(0);
     if settings.reserved_memory.is_empty() {
-        let mut rest = expected;
+        let mut remaining = expected;
         let take = |(id, node): (&u32, &NumaNode)| {
-            let taken = rest.min(node.memory);
-            rest -= taken;
+            let taken = remaining.min(node.memory);
+            remaining -= taken;
             (*id, [("memory".to_owned(), taken)].into())
         };
         return Ok(StaticMemoryPolicy { reserved: machine.nodes.iter().map(take).collect() });

@@ -27,12 +27,12 @@ pub struct ContainerRequest {
 pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     // As in Kubernetes, the managers do not support pod-level resources.
-    let is_exclusive = resources::qos_class(pod) == QosClass::Guaranteed && spec.resources.is_none();
-    let request = |(c, role): (&Container, ContainerType)| ContainerRequest {
+    let gets_exclusive_resources = resources::qos_class(pod) == QosClass::Guaranteed && spec.resources.is_none();
+    let request = |(c, container_type): (&Container, ContainerType)| ContainerRequest {
         name: c.name.clone(),
-        is_init: role == ContainerType::Init,
-        cpus: if is_exclusive { whole_cpus(c) } else { 0 },
-        memory: if is_exclusive { memory(c) } else { BTreeMap::new() },
+        is_init: container_type == ContainerType::Init,
+        cpus: if gets_exclusive_resources { whole_cpus(c) } else { 0 },
+        memory: if gets_exclusive_resources { memory(c) } else { BTreeMap::new() },
         devices: devices(pod, c),
     };
     spec::declared(spec).map(request).collect()
@@ -72,8 +72,8 @@ pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
     for container in containers {
         let mut current = running.clone();
         current.cpus += container.cpus;
-        add(&mut current.memory, &container.memory);
-        add(&mut current.devices, &container.devices);
+        add_amounts(&mut current.memory, &container.memory);
+        add_amounts(&mut current.devices, &container.devices);
         total.cpus = total.cpus.max(current.cpus);
         raise_to_max(&mut total.memory, &current.memory);
         raise_to_max(&mut total.devices, &current.devices);
@@ -84,7 +84,7 @@ pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
     total
 }
 
-fn add(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u64>) {
+fn add_amounts(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u64>) {
     for (name, amount) in amounts {
         let sum = totals.entry(name.clone()).or_default();
         *sum = sum.saturating_add(*amount);
@@ -115,12 +115,12 @@ mod tests {
     fn only_guaranteed_pods_have_exclusive_resources() {
         let memory = || [("hugepages-2Mi".to_owned(), 2 << 20), ("memory".to_owned(), 1024)].into();
         let devices = || [("example.com/gpu".to_owned(), 2)].into();
-        let whole =
+        let whole_cpus_request =
             ContainerRequest { name: "a".into(), is_init: false, cpus: 2, memory: memory(), devices: devices() };
-        assert_eq!(requests(json!({"containers": [container("a", "2")]})), std::slice::from_ref(&whole));
-        let half = requests(json!({"containers": [container("a", "1500m")]}));
-        assert_eq!(half, [ContainerRequest { cpus: 0, ..whole.clone() }]);
-        let shared = ContainerRequest { cpus: 0, memory: BTreeMap::new(), ..whole };
+        assert_eq!(requests(json!({"containers": [container("a", "2")]})), std::slice::from_ref(&whole_cpus_request));
+        let fractional = requests(json!({"containers": [container("a", "1500m")]}));
+        assert_eq!(fractional, [ContainerRequest { cpus: 0, ..whole_cpus_request.clone() }]);
+        let shared = ContainerRequest { cpus: 0, memory: BTreeMap::new(), ..whole_cpus_request };
         let burstable = requests(json!({"containers": [container("a", "2"), {"name": "b"}]}));
         assert_eq!(burstable[0], shared);
         let limits = json!({"limits": {"cpu": "4", "memory": "1Gi"}});
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_of_claims_are_not_requested_from_plugins() {
+    fn devices_provided_by_claims_are_not_requested_from_plugins() {
         let devices = |claimed_for: &str| {
             let mapping = json!({"containerName": claimed_for, "resourceName": "example.com/gpu", "requestName": "r"});
             let claim = json!({"resourceClaimName": "c", "requestMappings": [mapping]});

@@ -80,16 +80,16 @@ impl ResourceManagerSettings {
     /// # Errors
     /// When a flag is invalid. The message names the flag and the problem.
     pub fn parse(flags: &ResourceManagerFlags) -> Result<Self, String> {
-        const SWITCH: [(&str, bool); 2] = [("none", false), ("static", true)];
+        const POLICIES: [(&str, bool); 2] = [("none", false), ("static", true)];
         let mut settings = Self {
-            static_cpus: choice("cpu-manager-policy", flags.cpu_manager_policy.as_deref(), &SWITCH)?,
-            static_memory: choice("memory-manager-policy", flags.memory_manager_policy.as_deref(), &SWITCH)?,
-            topology: choice(
+            static_cpus: parse_choice("cpu-manager-policy", flags.cpu_manager_policy.as_deref(), &POLICIES)?,
+            static_memory: parse_choice("memory-manager-policy", flags.memory_manager_policy.as_deref(), &POLICIES)?,
+            topology: parse_choice(
                 "topology-manager-policy",
                 flags.topology_manager_policy.as_deref(),
                 &TopologyPolicy::NAMES,
             )?,
-            align_pods: choice(
+            align_pods: parse_choice(
                 "topology-manager-scope",
                 flags.topology_manager_scope.as_deref(),
                 &[("container", false), ("pod", true)],
@@ -138,7 +138,7 @@ impl ResourceManagerSettings {
 }
 
 /// Returns the choice whose name matches `input` case-insensitively, or the first choice if `input` is not set.
-fn choice<T: Copy>(flag: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
+fn parse_choice<T: Copy>(flag: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
     let input = input.filter(|input| !input.is_empty()).unwrap_or(choices[0].0);
     let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(input)).map(|(_, value)| *value);
     found.ok_or_else(|| {

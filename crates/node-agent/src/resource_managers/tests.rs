@@ -54,11 +54,11 @@ async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
     let message = format!("Allocate failed due to {cause}, which is unexpected");
     assert_eq!((rejection.reason.as_str(), rejection.message), ("UnexpectedAdmissionError", message));
 
-    let next = managers(dir.path(), TopologyPolicy::None);
-    assert_eq!(next.pods(), ["a".to_owned(), "b".to_owned()].into());
-    assert_eq!(container_settings(&next, &exclusive).await, settings("2-3", "0", 0));
-    next.release_all("a").await.unwrap();
-    assert_eq!(container_settings(&next, &shared).await, settings("0-3", "0", 5));
+    let restarted = managers(dir.path(), TopologyPolicy::None);
+    assert_eq!(restarted.pods(), ["a".to_owned(), "b".to_owned()].into());
+    assert_eq!(container_settings(&restarted, &exclusive).await, settings("2-3", "0", 0));
+    restarted.release_all("a").await.unwrap();
+    assert_eq!(container_settings(&restarted, &shared).await, settings("0-3", "0", 5));
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn container_uses_shared_cpus_if_a_stored_cpu_is_offline_or_reserved() {
         first.allocate(&exclusive).await.unwrap();
         first.assignments.lock().0.get_mut("a").unwrap()[0].cpus = cpus.parse().unwrap();
         first.save();
-        let next = managers(dir.path(), TopologyPolicy::None);
-        assert_eq!(container_settings(&next, &exclusive).await, settings("0-3", "0", 5));
+        let restarted = managers(dir.path(), TopologyPolicy::None);
+        assert_eq!(container_settings(&restarted, &exclusive).await, settings("0-3", "0", 5));
     }
 }

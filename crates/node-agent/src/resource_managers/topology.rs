@@ -100,7 +100,7 @@ struct MergedHint {
     nodes: NodeMask,
     preferred: bool,
     /// False until a hint with nodes has been merged.
-    is_bound: bool,
+    has_specific_nodes: bool,
 }
 
 impl MergedHint {
@@ -108,8 +108,8 @@ impl MergedHint {
     fn merge(self, hint: TopologyHint) -> Self {
         let preferred = self.preferred && hint.preferred;
         let Some(nodes) = hint.nodes else { return Self { preferred, ..self } };
-        let is_same = !self.is_bound || self.nodes == nodes;
-        Self { nodes: self.nodes.intersection(nodes), preferred: preferred && is_same, is_bound: true }
+        let is_same = !self.has_specific_nodes || self.nodes == nodes;
+        Self { nodes: self.nodes.intersection(nodes), preferred: preferred && is_same, has_specific_nodes: true }
     }
 }
 
@@ -119,22 +119,22 @@ pub fn merge_hints(
     machine: &Machine,
     policy: TopologyPolicy,
     prefer_closest: bool,
-    resources: &[Vec<TopologyHint>],
+    hints_by_resource: &[Vec<TopologyHint>],
 ) -> Option<Option<NodeMask>> {
     let all: NodeMask = machine.nodes.keys().copied().collect();
     let is_usable = |hint: &&TopologyHint| {
         let is_single = hint.preferred && hint.nodes.is_none_or(|nodes| nodes.count() == 1);
         policy != TopologyPolicy::SingleNumaNode || is_single
     };
-    let mut merged = vec![MergedHint { nodes: all, preferred: true, is_bound: false }];
-    for hints in resources {
+    let mut merged = vec![MergedHint { nodes: all, preferred: true, has_specific_nodes: false }];
+    for hints in hints_by_resource {
         let hints: Vec<TopologyHint> = hints.iter().filter(is_usable).copied().collect();
         // Most combinations give the same result, so removing duplicates keeps their number small.
         let mut seen = BTreeSet::new();
         let combined = merged.iter().flat_map(|m| hints.iter().map(move |hint| m.merge(*hint)));
-        merged = combined.filter(|m| seen.insert((m.nodes, m.preferred, m.is_bound))).collect();
+        merged = combined.filter(|m| seen.insert((m.nodes, m.preferred, m.has_specific_nodes))).collect();
     }
-    let min_nodes = required_nodes(resources);
+    let min_nodes = required_node_count(hints_by_resource);
     let possible = merged.into_iter().filter(|m| m.nodes.count() > 0);
     let best = possible.min_by(|a, b| compare(machine, prefer_closest, min_nodes, a, b));
     let (nodes, preferred) = best.map_or((all, false), |best| (best.nodes, best.preferred));
@@ -147,9 +147,9 @@ pub fn merge_hints(
 }
 
 /// Returns the minimum number of nodes that the most demanding resource needs.
-fn required_nodes(resources: &[Vec<TopologyHint>]) -> u32 {
+fn required_node_count(hints_by_resource: &[Vec<TopologyHint>]) -> u32 {
     let smallest_hint = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NodeMask::count).min();
-    resources.iter().filter_map(smallest_hint).max().unwrap_or(0)
+    hints_by_resource.iter().filter_map(smallest_hint).max().unwrap_or(0)
 }
 
 /// Orders merged hints, the best first. Preferred hints come first, fewest nodes first. Next come hints with exactly
@@ -196,16 +196,16 @@ impl ResourceUnits {
         let count_local =
             |units: &[NodeMask], mask: NodeMask| units.iter().filter(|unit| unit.intersects(mask)).count();
         let subsets = nodes.subsets();
-        let could_suffice = subsets.iter().filter(|mask| count_local(&self.all, **mask) >= count);
-        let min_nodes = could_suffice.map(|mask| mask.count()).min().unwrap_or(nodes.count());
+        let large_enough = subsets.iter().filter(|mask| count_local(&self.all, **mask) >= count);
+        let min_nodes = large_enough.map(|mask| mask.count()).min().unwrap_or(nodes.count());
         // Units without a NUMA node fit everywhere.
         let reusable: Vec<NodeMask> = self.reusable.iter().copied().filter(|unit| unit.count() > 0).collect();
-        let suffices = |mask: &NodeMask| {
+        let has_enough_free = |mask: &NodeMask| {
             let free = count_local(&reusable, *mask) + count_local(&self.available, *mask);
             count_local(&reusable, *mask) == reusable.len() && free >= count
         };
         let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == min_nodes };
-        let hints: Vec<TopologyHint> = subsets.iter().copied().filter(suffices).map(hint).collect();
+        let hints: Vec<TopologyHint> = subsets.iter().copied().filter(has_enough_free).map(hint).collect();
         if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
     }
 }
@@ -249,10 +249,11 @@ mod tests {
             ("both nodes are necessary", vec![hints(&[&[0, 1]])], [on(&[0, 1]), on(&[0, 1]), None]),
             ("impossible", vec![any(), IMPOSSIBLE.to_vec()], [on(&[0]), None, None]),
         ];
-        for (name, resources, expected) in cases {
-            let merged = [BestEffort, Restricted, SingleNumaNode].map(|p| merge_hints(&machine, p, false, &resources));
+        for (name, hints_by_resource, expected) in cases {
+            let merged =
+                [BestEffort, Restricted, SingleNumaNode].map(|p| merge_hints(&machine, p, false, &hints_by_resource));
             assert_eq!(merged, expected, "{name}");
-            assert_eq!(merge_hints(&machine, Off, false, &resources), Some(None), "{name}");
+            assert_eq!(merge_hints(&machine, Off, false, &hints_by_resource), Some(None), "{name}");
         }
     }
 

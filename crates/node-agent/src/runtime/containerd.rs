@@ -30,9 +30,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long containerd may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size in bytes above which the log is truncated.
-const MAX_LOG: u64 = 64 << 20;
+const MAX_LOG_BYTES: u64 = 64 << 20;
 /// How many bytes to read from the end of the log to find its last line.
-const LOG_END: u64 = 16 << 10;
+const LOG_TAIL_BYTES: u64 = 16 << 10;
 /// Directories to search for programs, in addition to PATH.
 const PROGRAM_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin"];
 
@@ -88,7 +88,7 @@ impl Containerd {
         registries.write(&paths.registry_hosts())?;
         let channel = cri::channel(&paths.containerd_socket())?;
         let mut this = Self { paths: paths.clone(), program, channel, child: None, is_in_use: false };
-        this.write_config(&containerd_config(paths, &Privileges::probe())).await?;
+        this.write_config(&containerd_config(paths, &Privileges::detect())).await?;
         if this.running_pid().is_some() {
             tracing::info!("adopting the running containerd");
         } else {
@@ -135,14 +135,14 @@ impl Containerd {
     /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream signals
     /// its death, for child and adopted processes alike. After each start, an event with an empty ID triggers a check
     /// of all containers.
-    pub async fn supervise(&mut self, receivers: RuntimeEvents, cancel: CancellationToken) {
+    pub async fn supervise(&mut self, destinations: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
         let mut backoff = Duration::from_millis(100);
         loop {
             let start = tokio::time::Instant::now();
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = self.forward_events(&receivers) => {}
+                () = self.forward_events(&destinations) => {}
             }
             if start.elapsed() > START_TIMEOUT {
                 backoff = Duration::from_millis(100);
@@ -152,7 +152,7 @@ impl Containerd {
                 () = tokio::time::sleep(backoff) => {}
             }
             backoff = (backoff * 2).min(START_TIMEOUT);
-            if let Err(e) = self.restart().await {
+            if let Err(e) = self.ensure_running().await {
                 tracing::error!(error = %e, "cannot restart containerd");
             }
         }
@@ -174,11 +174,11 @@ impl Containerd {
 
     /// Forwards events until the stream ends. containerd does not respond to a subscription until the first event, so a
     /// separate call detects when it is ready.
-    async fn forward_events(&self, receivers: &RuntimeEvents) {
+    async fn forward_events(&self, destinations: &RuntimeEvents) {
         let mut client = VersionClient::new(self.channel());
         let notify_when_ready = async {
             client.version(()).await.ok()?;
-            receivers.container_events.send(ContainerEvent { id: String::new() }).await.ok()
+            destinations.container_events.send(ContainerEvent { id: String::new() }).await.ok()
         };
         let (subscription, _) = tokio::join!(events::subscribe(self.channel()), notify_when_ready);
         let mut subscription = match subscription {
@@ -187,9 +187,9 @@ impl Containerd {
         };
         while let Some(event) = subscription.next().await {
             match event {
-                RuntimeEvent::Images => receivers.images_changed.notify_one(),
+                RuntimeEvent::Images => destinations.images_changed.notify_one(),
                 RuntimeEvent::Container(container_event) => {
-                    if receivers.container_events.send(container_event).await.is_err() {
+                    if destinations.container_events.send(container_event).await.is_err() {
                         return;
                     }
                 }
@@ -199,7 +199,7 @@ impl Containerd {
     }
 
     /// Starts containerd if it is not running.
-    async fn restart(&mut self) -> Result<()> {
+    async fn ensure_running(&mut self) -> Result<()> {
         if let Some(child) = &mut self.child {
             // Reaps the process if it has exited.
             let _ = child.try_wait();
@@ -282,7 +282,7 @@ async fn wait_for_exit(pid: Pid) {
 
 /// Returns the last line of containerd's log, which usually has the reason for its exit.
 fn last_line(log: &Path) -> String {
-    let text = tail(log, LOG_END);
+    let text = tail(log, LOG_TAIL_BYTES);
     let line = text.lines().rfind(|l| !l.trim().is_empty()).unwrap_or("no output");
     format!("{line} (log: {})", log.display())
 }
@@ -290,7 +290,7 @@ fn last_line(log: &Path) -> String {
 /// Truncates containerd's log if it is too large. An external runtime has no such log.
 pub fn truncate_log(paths: &Paths) {
     let log = paths.containerd_log();
-    let is_long = std::fs::metadata(&log).is_ok_and(|m| m.len() > MAX_LOG);
+    let is_long = std::fs::metadata(&log).is_ok_and(|m| m.len() > MAX_LOG_BYTES);
     if is_long && let Err(e) = OpenOptions::new().write(true).open(&log).and_then(|log| log.set_len(0)) {
         tracing::warn!(log = %log.display(), error = %e, "cannot truncate a large log");
     }
@@ -307,13 +307,13 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
 #[derive(Debug, Clone, Copy)]
 struct Privileges {
     /// True if the process may lower oom_score_adj (CAP_SYS_RESOURCE).
-    lower_oom_score: bool,
+    can_lower_oom_score: bool,
     /// True if the process may create cgroups.
-    cgroups: bool,
+    can_create_cgroups: bool,
 }
 
 impl Privileges {
-    fn probe() -> Self {
+    fn detect() -> Self {
         const CAP_SYS_RESOURCE: u32 = 24;
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let effective = status
@@ -321,7 +321,10 @@ impl Privileges {
             .find_map(|l| l.strip_prefix("CapEff:"))
             .and_then(|v| u64::from_str_radix(v.trim(), 16).ok())
             .unwrap_or(0);
-        Self { lower_oom_score: effective >> CAP_SYS_RESOURCE & 1 == 1, cgroups: crate::cgroup::is_writable() }
+        Self {
+            can_lower_oom_score: effective >> CAP_SYS_RESOURCE & 1 == 1,
+            can_create_cgroups: crate::cgroup::is_writable(),
+        }
     }
 }
 
@@ -399,8 +402,8 @@ fn cri_config(paths: &Paths, privileges: &Privileges) -> String {
 "#,
         pause = pause::IMAGE,
         cdi_dirs = cdi_dirs.unwrap_or_default(),
-        restrict = !privileges.lower_oom_score,
-        no_cgroup = !privileges.cgroups,
+        restrict = !privileges.can_lower_oom_score,
+        no_cgroup = !privileges.can_create_cgroups,
         no_apparmor = !Path::new("/sys/kernel/security/apparmor").exists(),
         cni_bin = quote(paths.cni_bin()),
         cni_conf = quote(paths.cni_conf()),
@@ -420,7 +423,7 @@ mod tests {
     #[test]
     fn configuration_keeps_everything_in_the_nodes_directories() {
         let paths = Paths::new(Path::new("/data/n1"), Path::new("/run/n1"));
-        let text = containerd_config(&paths, &Privileges { lower_oom_score: false, cgroups: true });
+        let text = containerd_config(&paths, &Privileges { can_lower_oom_score: false, can_create_cgroups: true });
         let paths: Vec<&str> = text.split('"').filter(|part| part.starts_with('/')).collect();
         assert!(paths.iter().all(|p| p.starts_with("/data/n1/") || p.starts_with("/run/n1/")), "{paths:?}");
         assert!(paths.contains(&"/run/n1/nri.sock"), "plugins of another runtime must not connect to this one");
@@ -439,9 +442,9 @@ mod tests {
         truncate_log(&paths);
         let size = || std::fs::metadata(paths.containerd_log()).unwrap().len();
         let mut log = OpenOptions::new().create(true).append(true).open(paths.containerd_log()).unwrap();
-        log.set_len(MAX_LOG).unwrap();
+        log.set_len(MAX_LOG_BYTES).unwrap();
         truncate_log(&paths);
-        assert_eq!(size(), MAX_LOG);
+        assert_eq!(size(), MAX_LOG_BYTES);
         log.write_all(b"more").unwrap();
         truncate_log(&paths);
         log.write_all(b"again").unwrap();

@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
 /// The size limit of a response in bytes. It fits a list of a few thousand containers with their annotations.
-const MAX_MESSAGE: usize = 16 << 20;
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The time limit of a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time limit for creating a sandbox, including its network setup. It is the same as the kubelet's.
@@ -64,16 +64,16 @@ impl Service<Uri> for SocketConnector {
 pub struct CriClient {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
-    pulls: PullMonitor,
+    pull_monitor: PullMonitor,
 }
 
 impl CriClient {
     /// Creates a client on a channel.
     pub fn new(channel: Channel) -> Self {
         Self {
-            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE),
-            images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE),
-            pulls: PullMonitor::new(channel),
+            runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            images: ImageServiceClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES),
+            pull_monitor: PullMonitor::new(channel),
         }
     }
 }
@@ -305,12 +305,12 @@ impl Runtime for CriClient {
     async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
         let request = pb::PullImageRequest { image: image_spec(reference), auth, sandbox_config: None };
         let start = Instant::now();
-        let (mut images, lease) = (self.images.clone(), self.pulls.create_lease().await);
+        let (mut images, lease) = (self.images.clone(), self.pull_monitor.create_lease().await);
         // There is no overall timeout: a large image may take hours, as long as the pull makes progress.
         let response = tokio::select! {
             response = images.pull_image(with_lease(request, lease.as_deref())) => response,
             // The lease remains until it expires, so that the next pull can resume the downloads.
-            () = self.pulls.wait_for_stall(lease.as_deref()) => {
+            () = self.pull_monitor.wait_for_stall(lease.as_deref()) => {
                 RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), false);
                 let message =
                     format!("failed to pull image {reference:?}: the registry has sent no data for 10 minutes");
@@ -323,7 +323,7 @@ impl Runtime for CriClient {
         };
         RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), response.is_ok());
         if let Some(lease) = lease {
-            self.pulls.delete_lease(&lease).await;
+            self.pull_monitor.delete_lease(&lease).await;
         }
         Ok(response.map_err(Error::runtime("PullImage"))?.into_inner().image_ref)
     }

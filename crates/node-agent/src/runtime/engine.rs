@@ -65,9 +65,9 @@ impl ContainerEngine {
     }
     /// Forwards events until cancelled. An external runtime sends none, so its changes are found by the periodic
     /// relist.
-    pub async fn supervise(self, receivers: RuntimeEvents, cancel: CancellationToken) {
+    pub async fn supervise(self, destinations: RuntimeEvents, cancel: CancellationToken) {
         match self {
-            Self::Managed(mut containerd) => containerd.supervise(receivers, cancel).await,
+            Self::Managed(mut containerd) => containerd.supervise(destinations, cancel).await,
             Self::External(_) => cancel.cancelled().await,
         }
     }

@@ -46,7 +46,7 @@ pub struct FakeState {
     pub namespaces: BTreeMap<String, PathBuf>,
     /// The exit code of exec calls.
     pub exec_code: i32,
-    next: u64,
+    counter: u64,
 }
 
 /// The fake runtime. Its timestamps come from a counter.
@@ -66,7 +66,7 @@ impl FakeRuntime {
     /// Makes a running container exit with this code.
     pub fn exit(&self, id: &str, code: i32) {
         let mut state = self.state.lock();
-        let now = state.tick();
+        let now = state.next_timestamp();
         if let Some((_, c)) = state.containers.get_mut(id) {
             c.state = pb::ContainerState::ContainerExited.into();
             c.exit_code = code;
@@ -98,13 +98,13 @@ impl FakeRuntime {
 }
 
 impl FakeState {
-    fn tick(&mut self) -> i64 {
-        self.next += 1;
-        i64::try_from(self.next).unwrap_or(i64::MAX) * 1_000_000_000
+    fn next_timestamp(&mut self) -> i64 {
+        self.counter += 1;
+        i64::try_from(self.counter).unwrap_or(i64::MAX) * 1_000_000_000
     }
-    fn id(&mut self, prefix: &str) -> String {
-        self.next += 1;
-        format!("{prefix}{}", self.next)
+    fn next_id(&mut self, prefix: &str) -> String {
+        self.counter += 1;
+        format!("{prefix}{}", self.counter)
     }
 }
 
@@ -123,7 +123,11 @@ impl Runtime for FakeRuntime {
     }
     async fn status(&self) -> Result<pb::StatusResponse> {
         drop(self.read_state("Status")?);
-        let condition = |kind: &str| pb::RuntimeCondition { r#type: kind.into(), status: true, ..Default::default() };
+        let condition = |condition_type: &str| pb::RuntimeCondition {
+            r#type: condition_type.into(),
+            status: true,
+            ..Default::default()
+        };
         let conditions = vec![condition("RuntimeReady"), condition("NetworkReady")];
         Ok(pb::StatusResponse { status: Some(pb::RuntimeStatus { conditions }), ..Default::default() })
     }
@@ -142,12 +146,12 @@ impl Runtime for FakeRuntime {
             let message = format!("no runtime for {handler:?} is configured");
             return Err(Error::Runtime { call: "RunPodSandbox", code: tonic::Code::Unknown, message });
         }
-        let id = state.id("s");
+        let id = state.next_id("s");
         let status = pb::PodSandboxStatus {
             id: id.clone(),
             metadata: Some(metadata),
             state: pb::PodSandboxState::SandboxReady.into(),
-            created_at: state.tick(),
+            created_at: state.next_timestamp(),
             network: Some(pb::PodSandboxNetworkStatus { ip: "10.42.0.9".into(), ..Default::default() }),
             labels: config.labels,
             annotations: config.annotations,
@@ -201,13 +205,13 @@ impl Runtime for FakeRuntime {
     ) -> Result<String> {
         let metadata = config.metadata.clone().unwrap_or_default();
         let mut state = self.record_call("CreateContainer", &metadata.name)?;
-        let id = state.id("c");
+        let id = state.next_id("c");
         state.configs.insert(id.clone(), config.clone());
         let status = pb::ContainerStatus {
             id: id.clone(),
             metadata: Some(metadata),
             state: pb::ContainerState::ContainerCreated.into(),
-            created_at: state.tick(),
+            created_at: state.next_timestamp(),
             image_ref: config.image.as_ref().map(|i| i.image.clone()).unwrap_or_default(),
             image: config.image,
             labels: config.labels,
@@ -219,7 +223,7 @@ impl Runtime for FakeRuntime {
     }
     async fn start_container(&self, id: &str) -> Result<()> {
         let mut state = self.record_call("StartContainer", id)?;
-        let now = state.tick();
+        let now = state.next_timestamp();
         let (_, c) = state.containers.get_mut(id).ok_or_else(|| not_found("StartContainer"))?;
         c.state = pb::ContainerState::ContainerRunning.into();
         c.started_at = now;

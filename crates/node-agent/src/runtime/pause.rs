@@ -42,7 +42,7 @@ const CODE_AARCH64: [u32; 14] = [
     0x17ff_fffa,                       // b back to the mov of ppoll
 ];
 /// `struct sigaction`: handler SIG_IGN (1), no flags, no restorer, empty mask.
-const ACTION: [u64; 4] = [1, 0, 0, 0];
+const SIGACTION: [u64; 4] = [1, 0, 0, 0];
 
 /// Returns the program as a static ELF file for an architecture, named as in `std::env::consts::ARCH`.
 fn build_elf(arch: &str) -> Vec<u8> {
@@ -50,7 +50,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
         "aarch64" => (183, CODE_AARCH64.iter().flat_map(|w| w.to_le_bytes()).collect()),
         _ => (62, CODE_X86_64.to_vec()),
     };
-    body.extend(ACTION.iter().flat_map(|w| w.to_le_bytes()));
+    body.extend(SIGACTION.iter().flat_map(|w| w.to_le_bytes()));
     let size = HEADERS_LEN + body.len() as u64;
 
     let mut elf = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0];
@@ -60,8 +60,8 @@ fn build_elf(arch: &str) -> Vec<u8> {
     elf.extend(64u64.to_le_bytes()); // program headers
     elf.extend(0u64.to_le_bytes()); // no sections
     elf.extend(0u32.to_le_bytes()); // flags
-    for half in [64u16, 56, 1, 0, 0, 0] {
-        elf.extend(half.to_le_bytes()); // header sizes and counts
+    for field in [64u16, 56, 1, 0, 0, 0] {
+        elf.extend(field.to_le_bytes()); // header sizes and counts
     }
     elf.extend([1, 0, 0, 0, 5, 0, 0, 0]); // PT_LOAD, read and execute
     for word in [0, BASE_ADDRESS, BASE_ADDRESS, size, size, 0x1000] {
@@ -108,7 +108,7 @@ mod tests {
         let address_in_code = immediate(CODE_AARCH64[3]) << 16 | immediate(CODE_AARCH64[2]);
         let action = BASE_ADDRESS + HEADERS_LEN + 4 * CODE_AARCH64.len() as u64;
         assert_eq!(address_in_code, action, "the code points at its sigaction");
-        assert_eq!(elf[(action - BASE_ADDRESS) as usize..], ACTION.map(u64::to_le_bytes).concat());
+        assert_eq!(elf[(action - BASE_ADDRESS) as usize..], SIGACTION.map(u64::to_le_bytes).concat());
         // The distance in words is a signed 26-bit number.
         let jump = (CODE_AARCH64[13] << 6).cast_signed() >> 6;
         assert_eq!((13 + jump, immediate(CODE_AARCH64[7])), (7, 73), "the jump leads to the mov of ppoll");

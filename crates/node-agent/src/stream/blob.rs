@@ -5,14 +5,14 @@ use kybern_api::error::{Reason, Status};
 use kybern_wire::node::{Blob, Opened};
 
 /// The stream ID within the channel.
-const DATA: u32 = 0;
+const DATA_STREAM: u32 = 0;
 
 /// Sends a blob if the node has all of it.
 pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
     let Blob { digest, offset } = blob;
     let not_found = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(content) = &services.content_store else { return pending.reject(&not_found()) };
-    let length = match content.size(&digest).await {
+    let Some(store) = &services.content_store else { return pending.reject(&not_found()) };
+    let length = match store.size(&digest).await {
         Ok(Some(length)) => length,
         Ok(None) => return pending.reject(&not_found()),
         Err(e) => return pending.reject(&Status::internal(e.to_string())),
@@ -20,7 +20,7 @@ pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: Pe
     if offset > length {
         return pending.reject(&Status::bad_request(format!("the offset {offset} is beyond the end of {digest}")));
     }
-    let mut chunks = match content.read(&digest, offset).await {
+    let mut chunks = match store.read(&digest, offset).await {
         Ok(chunks) => chunks,
         Err(e) => return pending.reject(&Status::internal(e.to_string())),
     };
@@ -29,7 +29,7 @@ pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: Pe
         match chunks.message().await {
             // If the server is lost, the transfer just ends.
             Ok(Some(chunk)) => {
-                if channel.sender.send(DATA, chunk.data).await.is_err() {
+                if channel.sender.send(DATA_STREAM, chunk.data).await.is_err() {
                     return;
                 }
             }

@@ -20,9 +20,9 @@ use tokio::net::TcpStream;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A container that started less than this long ago may have exited already, because the runtime reports exits with a
 /// delay.
-const RECENT_START: SignedDuration = SignedDuration::from_secs(1);
+const NEW_CONTAINER_AGE: SignedDuration = SignedDuration::from_secs(1);
 /// The maximum delay before the runtime reports an exit.
-const EXIT_DELAY: Duration = Duration::from_millis(300);
+const EXIT_REPORT_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs a command in a container.
 pub(super) async fn exec(services: &StreamServices, exec: Exec, pending: PendingChannel) {
@@ -65,10 +65,10 @@ fn stream_options(exec: &Exec) -> StreamOptions {
 /// process would succeed and show nothing, whereas an error makes kubectl show the log.
 async fn find_attachable(services: &StreamServices, attach: &Exec) -> Result<ContainerRef, Status> {
     let found = find_running(services, attach).await?;
-    if services.clock.now().duration_since(found.created) >= RECENT_START {
+    if services.clock.now().duration_since(found.created) >= NEW_CONTAINER_AGE {
         return Ok(found);
     }
-    tokio::time::sleep(EXIT_DELAY).await;
+    tokio::time::sleep(EXIT_REPORT_DELAY).await;
     find_running(services, attach).await
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The ID of the only channel between the two links.
-const CHANNEL: u64 = 1;
+const CHANNEL_ID: u64 = 1;
 
 /// The body of a response. Dropping it ends the request.
 pub(crate) type ResponseBytes = BoxStream<'static, Result<Bytes, ChannelError>>;
@@ -26,7 +26,7 @@ impl StreamServices {
     pub(crate) async fn request(self: Arc<Self>, target: StreamTarget) -> Result<(Opened, ResponseBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
         let (out, mut responses) = mpsc::unbounded_channel();
-        let pending = PendingChannel { id: CHANNEL, channel: node, out };
+        let pending = PendingChannel { id: CHANNEL_ID, channel: node, out };
         let task = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(target), pending).await }));
         if let Some(FromNode { frame: Some(from_node::Frame::Opened(opened)), .. }) = responses.recv().await {
             return Ok((opened, response_bytes(client, task)));
@@ -56,7 +56,7 @@ fn connect_channels() -> Option<(Channel, Channel)> {
         true
     }));
     node_link.set(Arc::downgrade(&node)).ok();
-    Some((client.register(CHANNEL)?, node.register(CHANNEL)?))
+    Some((client.register(CHANNEL_ID)?, node.register(CHANNEL_ID)?))
 }
 
 fn response_bytes(channel: Channel, task: AbortOnDropHandle<()>) -> ResponseBytes {

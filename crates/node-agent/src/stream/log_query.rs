@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of lines that a query may request.
 const MAX_LINES: i64 = 100_000;
 /// Maximum length of a service's name.
-const MAX_NAME: usize = 256;
+const MAX_SERVICE_NAME_LEN: usize = 256;
 /// The systemd unit that a query for `kubelet` reads.
 const AGENT_UNIT: &str = "kybern-agent";
 
@@ -75,16 +75,16 @@ impl LogQuery {
                 _ => reject("must be a single file or a list of services"),
             };
         }
-        match names.iter().find(|name| !is_service(name)) {
+        match names.iter().find(|name| !is_valid_service_name(name)) {
             Some(name) => Err(Status::bad_request(format!("query: {name:?} is not the name of a service"))),
             None => Ok(Some(Self::Services(names, options))),
         }
     }
 }
 
-fn is_service(name: &str) -> bool {
+fn is_valid_service_name(name: &str) -> bool {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '@');
-    (1..=MAX_NAME).contains(&name.len()) && name.chars().all(is_valid)
+    (1..=MAX_SERVICE_NAME_LEN).contains(&name.len()) && name.chars().all(is_valid)
 }
 
 fn parse_time(key: &str, value: &str) -> Result<Timestamp, Status> {
@@ -101,7 +101,7 @@ fn parse_number(key: &str, value: &str, min: i64, max: i64) -> Result<i64, Statu
 
 impl LogOptions {
     /// Returns the arguments of journalctl for these units.
-    fn arguments(&self, units: &[&str]) -> Vec<String> {
+    fn journalctl_args(&self, units: &[&str]) -> Vec<String> {
         let mut args = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
         let time = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
         args.extend(self.since.map(|since| format!("--since={}", time(since))));
@@ -126,17 +126,17 @@ pub(super) async fn send_journal<'a>(
     let logged_units = journal_units().await;
     let unit = |service: &'a String| if service == "kubelet" { AGENT_UNIT } else { service.as_str() };
     let is_known = |unit: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit));
-    let (units, others): (Vec<&str>, Vec<&str>) = services.iter().map(unit).partition(is_known);
+    let (units, without_entries): (Vec<&str>, Vec<&str>) = services.iter().map(unit).partition(is_known);
     if !units.is_empty() {
         let mut command = Command::new(JOURNALCTL);
-        command.args(options.arguments(&units)).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.args(options.journalctl_args(&units)).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.kill_on_drop(true).spawn()?;
         if let Some(output) = child.stdout.take() {
             let sent = tokio::time::timeout(TIMEOUT, send_all(output, channel)).await;
             sent.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "journalctl did not finish within 30 s"))??;
         }
     }
-    Ok(others)
+    Ok(without_entries)
 }
 
 /// Returns the names of the units with entries in the journal, one per line. Empty if there is no journal.
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kubelets_parameters_are_parsed() {
+    fn the_kubelet_query_parameters_are_parsed() {
         let parse = |text: &str| LogQuery::parse(text).map_err(|status| status.message);
         assert_eq!(parse("tailLines=x&other=1"), Ok(None), "no query means a directory listing");
         assert_eq!(parse("query=/syslog"), Ok(Some(LogQuery::File("/syslog".into()))));
@@ -161,7 +161,7 @@ mod tests {
         let Ok(Some(LogQuery::Services(services, options))) = parse(&query) else { panic!("a valid query") };
         assert_eq!(services, ["kubelet", "containerd"]);
         let expected = ["--since=2026-01-01 00:00:00 UTC", "--boot=-1", "--lines=5", "--grep=a b", "--unit=u"];
-        assert_eq!(options.arguments(&["u"])[3..], expected);
+        assert_eq!(options.journalctl_args(&["u"])[3..], expected);
         for (invalid, parameter) in [
             ("query=", "query"),
             ("query=a;b", "query"),

@@ -25,7 +25,7 @@ pub(super) async fn run_reverse_stream(
     let incoming = NodeClient::new(channel).reverse(UnboundedReceiverStream::new(frames)).await?;
     let mut incoming = incoming.into_inner();
     on_open();
-    let link = Link::new(to_server(out.clone()));
+    let link = Link::new(server_frame_sink(out.clone()));
     // The tasks that serve the channels are aborted with the stream.
     let mut tasks = JoinSet::new();
     while let Ok(Some(ToNode { channel, frame })) = incoming.message().await {
@@ -55,7 +55,7 @@ pub(super) async fn run_reverse_stream(
     Ok(())
 }
 
-fn to_server(out: mpsc::UnboundedSender<FromNode>) -> kybern_stream::mux::FrameSink {
+fn server_frame_sink(out: mpsc::UnboundedSender<FromNode>) -> kybern_stream::mux::FrameSink {
     Box::new(move |channel, body| {
         let frame = match body {
             FrameBody::Data(d) => from_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),

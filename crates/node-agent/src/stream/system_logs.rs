@@ -79,11 +79,11 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
 /// When reading fails, or the client has disconnected.
 pub(super) async fn send_all(mut reader: impl AsyncRead + Unpin, channel: &Channel) -> io::Result<()> {
     loop {
-        let mut part = Vec::with_capacity(CHUNK_SIZE);
-        if reader.read_buf(&mut part).await? == 0 {
+        let mut chunk = Vec::with_capacity(CHUNK_SIZE);
+        if reader.read_buf(&mut chunk).await? == 0 {
             return Ok(());
         }
-        channel.sender.send(0, Bytes::from(part)).await.map_err(io::Error::other)?;
+        channel.sender.send(0, Bytes::from(chunk)).await.map_err(io::Error::other)?;
     }
 }
 
@@ -134,19 +134,19 @@ fn link_base(path: &str) -> String {
 /// this directory can create links.
 fn open_log_entry(root: &Path, name: &str, base: &str) -> io::Result<LogEntry> {
     let root = root.canonicalize()?;
-    let real = root.join(name).canonicalize()?;
-    if !real.starts_with(&root) {
+    let resolved = root.join(name).canonicalize()?;
+    if !resolved.starts_with(&root) {
         return Err(io::ErrorKind::NotFound.into());
     }
     // A path component may have been replaced by a link since the check. Opening a pipe must not block.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-    let file = File::from(openat2(AT_FDCWD, &real, how)?);
-    let kind = file.metadata()?.file_type();
-    if kind.is_dir() {
+    let file = File::from(openat2(AT_FDCWD, &resolved, how)?);
+    let file_type = file.metadata()?.file_type();
+    if file_type.is_dir() {
         return directory_page(&file, base).map(LogEntry::Directory);
     }
-    if kind.is_file() { Ok(LogEntry::File(file)) } else { Err(io::ErrorKind::NotFound.into()) }
+    if file_type.is_file() { Ok(LogEntry::File(file)) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
 fn directory_page(directory: &File, base: &str) -> io::Result<String> {

@@ -37,8 +37,9 @@ pub(super) fn is_interrupted(pod: &Pod, observed: &ObservedPod, instance: &Obser
 /// Plans the restart of all containers. Returns false if no container has triggered one.
 pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
     let Some(trigger) = find_trigger(input.pod, input.observed) else { return false };
-    let is_declared = |c: &&ObservedContainer| spec::declared(spec).any(|(d, _)| d.name == c.name);
-    let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_declared).collect();
+    let is_non_ephemeral =
+        |c: &&ObservedContainer| spec::declared(spec).any(|(spec_container, _)| spec_container.name == c.name);
+    let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_non_ephemeral).collect();
     // The trigger is removed last, so that it is still there to trigger the restart if this plan is interrupted.
     containers.sort_by_key(|c| c.id == trigger.id);
     let running = || containers.iter().filter(|c| c.state == RuntimeState::Running);

@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader};
 const BLOCK_SIZE: u64 = 64 * 1024;
 /// The maximum line length in bytes. Runtimes split lines at 16 KiB, so a longer line is not a valid log line, and is
 /// passed on in parts.
-const MAX_LINE: u64 = 1 << 20;
+const MAX_LINE_BYTES: u64 = 1 << 20;
 
 /// An open log file.
 pub(super) struct LogFile {
@@ -63,7 +63,7 @@ impl LogFile {
             self.line.clear();
         }
         while !self.has_complete_line() {
-            let room = MAX_LINE - self.line.len() as u64;
+            let room = MAX_LINE_BYTES - self.line.len() as u64;
             if (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await? == 0 {
                 if !std::mem::take(&mut self.reopen) {
                     return Ok(None);
@@ -75,7 +75,7 @@ impl LogFile {
     }
 
     fn has_complete_line(&self) -> bool {
-        self.line.last() == Some(&b'\n') || self.line.len() as u64 >= MAX_LINE
+        self.line.last() == Some(&b'\n') || self.line.len() as u64 >= MAX_LINE_BYTES
     }
     /// Handles a log rotation: once this file has been read to its end, reading continues in the new file of the same
     /// name.
@@ -129,15 +129,15 @@ impl LogWatch {
 /// Returns the most significant event for the file `name`. Events from the file's watch have no name; events from the
 /// directory's watch name the affected file.
 fn classify_events(events: &[InotifyEvent], name: &OsStr) -> Option<LogEvent> {
-    let has = |flags: AddWatchFlags| {
+    let has_event = |flags: AddWatchFlags| {
         events.iter().any(|e| e.mask.intersects(flags) && e.name.as_deref().is_none_or(|n| n == name))
     };
-    if has(AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO) {
+    if has_event(AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO) {
         Some(LogEvent::Replaced)
-    } else if has(AddWatchFlags::IN_CLOSE_WRITE) {
+    } else if has_event(AddWatchFlags::IN_CLOSE_WRITE) {
         Some(LogEvent::Closed)
     } else {
-        has(AddWatchFlags::IN_MODIFY).then_some(LogEvent::Written)
+        has_event(AddWatchFlags::IN_MODIFY).then_some(LogEvent::Written)
     }
 }
 

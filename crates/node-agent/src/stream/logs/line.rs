@@ -69,7 +69,7 @@ impl LogWriter {
             tracing::debug!("a log line is not in the CRI format");
             return !self.is_done();
         };
-        if self.is_before(line.time) || self.stream.is_some_and(|s| s != line.stream) {
+        if self.is_too_old(line.time) || self.stream.is_some_and(|s| s != line.stream) {
             return !self.is_done();
         }
         if self.timestamps && !self.in_partial_line {
@@ -82,7 +82,7 @@ impl LogWriter {
     }
     /// Returns true if the line is older than `since`. Timestamps only increase, so checking stops at the first line
     /// that is recent enough.
-    fn is_before(&mut self, time: &[u8]) -> bool {
+    fn is_too_old(&mut self, time: &[u8]) -> bool {
         let Some(since) = self.since else { return false };
         let time = std::str::from_utf8(time).ok().and_then(|t| t.parse::<jiff::Timestamp>().ok());
         if time.is_some_and(|t| t < since) {
@@ -155,7 +155,7 @@ not a log line
     }
 
     #[test]
-    fn invalid_lines_are_skipped() {
+    fn invalid_lines_are_not_parsed() {
         for line in ["", "\n", "x", "t stdout", "t stdin F x\n", "t stdout X x\n", "t stdout  x\n"] {
             assert_eq!(LogLine::parse(line.as_bytes()), None, "{line:?}");
         }

@@ -16,21 +16,21 @@ use tokio::time::{Instant, timeout};
 
 /// How long to poll for a container's exit after its log was closed. The runtime closes the log before it reports the
 /// exit.
-const EXIT_GRACE: Duration = Duration::from_secs(5);
+const EXIT_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for checking the container's state. A container may exit long after its log was closed, and no file
 /// event signals that.
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
-pub(super) async fn serve(services: &StreamServices, logs: Logs, pending: PendingChannel) {
-    let opened = open_log(services, &logs).await;
+pub(super) async fn serve(services: &StreamServices, request: Logs, pending: PendingChannel) {
+    let opened = open_log(services, &request).await;
     let (mut log, writer) = match opened {
         Ok(opened) => opened,
         Err(status) => return pending.reject(&status),
     };
     let Channel { sender, mut receiver } = pending.accept(200, "text/plain");
-    let sending = send_log(services, &logs, &mut log, writer, &sender);
+    let sending = send_log(services, &request, &mut log, writer, &sender);
     let error = tokio::select! {
         sent = sending => sent.err().map(|e| e.to_string()).unwrap_or_default(),
         // The client only sends something when it disconnects.
@@ -48,30 +48,31 @@ struct Log {
     watch: Option<LogWatch>,
 }
 
-async fn open_log(services: &StreamServices, logs: &Logs) -> Result<(Log, LogWriter), Status> {
-    let read_error =
-        |e: std::io::Error| Status::internal(format!("cannot read the log of container \"{}\": {e}", logs.container));
-    let found = find_container(services, logs).await?;
-    let since = since_time(services, logs)?;
-    let follow = logs.follow && !logs.previous && found.running;
+async fn open_log(services: &StreamServices, request: &Logs) -> Result<(Log, LogWriter), Status> {
+    let read_error = |e: std::io::Error| {
+        Status::internal(format!("cannot read the log of container \"{}\": {e}", request.container))
+    };
+    let found = find_container(services, request).await?;
+    let since = since_time(services, request)?;
+    let follow = request.follow && !request.previous && found.running;
     let watch = if follow { Some(LogWatch::new(&found.log_path).map_err(read_error)?) } else { None };
     let mut file = LogFile::open(&found.log_path).await.map_err(read_error)?;
-    if let Some(lines) = logs.tail_lines {
+    if let Some(lines) = request.tail_lines {
         file.seek_to_tail(u64::try_from(lines).unwrap_or(0)).await.map_err(read_error)?;
     }
-    let limit = logs.limit_bytes.and_then(|l| u64::try_from(l).ok());
-    Ok((Log { container: found.id, file, watch }, LogWriter::new(since, logs.timestamps, &logs.stream, limit)))
+    let limit = request.limit_bytes.and_then(|l| u64::try_from(l).ok());
+    Ok((Log { container: found.id, file, watch }, LogWriter::new(since, request.timestamps, &request.stream, limit)))
 }
 
-async fn find_container(services: &StreamServices, logs: &Logs) -> Result<ContainerRef, Status> {
-    services.containers.find(&logs.namespace, &logs.pod, &logs.uid, &logs.container, logs.previous).await
+async fn find_container(services: &StreamServices, request: &Logs) -> Result<ContainerRef, Status> {
+    services.containers.find(&request.namespace, &request.pod, &request.uid, &request.container, request.previous).await
 }
 
-fn since_time(services: &StreamServices, logs: &Logs) -> Result<Option<jiff::Timestamp>, Status> {
-    if let Some(time) = &logs.since_time {
+fn since_time(services: &StreamServices, request: &Logs) -> Result<Option<jiff::Timestamp>, Status> {
+    if let Some(time) = &request.since_time {
         return time.parse().map(Some).map_err(|_| Status::bad_request(format!("invalid sinceTime \"{time}\"")));
     }
-    let Some(seconds) = logs.since_seconds else { return Ok(None) };
+    let Some(seconds) = request.since_seconds else { return Ok(None) };
     let ago = jiff::SignedDuration::from_secs(seconds);
     Ok(services.clock.now().saturating_sub(ago).ok())
 }
@@ -86,7 +87,7 @@ enum SendError {
 
 async fn send_log(
     services: &StreamServices,
-    logs: &Logs,
+    request: &Logs,
     log: &mut Log,
     mut writer: LogWriter,
     sender: &Sender,
@@ -105,13 +106,13 @@ async fn send_log(
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_done()) else { return Ok(()) };
         let ended = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,
-            Some(LogEvent::Closed) => wait_for_exit(services, logs, &log.container).await,
+            Some(LogEvent::Closed) => wait_for_exit(services, request, &log.container).await,
             Some(LogEvent::Replaced) => {
                 log.file.reopen_after_end().await?;
                 *watch = LogWatch::new(log.file.path())?;
                 false
             }
-            None => !is_running(services, logs, &log.container).await,
+            None => !is_running(services, request, &log.container).await,
         };
         if ended {
             // The rest of the log is still sent.
@@ -122,10 +123,10 @@ async fn send_log(
 
 /// Waits for the container to exit after its log was closed. Returns false if it keeps running, because of a rotation
 /// or because the program only closed its output.
-async fn wait_for_exit(services: &StreamServices, logs: &Logs, container: &str) -> bool {
-    let deadline = Instant::now() + EXIT_GRACE;
+async fn wait_for_exit(services: &StreamServices, request: &Logs, container: &str) -> bool {
+    let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
     while Instant::now() < deadline {
-        if !is_running(services, logs, container).await {
+        if !is_running(services, request, container).await {
             return true;
         }
         tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
@@ -134,8 +135,8 @@ async fn wait_for_exit(services: &StreamServices, logs: &Logs, container: &str) 
 }
 
 /// Returns true if the container is running, or if the runtime does not respond.
-async fn is_running(services: &StreamServices, logs: &Logs, container: &str) -> bool {
-    match find_container(services, logs).await {
+async fn is_running(services: &StreamServices, request: &Logs, container: &str) -> bool {
+    match find_container(services, request).await {
         Ok(found) => found.running && found.id == container,
         Err(status) => status.code >= 500,
     }
