@@ -14,8 +14,8 @@ pub(crate) fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> 
     replace_with(file, content.as_ref(), File::sync_all)
 }
 
-/// Replaces a file whose content is only valid until the machine reboots. The file is not synced, so a power cut may
-/// leave it without content: see [`is_lost`].
+/// Replaces a file whose content is only valid until the machine reboots. The file is not synced to disk, so a power
+/// failure may lose its content: see [`is_lost`].
 ///
 /// # Errors
 /// When the new content cannot be written. The old content then remains.
@@ -34,7 +34,7 @@ pub(crate) fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns true for the content of a file that a power cut has left empty or filled with zeros.
+/// Returns true if a file's content is empty or all zeros, which is how a power failure can leave an unsynced file.
 pub(crate) fn is_lost(content: &[u8]) -> bool {
     content.iter().all(|byte| *byte == 0)
 }

@@ -1,4 +1,5 @@
-//! ConfigMaps and Secrets that pods of this node refer to. Each object has one watch while a pod uses it.
+//! The ConfigMaps, Secrets and PersistentVolumeClaims that this node's pods refer to. Each watched object has one watch
+//! for as long as any pod uses it.
 
 use crate::checkpoint::{CheckpointStore, ReferencedObject};
 use crate::error::{Error, Result};
@@ -15,10 +16,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// How long a pod's setup waits for the initial list of a referenced object.
+/// How long a pod's setup waits for the informer of a referenced object to finish its initial list.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A claim that a pod uses.
+/// A PersistentVolumeClaim that a pod uses.
 #[derive(Debug, Clone, Copy)]
 pub struct ClaimRef<'a> {
     /// The claim's name.
@@ -27,14 +28,14 @@ pub struct ClaimRef<'a> {
     pub created_for_pod: bool,
 }
 
-/// Looks up objects that pods refer to. ConfigMaps and Secrets come from memory.
+/// Looks up objects that pods refer to. ConfigMaps and Secrets are read from a local cache.
 #[async_trait::async_trait]
 pub trait ObjectLookup: Send + Sync {
     /// Returns a ConfigMap.
     fn config_map(&self, namespace: &str, name: &str) -> Option<ConfigMap>;
     /// Returns a Secret.
     fn secret(&self, namespace: &str, name: &str) -> Option<Secret>;
-    /// Returns true if the pod runs from a checkpoint because no server can be reached.
+    /// Returns true if the pod was restored from its checkpoint on disk because no API server can be reached.
     fn is_restored(&self, _pod: &Pod) -> bool {
         false
     }
@@ -66,9 +67,10 @@ struct WatchedObject {
 pub struct ReferenceManager {
     transport: Arc<dyn Transport>,
     entries: Arc<Mutex<HashMap<ObjectKey, WatchedObject>>>,
-    /// Volumes by pod uid and claim name. A bound claim's volume never changes.
+    /// The bound volumes by pod UID and claim name. A bound claim's volume never changes.
     volumes: Arc<Mutex<HashMap<(String, String), PersistentVolume>>>,
-    /// The checkpoints that stand in for the API while no server is reachable. None if offline restart is disabled.
+    /// The copies of pods and their referenced objects on disk, which stand in for the API while no server is
+    /// reachable. None if offline restart is disabled.
     checkpoints: Option<Arc<CheckpointStore>>,
     cancel: CancellationToken,
 }
@@ -97,7 +99,7 @@ impl ReferenceManager {
     /// Ends the watches that only this pod used, and removes its checkpoint.
     pub fn unregister_pod(&self, uid: &str) {
         if let Some(Err(e)) = self.checkpoints.as_ref().map(|store| store.remove(uid)) {
-            tracing::warn!(uid, error = %e, "cannot remove an ended pod's checkpoint; it may restart while offline");
+            tracing::warn!(uid, error = %e, "cannot remove a finished pod's checkpoint; the pod may restart offline");
         }
         self.volumes.lock().retain(|(pod, _), _| pod != uid);
         self.entries.lock().retain(|_, entry| {
@@ -149,7 +151,7 @@ impl ReferenceManager {
         self.object(resource, namespace, name)?.deserialize().ok()
     }
 
-    /// Saves a checkpoint of a pod and its references if offline restart is on.
+    /// Saves a checkpoint of a pod and the objects that it refers to, if offline restart is enabled.
     ///
     /// # Errors
     /// When the checkpoint cannot be written.
@@ -233,15 +235,15 @@ impl ObjectLookup for ReferenceManager {
     }
 }
 
-/// Waits for the informers' initial lists. After `SYNC_TIMEOUT`, an object counts as missing, and the pod is notified
-/// when it arrives.
+/// Waits for the informers' initial lists. If a list takes longer than `SYNC_TIMEOUT`, its object counts as missing for
+/// now, and the pod is notified when the object arrives.
 pub async fn wait_for_sync(informers: Vec<Arc<Informer>>) {
     for informer in informers {
         let _ = tokio::time::timeout(SYNC_TIMEOUT, informer.wait_for_sync()).await;
     }
 }
 
-/// Returns the resource and name of everything that a pod refers to.
+/// Returns the resource and name of each ConfigMap and Secret that a pod refers to.
 fn referenced_names(pod: &Pod) -> BTreeSet<(&'static str, String)> {
     let mut found = BTreeSet::new();
     let Some(spec) = &pod.spec else { return found };

@@ -1,6 +1,8 @@
 //! Computes the next actions for a pod: a pure function of the pod's spec, its observed state and the time.
 //!
-//! A plan is never resumed. After its actions, the pod is observed and planned again.
+//! A plan is not kept. Once its actions have run, the worker observes the pod again and computes a new plan.
+//!
+//! An instance is one run of a container: each restart creates a new container in the runtime.
 
 mod restart_all;
 
@@ -15,16 +17,17 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use restart_all::RemovedContainer;
 pub(super) use restart_all::find_trigger;
 
-/// The first restart backoff. It doubles each time.
+/// The first restart backoff. It doubles with each restart.
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest restart backoff.
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
-/// The exit code of a container that the runtime has lost. It counts as killed.
+/// The exit code reported for a container whose state the runtime does not know. Such a container counts as killed.
 pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
 /// A container that has run this long restarts without backoff.
 const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
-/// The container state that the agent tracks itself, because the runtime does not. Keyed by runtime ID.
+/// The container state that the agent tracks itself, because the runtime does not. Containers are identified by runtime
+/// ID, except in `removed`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerFlags {
@@ -41,8 +44,8 @@ pub struct ContainerFlags {
     /// Sandboxes and exited containers that the runtime could not remove, with the time of the next attempt. The pod
     /// does not wait for them.
     pub failed_removals: BTreeMap<String, Timestamp>,
-    /// The containers that were removed to restart all containers of the pod, by name. The runtime no longer has
-    /// their restart counts and backoff steps.
+    /// The containers that a `RestartAllContainers` rule has removed, by name. Their restart counts and backoff steps
+    /// are kept here because the runtime no longer has them.
     pub removed: BTreeMap<String, RemovedContainer>,
 }
 
@@ -67,31 +70,32 @@ pub enum Action {
     RemoveSandbox(String),
     /// Create and start a container.
     Start {
-        /// The name in the pod.
+        /// The container's name in the pod spec.
         name: String,
         /// The restart count.
         attempt: u32,
-        /// The backoff step to record.
+        /// The backoff step to store with the new instance. It determines the delay before the next restart.
         step: u32,
     },
     /// Stop a container.
     Stop {
         /// The container's runtime ID.
         id: String,
-        /// The name in the pod.
+        /// The container's name in the pod spec.
         name: String,
         /// The grace period in seconds.
         grace: i64,
         /// The message for the event.
         message: String,
-        /// The runtime IDs of the containers that must exit first. The wait for them ends with the grace period.
+        /// The runtime IDs of the containers that must exit first. They are only waited for until the grace period
+        /// ends.
         after: Vec<String>,
     },
     /// Apply the allocated resources to a running container.
     Resize {
         /// The container's runtime ID.
         id: String,
-        /// The name in the pod.
+        /// The container's name in the pod spec.
         name: String,
     },
     /// Apply the allocated pod-level resources to the pod's cgroup.
@@ -110,7 +114,7 @@ pub struct PodActions {
     pub requeue_at: Option<Timestamp>,
     /// The containers in restart backoff, by name, with the full length of the backoff in seconds.
     pub backing_off: BTreeMap<String, i64>,
-    /// The containers that these actions remove to restart all containers of the pod, by name.
+    /// The containers that these actions remove because of a `RestartAllContainers` rule, by name.
     #[serde(skip)]
     pub removed: BTreeMap<String, RemovedContainer>,
     /// True if no part of the pod is running or will run again.
@@ -123,7 +127,7 @@ impl PodActions {
     }
 }
 
-/// Returns the backoff before the restart of a container that was started with `step`.
+/// Returns the delay before restarting a container that is at this backoff step. Step 0 has no delay.
 pub fn backoff(step: u32) -> SignedDuration {
     match step {
         0 => SignedDuration::ZERO,
@@ -131,7 +135,7 @@ pub fn backoff(step: u32) -> SignedDuration {
     }
 }
 
-/// The input of a plan.
+/// The inputs for computing a plan.
 #[derive(Debug, Clone, Copy)]
 pub struct PlanInput<'a> {
     /// The pod from the API.
@@ -142,7 +146,7 @@ pub struct PlanInput<'a> {
     pub flags: &'a ContainerFlags,
     /// True if the pod must terminate without being deleted (deadline, eviction, rejection).
     pub terminating: bool,
-    /// The grace period in seconds if `terminating` is set. None means the pod's own grace period.
+    /// The grace period in seconds to use while `terminating` is true. None means the pod's own grace period.
     pub grace_override: Option<i64>,
     /// The allocated and applied resources. The pod's spec already contains the allocated ones.
     pub resources: &'a PodResourceState,
@@ -151,7 +155,7 @@ pub struct PlanInput<'a> {
 }
 
 impl PlanInput<'_> {
-    /// Returns true if the next attempt to remove this object is not due yet.
+    /// Returns true if removing this sandbox or container has failed, and the retry is not due yet.
     fn is_removal_deferred(&self, id: &str) -> bool {
         self.flags.failed_removals.get(id).is_some_and(|due| self.now < *due)
     }
@@ -185,7 +189,7 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
     out
 }
 
-/// Returns a container's exit code. None if it has not ended. A lost container counts as killed.
+/// Returns a container's exit code. None if it has not exited. A container in an unknown state counts as killed.
 fn exit_code(c: &ObservedContainer) -> Option<i32> {
     match c.state {
         RuntimeState::Exited => Some(c.exit_code),
@@ -194,8 +198,8 @@ fn exit_code(c: &ObservedContainer) -> Option<i32> {
     }
 }
 
-/// Returns true if a container with this exit code is restarted. The restart policy is ignored if the container's image
-/// has changed, or if all of the pod's containers are being restarted.
+/// Returns true if a container that exited with this code should be restarted. The restart policy is ignored if the
+/// container's image has changed, or if all of the pod's containers are being restarted.
 pub(super) fn should_restart(
     pod: &Pod,
     observed: &ObservedPod,
@@ -290,8 +294,8 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, o
     let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
     // Exited init containers may already have been removed. If a main container exists, they must have finished.
     let initialized = spec.containers.iter().any(|c| latest_in_sandbox(&c.name).is_some());
-    // A main container that had finished before the sandbox was lost must not run again. Its old sandbox is kept as the
-    // record that it finished.
+    // A main container that finished before its sandbox died must not run again. That sandbox is kept, because the
+    // exited container in it is the only record that it finished.
     let finished_instance =
         |c: &core::Container| final_instance(input, c, ContainerType::Main).map(|(instance, _)| instance);
     let is_needed = |old: &str| spec.containers.iter().filter_map(finished_instance).any(|c| c.sandbox == old);
@@ -325,7 +329,7 @@ fn waits_for_post_start(input: &PlanInput<'_>, c: &core::Container, latest: Opti
     has_hook && latest.is_none_or(|l| input.flags.post_start_running.contains(&l.id))
 }
 
-/// Plans a container that should run: starts it, stops it, or leaves it as it is.
+/// Plans the actions for a container whose turn has come: start it, stop it, or leave it as it is.
 fn plan_container(
     input: &PlanInput<'_>,
     spec: &core::PodSpec,
@@ -389,8 +393,8 @@ fn resets_backoff(c: &ObservedContainer) -> bool {
     matches!((c.started, c.finished), (Some(start), Some(end)) if end.duration_since(start) >= BACKOFF_RESET_AFTER)
 }
 
-/// Returns true if an exited container is in restart backoff, and records that in `out`. A container without a finish
-/// time has never failed and does not have to wait.
+/// Returns true if an exited container is in restart backoff, and records the backoff in `out`. An instance without a
+/// finish time does not have to wait.
 fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
     let due = instance.finished.map_or(input.now, |end| end + backoff(step));
     if input.now < due {
@@ -400,8 +404,9 @@ fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32
     input.now < due
 }
 
-/// Returns the next restart count, based on the runtime's containers or, if these are lost, on the reported status. A
-/// container that was removed for a restart of all containers may be newer than that status, so it counts too.
+/// Returns the restart count for a container's next instance. It is based on the latest instance in the runtime. If
+/// there is none, it is based on the pod's reported status, or on the instance that a `RestartAllContainers` rule
+/// removed if that is newer.
 fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     if let Some(latest) = input.observed.latest(name) {
         return latest.attempt + 1;
@@ -421,7 +426,8 @@ pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
     reported.restart_count.saturating_add(i32::from(had_instance))
 }
 
-/// Keeps the latest two instances of each container. The older one is for `kubectl logs --previous`.
+/// Removes all but the latest two instances of each container. The older of the two is kept for `kubectl logs
+/// --previous`.
 fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, out: &mut PodActions) {
     let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
     for c in input.observed.containers.iter().filter(|c| c.sandbox == sandbox) {

@@ -25,7 +25,7 @@ pub fn encode_pod_list(pods: &[Object]) -> Result<Vec<u8>> {
     Ok(list)
 }
 
-/// Returns the static pod of a mirror pod, with the status from the API.
+/// Returns the static pod that a mirror pod represents, with the mirror pod's status.
 fn static_pod(mirror: &Object, uid: String) -> Result<Value> {
     let mut pod = mirror.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
     pod["metadata"]["uid"] = uid.into();

@@ -1,4 +1,4 @@
-//! Selects the pods to preempt for a critical pod. Does no I/O.
+//! Selects the pods to preempt to make room for a critical pod. This module does no I/O.
 
 use super::admitted_pods::{self, PodRequests, PreemptionRank, ResourceList};
 use super::status::Termination;
@@ -7,8 +7,8 @@ use crate::cgroup::QosClass;
 /// The UID and requests of another pod on the node.
 pub type OtherPod<'a> = (&'a str, &'a PodRequests);
 
-/// Returns the pods to preempt so that `pod` fits. None if that is impossible. Preempts as few pods of the higher QoS
-/// classes as possible.
+/// Returns the UIDs of the pods to preempt so that `pod` fits. None if it cannot be made to fit. Pods in the higher QoS
+/// classes are spared where possible.
 pub fn pods_to_preempt<'a>(
     pod: &PodRequests,
     others: &[OtherPod<'a>],
@@ -23,7 +23,7 @@ pub fn pods_to_preempt<'a>(
     };
     let (best_effort, burstable, guaranteed) =
         (candidates(QosClass::BestEffort), candidates(QosClass::Burstable), candidates(QosClass::Guaranteed));
-    // From each class, only preempt what the lower classes cannot free together.
+    // From each class, preempt only enough to cover what the lower classes together cannot free.
     let guaranteed =
         select_by_distance(guaranteed, subtract_requests(&subtract_requests(&missing, &best_effort), &burstable))?;
     let burstable =
@@ -33,7 +33,7 @@ pub fn pods_to_preempt<'a>(
     Some([best_effort, burstable, guaranteed].concat().into_iter().map(|(uid, _)| uid).collect())
 }
 
-/// Returns the termination of a preempted pod.
+/// Returns the reason and message with which a preempted pod is terminated.
 pub fn preemption() -> Termination {
     Termination {
         reason: "Preempting".into(),
@@ -43,7 +43,7 @@ pub fn preemption() -> Termination {
     }
 }
 
-/// The missing amounts by resource.
+/// How much of each resource must still be freed for the critical pod to fit.
 type MissingResources = Vec<(String, i64)>;
 
 /// Returns true if `pod` may be preempted for `preemptor`.
@@ -75,8 +75,8 @@ fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResou
     Some(selected)
 }
 
-/// Returns the distance between a pod's requests and the missing amounts: the sum, over all resources, of the squared
-/// fraction that would still be missing.
+/// Returns the distance between a pod's requests and the missing amounts. For each resource, takes the share of the
+/// missing amount that preempting the pod would not free, and sums the squares of these shares.
 fn distance(missing: &MissingResources, pod: &PodRequests) -> f64 {
     let share = |(resource, amount): &(String, i64)| {
         let still_missing = amount.saturating_sub(pod.request(resource)).max(0);
@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(victims_for("1800m").unwrap(), ["large", "small"]);
         assert_eq!(victims_for("3").unwrap(), ["large", "guaranteed"], "the burstable pods are not enough");
         assert_eq!(victims_for("3800m"), None, "critical pods are never preempted");
-        assert_eq!(victims("500m", 0, &others), None, "an ordinary pod preempts none");
+        assert_eq!(victims("500m", 0, &others), None, "an ordinary pod preempts no other pod");
         assert_eq!(victims("500m", 5, &others).unwrap(), ["small"], "a pod with a higher priority preempts others");
     }
 }

@@ -1,4 +1,5 @@
-//! Probes. One task per container runs them and sets the flags `started`, `ready` and `unhealthy`.
+//! Runs container probes. Each container has one task that runs its probes and sets its `started`, `ready` and
+//! `unhealthy` flags.
 
 use super::handlers::{self, HandlerError, HandlerTarget};
 use super::panic_backoff::{MAX_BACKOFF, MIN_BACKOFF};
@@ -43,7 +44,8 @@ fn threshold_or(value: Option<i32>, default: u32) -> u32 {
     value.and_then(|v| u32::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default)
 }
 
-/// Sets the flags of a container without probes, so that the first status report already contains them.
+/// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either. This
+/// lets the first status report include these flags.
 pub(super) fn mark_unprobed(c: &Container, id: &str, flags: &mut ContainerFlags) {
     if c.startup_probe.is_none() {
         flags.started.insert(id.to_owned());
@@ -54,8 +56,8 @@ pub(super) fn mark_unprobed(c: &Container, id: &str, flags: &mut ContainerFlags)
 }
 
 impl ProbeWorker {
-    /// Runs until the task is aborted, after the container has exited. After a panic, the probes restart with the
-    /// current flags.
+    /// Runs the probes. The pod's worker aborts this task once the container has exited. After a panic, the probes
+    /// restart with the current flags.
     pub async fn run(mut self) {
         let mut backoff = MIN_BACKOFF;
         while catch_panic("probes", self.run_probes()).await.is_none() {
@@ -72,7 +74,7 @@ impl ProbeWorker {
         }
         let c = &self.target.container;
         self.update_flags(|flags, id| flags.post_start_running.remove(&id));
-        // A container that has already started skips its startup probe when the agent restarts.
+        // After an agent restart, a container that is already marked as started skips its startup probe.
         if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
             && !self.wait_for_startup(startup).await
         {
@@ -97,7 +99,7 @@ impl ProbeWorker {
             return false;
         }
         self.events.warn(&self.involved_object, "FailedPostStartHook", format!("PostStartHook failed: {error}"));
-        // An unresponsive runtime could not stop the container either, so the container keeps running.
+        // If the runtime is unavailable, it could not stop the container either, so the container keeps running.
         let is_failure = !matches!(error, HandlerError::RuntimeUnavailable(_));
         if is_failure {
             self.mark_unhealthy("FailedPostStartHook".into(), None);
@@ -159,7 +161,7 @@ impl ProbeWorker {
                     (successes, failures) = (0, failures.saturating_add(1));
                     self.events.warn(&self.involved_object, "Unhealthy", format!("{probe_type} probe failed: {error}"));
                 }
-                // There is no result, so the previous one stays.
+                // The probe could not be run, so its previous result stays in effect.
                 Err(e) => {
                     let message = format!("{probe_type} probe errored and resulted in unknown state: {e}");
                     self.events.warn(&self.involved_object, "Unhealthy", message);

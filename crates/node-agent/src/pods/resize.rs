@@ -17,18 +17,18 @@ use std::path::Path;
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 const STATE_FILE: &str = "resources.json";
 
-/// A pod's allocated and applied resources. They are saved in the pod's directory, so that they survive a restart of
-/// the agent.
+/// A pod's allocated and applied resources. They are saved in the pod's directory, so that they survive an agent
+/// restart.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodResourceState {
-    /// The allocated resources by container: the last resources from the spec that the node accepted.
+    /// The allocated resources by container name: the most recent values in the spec that the node has accepted.
     pub allocated: BTreeMap<String, ResourceRequirements>,
-    /// The resources of the running containers, with the limits that they inherit from the pod.
+    /// The resources in effect for running containers, by name, including the limits that they inherit from the pod.
     pub applied: BTreeMap<String, ResourceRequirements>,
     /// The allocated pod-level resources. None before the first allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_allocated: Option<ResourceRequirements>,
-    /// The pod-level resources that the pod's cgroup has.
+    /// The pod-level resources in effect for the pod's cgroup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_applied: Option<ResourceRequirements>,
 }
@@ -38,7 +38,7 @@ pub struct PodResourceState {
 pub struct PendingResize {
     /// `Infeasible` or `Deferred`.
     pub reason: String,
-    /// The message of the condition.
+    /// The message for the `PodResizePending` condition.
     #[serde(default)]
     pub message: String,
 }
@@ -50,7 +50,7 @@ pub struct AvailableResources {
     pub allocatable: (i64, i64),
     /// The CPU and memory requests of the node's other pods, in the same units.
     pub requested: (i64, i64),
-    /// The static resource manager policy that prevents resizing Guaranteed pods, if any.
+    /// The name of the CPU or memory manager policy that prevents resizing Guaranteed pods, if one is enabled.
     pub static_policy: Option<&'static str>,
 }
 
@@ -80,7 +80,8 @@ fn container_resources(c: &Container) -> ResourceRequirements {
     c.resources.clone().unwrap_or_default()
 }
 
-/// Returns true if a resource differs. The values are compared, so `1` equals `1000m`.
+/// Returns true if the request or limit for the resource called `name` differs. Quantities are compared numerically, so
+/// `1` equals `1000m`.
 fn resource_differs(a: &ResourceRequirements, b: &ResourceRequirements, name: &str) -> bool {
     let amount = |list: &Option<BTreeMap<String, ApiQuantity>>| {
         list.as_ref().and_then(|l| l.get(name)).and_then(|q| q.0.parse::<Quantity>().ok())
@@ -88,7 +89,7 @@ fn resource_differs(a: &ResourceRequirements, b: &ResourceRequirements, name: &s
     amount(&a.limits) != amount(&b.limits) || amount(&a.requests) != amount(&b.requests)
 }
 
-/// Returns true if CPU or memory differ.
+/// Returns true if the requests or limits for CPU or memory differ.
 fn cpu_or_memory_differs(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
     RESIZABLE.iter().any(|name| resource_differs(a, b, name))
 }
@@ -126,7 +127,8 @@ pub fn allocate_resources(
     let pod_level = spec.resources.clone().unwrap_or_default();
     if state.pod_allocated.is_none() {
         // The pod is new, or an older version of the agent allocated its resources. That version did not apply
-        // pod-level limits to containers, which pick them up when they restart.
+        // pod-level limits to containers. They are recorded as applied anyway, and take effect when a container
+        // restarts.
         state.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &pod_level));
         // The pod's cgroup is created with the first allocation.
         state.pod_applied = Some(pod_level.clone());
@@ -172,7 +174,7 @@ pub fn allocate_resources(
     None
 }
 
-/// Returns the pod with its allocated resources.
+/// Returns a copy of the pod whose spec has the allocated resources instead of the desired ones.
 pub fn with_allocated_resources(pod: &Pod, state: &PodResourceState) -> Pod {
     let mut pod = pod.clone();
     if let Some(spec) = &mut pod.spec {
@@ -188,7 +190,7 @@ pub fn with_allocated_resources(pod: &Pod, state: &PodResourceState) -> Pod {
     pod
 }
 
-/// Returns true if changing these resources requires a restart of the container.
+/// Returns true if the container's resize policy requires a restart for one of the `changed` resources.
 fn needs_restart(c: &Container, changed: &[&str]) -> bool {
     c.resize_policy
         .iter()
@@ -211,7 +213,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     })
 }
 
-/// Returns a pod's total `requests` or `limits`, as selected by `field`. None if there are none.
+/// Returns a pod's total requests or limits. `field` is `"requests"` or `"limits"`. None if there are none.
 pub fn total(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
     let amounts = quota::pod::pod_resources(&spec, field).into_iter().filter(|(_, amount)| !amount.is_zero());
@@ -221,7 +223,7 @@ pub fn total(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
 }
 
 /// Returns the resources that are applied to the pod as a whole. `pod` contains the allocated resources, which may not
-/// be applied yet. CPU and memory are limited only if the pod or all of its containers have limits.
+/// be applied yet. A CPU or memory limit is included only if it is set at the pod level or on every container.
 pub fn applied_resources(
     pod: &Pod,
     state: &PodResourceState,
@@ -238,18 +240,18 @@ pub fn applied_resources(
     });
     let pod = before_resize.as_ref().unwrap_or(pod);
     let cgroup_limits = resources::pod_limits(pod, &[]);
-    let list = |list: &str, (cpu, memory): (bool, bool)| {
-        let mut amounts = total(pod, list).unwrap_or_default();
+    let totals = |field: &str, (include_cpu, include_memory): (bool, bool)| {
+        let mut amounts = total(pod, field).unwrap_or_default();
         amounts.retain(|name, _| match name.as_str() {
-            "cpu" => cpu,
-            "memory" => memory,
+            "cpu" => include_cpu,
+            "memory" => include_memory,
             _ => name.starts_with("hugepages-"),
         });
         (!amounts.is_empty()).then_some(amounts)
     };
     let applied = ResourceRequirements {
-        limits: list("limits", (cgroup_limits.quota.is_some(), cgroup_limits.memory.is_some())),
-        requests: list("requests", (true, true)),
+        limits: totals("limits", (cgroup_limits.quota.is_some(), cgroup_limits.memory.is_some())),
+        requests: totals("requests", (true, true)),
         claims: None,
     };
     (applied != ResourceRequirements::default()).then_some(applied)

@@ -15,19 +15,19 @@ const OOM_GUARANTEED: i64 = -997;
 /// The oom_score_adj of containers in best-effort pods. They are killed first.
 const OOM_BEST_EFFORT: i64 = 1000;
 
-/// Returns a container's limit.
+/// Returns a container's limit for the resource called `name`.
 pub fn limit(container: &Container, name: &str) -> Option<Quantity> {
     let limits = container.resources.as_ref()?.limits.as_ref()?;
     limits.get(name).and_then(|q| Quantity::from_str(&q.0).ok())
 }
 
-/// Returns a container's request, which defaults to its limit.
+/// Returns a container's request for the resource called `name`. The request defaults to the limit.
 pub fn request(container: &Container, name: &str) -> Option<Quantity> {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     requests.and_then(|r| r.get(name)).and_then(|q| Quantity::from_str(&q.0).ok()).or_else(|| limit(container, name))
 }
 
-/// Returns a pod-level limit.
+/// Returns the pod-level limit for the resource called `name`.
 pub fn pod_level_limit(pod: &Pod, name: &str) -> Option<Quantity> {
     let limits = pod.spec.as_ref()?.resources.as_ref()?.limits.as_ref()?;
     limits.get(name).and_then(|q| q.0.parse().ok())
@@ -37,9 +37,9 @@ fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     pod.spec.iter().flat_map(|s| s.containers.iter().chain(s.init_containers.iter().flatten()))
 }
 
-/// Returns a pod's requests: CPU in millicores and memory in bytes. This is the pod-level request if there is one.
-/// Otherwise it is the sum of the containers' requests, or the peak during initialization if that is higher. The
-/// overhead is added.
+/// Returns a pod's requests: CPU in millicores and memory in bytes. Each is the pod-level request if there is one.
+/// Otherwise it is the sum of the containers' requests, or the peak during initialization if that is higher. The pod
+/// overhead is added in both cases.
 pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     let Some(spec) = &pod.spec else { return (0, 0) };
     let overhead =
@@ -84,8 +84,9 @@ fn has_requests_or_limits(resources: &ResourceRequirements) -> bool {
     resources.requests.iter().chain(&resources.limits).any(|amounts| !amounts.is_empty())
 }
 
-/// Returns the limits of the pod's cgroup: the pod-level limits, or the peak of the containers' limits if all of them
-/// have one. The overhead is added. Huge pages of each size in `huge_page_sizes` are limited to the requests.
+/// Returns the limits for the pod's cgroup: the pod-level limits or else, if every container has a limit, the peak sum
+/// of those limits. The pod overhead is added. For each size in `huge_page_sizes`, the huge page limit equals the
+/// request.
 pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
     let Some(spec) = &pod.spec else { return Limits::default() };
     let overhead = |name: &str| {
@@ -103,14 +104,14 @@ pub fn pod_limits(pod: &Pod, huge_page_sizes: &[i64]) -> Limits {
     }
 }
 
-/// Returns the limits of huge pages in bytes, by the kernel's name of their size. Sizes without requests are limited
-/// to zero.
+/// Returns the huge page limits in bytes, keyed by the kernel's name for the page size, such as `2MB`. Sizes that are
+/// not requested are limited to zero.
 fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<String, i64> {
     sizes.iter().map(|size| (hugepages::kernel_name(*size), requested(&hugepages::resource_name(*size)))).collect()
 }
 
 /// Returns the largest sum of `amount` over containers that run at the same time. An init container runs alongside the
-/// sidecars that are declared before it. None if a container has no amount.
+/// sidecars that are declared before it. None if `amount` returns None for any container.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut running, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
     for (container, container_type) in spec::declared(spec) {
@@ -145,8 +146,8 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     let requested = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
     let quota = limit_of("cpu").filter(|q| !q.is_zero()).map(|q| cgroup::cpu_quota(q.milli()));
     let memory = limit_of("memory").map_or(0, Quantity::value);
-    // Pods get no swap. Cgroup v1 limits swap together with memory, so there only containers with a memory limit can be
-    // restricted.
+    // Pods get no swap. Cgroup v1 has only a combined limit for memory and swap, so it can deny swap only to containers
+    // that have a memory limit.
     let can_limit_swap_separately = node.memory_control.swap == SwapControl::Separate;
     let files =
         [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", can_limit_swap_separately)];

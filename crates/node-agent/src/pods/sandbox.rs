@@ -14,7 +14,7 @@ use kybern_client::transport::Resource;
 
 /// The interval for repeating the event about an unsupported feature, because events expire.
 const EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
-/// The delay before retrying to prepare the devices of a pod's claims.
+/// The delay before the next attempt to prepare the devices for a pod's ResourceClaims.
 const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// Creates a sandbox. Returns false if the pod has to wait. Errors are recorded as events.

@@ -61,10 +61,12 @@ fn supplemental_groups_policy(pod_context: Option<&PodSecurityContext>) -> i32 {
     .into()
 }
 
-/// The directory of `Localhost` seccomp profiles. It is the same as the kubelet's, where tools already install them.
+/// The directory for `Localhost` seccomp profiles. It is the same as the kubelet's, because existing tools install
+/// profiles there.
 const SECCOMP_PROFILE_DIR: &str = "/var/lib/kubelet/seccomp";
 
-/// Returns the seccomp profile in the spec. The default is the runtime's profile if the kernel supports seccomp.
+/// Converts a seccomp profile from the pod spec. Without one, returns the runtime's default profile, or `Unconfined` if
+/// the kernel does not support seccomp.
 fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::SecurityProfile {
     use pb::security_profile::ProfileType;
     let (profile_type, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.clone())) {
@@ -108,7 +110,7 @@ pub fn sandbox_security_context(spec: &PodSpec, seccomp_supported: bool) -> pb::
         run_as_group: int64_value(pod_context.and_then(|p| p.run_as_user.and(p.run_as_group))),
         supplemental_groups: supplemental_groups(pod_context),
         supplemental_groups_policy: supplemental_groups_policy(pod_context),
-        privileged: spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(privileged),
+        privileged: spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(is_privileged),
         // The pod's profile only applies to its containers. It may be too strict for the sandbox itself.
         seccomp: Some(seccomp_profile(None, seccomp_supported)),
         ..Default::default()
@@ -121,7 +123,7 @@ pub fn sysctls(spec: &PodSpec) -> HashMap<String, String> {
     list.map(|s| (s.name.clone(), s.value.clone())).collect()
 }
 
-/// The parameters of a container's security context.
+/// The inputs for building a container's security context.
 #[derive(Clone, Copy)]
 pub struct SecurityContextParams<'a> {
     /// The pod.
@@ -138,7 +140,7 @@ pub struct SecurityContextParams<'a> {
     pub paths: &'a Paths,
 }
 
-/// Returns a container's security context. Settings of the container override those of the pod.
+/// Returns a container's security context. The container's settings override the pod's.
 ///
 /// # Errors
 /// When the container would run as root although `runAsNonRoot` is set.

@@ -9,7 +9,7 @@ pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 /// The lowest priority of system-critical pods, which are not evicted.
 pub const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// Returns the UID of the static pod that an API pod mirrors. None for ordinary pods.
+/// Returns the UID of the static pod that a mirror pod represents. None for other pods.
 pub fn static_uid(pod: &Pod) -> Option<&str> {
     pod.metadata.annotations.as_ref()?.get(CONFIG_MIRROR).map(String::as_str)
 }
@@ -82,7 +82,7 @@ pub fn field_path(spec: &PodSpec, name: &str) -> Option<String> {
     Some(format!("spec.{list}{{{name}}}"))
 }
 
-/// Returns the target container of an ephemeral container.
+/// Returns the `targetContainerName` of the ephemeral container with this name.
 pub fn target_container<'a>(spec: &'a PodSpec, ephemeral_name: &str) -> Option<&'a str> {
     let found = spec.ephemeral_containers.iter().flatten().find(|c| c.name == ephemeral_name)?;
     found.target_container_name.as_deref().filter(|n| !n.is_empty())
@@ -113,8 +113,8 @@ fn to_container(e: &EphemeralContainer) -> Container {
     }
 }
 
-/// Returns true if a container with this exit code is restarted. A restart rule takes precedence over the container's
-/// restart policy, which takes precedence over the pod's.
+/// Returns true if a container that exits with this code must be restarted. A restart rule takes precedence over the
+/// container's restart policy, which takes precedence over the pod's.
 pub fn is_restartable(pod: &Pod, c: &Container, container_type: ContainerType, exit_code: i32) -> bool {
     match container_type {
         ContainerType::Ephemeral => return false,
@@ -130,7 +130,7 @@ pub fn is_restartable(pod: &Pod, c: &Container, container_type: ContainerType, e
 /// The action of a restart rule that restarts all containers of the pod.
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainers";
 
-/// Returns true if the container's exit code restarts all containers of the pod.
+/// Returns true if the container's rules say that this exit code restarts all containers of the pod.
 pub fn restarts_all_containers(c: &Container, exit_code: i32) -> bool {
     restart_rule_action(c, exit_code) == Some(RESTART_ALL_CONTAINERS)
 }
@@ -140,7 +140,7 @@ pub fn can_restart_all_containers(c: &Container) -> bool {
     c.restart_policy_rules.iter().flatten().any(|rule| rule.action == RESTART_ALL_CONTAINERS)
 }
 
-/// Returns the action of the first restart rule for this exit code.
+/// Returns the action of the first restart rule that matches this exit code.
 fn restart_rule_action(c: &Container, exit_code: i32) -> Option<&str> {
     let applies = |rule: &&ContainerRestartRule| {
         rule.exit_codes.as_ref().is_some_and(|codes| {

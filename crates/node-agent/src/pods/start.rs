@@ -26,8 +26,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// The delay before retrying a container that could not be created.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
-/// Waiting reasons for which every sync retries immediately: a missing object may have been created, and the image
-/// puller has its own backoff. The empty reason means that a pull is in progress.
+/// Waiting reasons for which the start is retried on every sync, without `RETRY_DELAY`: a missing ConfigMap or Secret
+/// may have been created, and the image puller has its own backoff. An empty reason means that a pull or a mount is in
+/// progress.
 const IMMEDIATE_RETRY_REASONS: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "CreateContainerConfigError", "FailedMount", ""];
 
@@ -70,7 +71,7 @@ pub(super) async fn set_up_volumes(
     Ok(mounted)
 }
 
-/// Creates and starts a container. Returns false if it has to wait, and records the reason.
+/// Creates and starts a container. If the container has to wait, records the reason and returns false.
 pub(super) async fn start_container(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -93,7 +94,7 @@ pub(super) async fn start_container(
         Ok(id) => {
             worker.waiting_containers.remove(name);
             worker.record_applied_resources(pod, &c)?;
-            // The container may have restarted for a resize.
+            // If the container restarted for a resize, the limits on the pod's cgroup may have to change too.
             if let Err(error) = worker.apply_pod_limits(pod, name) {
                 tracing::warn!(pod = %worker.involved_object, %error, "cannot lower the limits of the pod's cgroup");
             }
@@ -111,8 +112,8 @@ pub(super) async fn start_container(
     }
 }
 
-/// Records that a container has to wait, and emits events if the reason is new. Always returns false. During a pull or
-/// while a volume is missing, the status keeps showing the last failure.
+/// Records that a container has to wait, and emits events if the reason is new. Always returns false, which
+/// `start_container` passes on. During a pull or while a volume is missing, the status keeps showing the last failure.
 fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -137,7 +138,7 @@ fn record_waiting(
     false
 }
 
-/// Records the events of a container that has to wait.
+/// Records the events for a container that has to wait.
 fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, image: &str, waiting: &WaitingReason) {
     let WaitingReason { reason, message } = waiting;
     match reason.as_str() {
@@ -153,11 +154,11 @@ fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, 
 
 /// The reason why a container was not started.
 enum StartError {
-    /// The container waits until this time, with a reason for the status.
+    /// The container has to wait until this time. `outcome` is the waiting reason for its status.
     Waiting { outcome: WaitingReason, until: Timestamp },
-    /// The container waits for this image.
+    /// The container has to wait for this image.
     Image { outcome: WaitingReason, until: Option<Timestamp>, image: String },
-    /// The pod is being deleted.
+    /// The pod is being deleted or terminated.
     PodTerminating,
     /// Another error, for example because the runtime does not respond.
     Error(Error),
@@ -185,7 +186,7 @@ impl ContainerStart<'_> {
     /// Pulls the image and sets up the volumes, then creates and starts the container. Returns its ID.
     async fn run(&self, worker: &mut PodWorker) -> std::result::Result<String, StartError> {
         let (pod, c) = (self.pod, self.container);
-        // The referenced objects include the image pull Secrets.
+        // Wait for the objects that the pod refers to before pulling, because they include the image pull Secrets.
         wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
         let image_reference = c.image.as_deref().unwrap_or_default();
         let event_object = worker.container_object(pod, &c.name);
@@ -228,7 +229,8 @@ impl ContainerStart<'_> {
         StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, until: self.retry_at }
     }
 
-    /// Converts a runtime error. The container waits, unless the runtime is unavailable.
+    /// Converts a runtime error into one that makes the container wait with `reason`. If the runtime is unavailable,
+    /// the error is passed on instead.
     fn runtime_error(&self, reason: &str, e: Error) -> StartError {
         if e.is_unavailable() { StartError::Error(e) } else { self.waiting_error(reason, e.to_string()) }
     }
@@ -268,8 +270,8 @@ impl ContainerStart<'_> {
         })
     }
 
-    /// Mounts the container's subpaths. A file server may hang, so this runs on a blocking thread and is abandoned if
-    /// the pod must terminate. A mount that completes afterwards is removed by the orphan cleanup.
+    /// Mounts the container's subpaths. A volume's file server may hang, so this runs on a blocking thread, which is
+    /// abandoned if the pod must terminate. If a mount completes after that, the cleanup of orphaned pods removes it.
     async fn bind_sub_paths(&self, worker: &PodWorker, sub_paths: Vec<SubPath>) -> std::result::Result<(), StartError> {
         if sub_paths.is_empty() {
             return Ok(());
@@ -342,8 +344,8 @@ async fn ensure_image_volumes(
     Ok(image_ids)
 }
 
-/// Pulls an image if its policy requires it, and records events on `event_object`. Returns the image, and the details
-/// of the pull if there was one.
+/// Pulls an image if its pull policy requires it, and records events on `event_object`. Returns the image, and the
+/// details of the pull if there was one.
 async fn ensure_image(
     worker: &mut PodWorker,
     pod: &Pod,

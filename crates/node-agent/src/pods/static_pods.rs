@@ -24,10 +24,10 @@ const CONFIG_HASH: &str = "kubernetes.io/config.hash";
 const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The annotation that holds the time when a static pod was first seen.
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
-/// The size limit of a manifest in bytes.
+/// The maximum size of a manifest in bytes.
 const MAX_MANIFEST: u64 = 1 << 20;
 
-/// The directory of the manifests.
+/// Reads static pods from a directory of manifests.
 pub struct StaticPodSource {
     dir: PathBuf,
     node: String,
@@ -35,12 +35,12 @@ pub struct StaticPodSource {
 }
 
 impl StaticPodSource {
-    /// Creates the source for a node with this name.
+    /// Creates a source that reads `dir` and assigns the pods to the node called `node`.
     pub fn new(dir: &Path, node: &str, clock: Arc<dyn Clock>) -> Self {
         Self { dir: dir.into(), node: node.into(), clock }
     }
 
-    /// Reads the directory now, and again at every change until cancelled.
+    /// Reads the directory now, and again after every change until cancelled. Returns a receiver for the current pods.
     pub fn start(self, cancel: CancellationToken) -> watch::Receiver<Vec<Object>> {
         let (sender, pods) = watch::channel(self.read_manifests());
         let source = Arc::new(self);
@@ -95,7 +95,7 @@ impl StaticPodSource {
     }
 }
 
-/// Parses a manifest as a pod of this node. It is validated like a pod that is sent to the API.
+/// Parses a manifest into a pod that is bound to this node. It is validated like a pod that is sent to the API.
 fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) -> std::result::Result<Object, String> {
     let pod_kind = kybern_api::kinds::find("", "pods").ok_or("the Pod kind is not defined")?;
     let served_version = pod_kind.served.first().ok_or("pods are not served")?;
@@ -117,7 +117,7 @@ fn parse_manifest(text: &[u8], path: &Path, node: &str, now: jiff::Timestamp) ->
     kybern_client::codec::parse_object(pod.to_string().as_bytes()).map_err(|e| e.to_string())
 }
 
-/// Sets the fields that make a manifest a pod of this node.
+/// Binds a manifest's pod to this node, and sets its name, UID and the other fields that every static pod has.
 fn set_static_pod_fields(
     pod: &mut Value,
     text: &[u8],
@@ -171,7 +171,7 @@ fn find_api_reference(pod: &Value) -> Option<&'static str> {
     patterns.iter().find(|(pattern, _)| text.contains(pattern)).map(|(_, kind_name)| *kind_name)
 }
 
-/// Returns the UID of the static pod that an API pod mirrors. None for ordinary pods.
+/// Returns the UID of the static pod that a mirror pod represents. None for other pods.
 pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct View {

@@ -24,7 +24,7 @@ pub struct WaitingReason {
     pub message: String,
 }
 
-/// The termination of a pod for a reason other than deletion.
+/// Why and how the node terminates a pod that has not been deleted, for example on eviction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Termination {
     /// `status.reason`, for example `DeadlineExceeded`.
@@ -34,7 +34,8 @@ pub struct Termination {
     /// The grace period in seconds. None means the pod's grace period.
     #[serde(default)]
     pub grace: Option<i64>,
-    /// True for a disruption by the node, which the pod's controller should not count as a failure.
+    /// True if the node disrupts the pod, for example by evicting it. The pod's controller should not count that as a
+    /// failure.
     #[serde(default)]
     pub disruption: bool,
 }
@@ -50,7 +51,7 @@ pub struct StatusContext<'a> {
     pub flags: &'a ContainerFlags,
     /// The reasons why containers are waiting, by name.
     pub waiting: &'a BTreeMap<String, WaitingReason>,
-    /// The termination, if the pod ends without being deleted.
+    /// The node's reason for terminating the pod, if it does so.
     pub termination: Option<&'a Termination>,
     /// True if all containers have stopped and will not restart.
     pub finished: bool,
@@ -80,7 +81,8 @@ pub(super) fn to_time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
 }
 
-/// Returns the status of a pod that the node has rejected. It has no containers, so clients show its reason.
+/// Returns the status of a pod that the node has rejected. It lists no containers, so that clients show the pod's
+/// `reason` instead of a container's.
 pub fn rejected_status(pod: &Pod, rejection: &Termination, now: Timestamp) -> PodStatus {
     let old = pod.status.clone().unwrap_or_default();
     PodStatus {
@@ -91,7 +93,7 @@ pub fn rejected_status(pod: &Pod, rejection: &Termination, now: Timestamp) -> Po
         start_time: old.start_time.or(Some(to_time(now))),
         conditions: old.conditions,
         qos_class: old.qos_class,
-        // A node must not change the claims of its pods.
+        // A node is not allowed to change the claim statuses of its pods.
         resource_claim_statuses: old.resource_claim_statuses,
         extended_resource_claim_status: old.extended_resource_claim_status,
         ..Default::default()
@@ -238,7 +240,7 @@ fn unknown_state() -> ContainerState {
     ContainerState { terminated: Some(terminated), ..Default::default() }
 }
 
-/// Returns the last state of a container that was removed to restart all containers of the pod.
+/// Returns the `lastState` of a container that a `RestartAllContainers` rule has removed.
 fn removed_for_restart_state() -> ContainerState {
     let terminated = ContainerStateTerminated {
         exit_code: UNKNOWN_EXIT_CODE,
@@ -271,7 +273,8 @@ fn succeeded(status: &ContainerStatus) -> bool {
     status.state.as_ref().and_then(|s| s.terminated.as_ref()).is_some_and(|t| t.exit_code == 0)
 }
 
-/// Returns the message that was already reported for this instance. Its source may have been removed since.
+/// Returns the termination message that was already reported for this container ID. The file that it came from may have
+/// been removed since.
 fn reported_message(pod: &Pod, container_id: &str) -> Option<String> {
     let status = pod.status.as_ref()?;
     let lists = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
@@ -376,8 +379,8 @@ fn mount_statuses(c: &core::Container, recursive: &BTreeSet<String>) -> Option<V
     (!mounts.is_empty()).then_some(mounts)
 }
 
-/// Returns the state of a container that has an instance. If that instance has exited and is waiting to restart, also
-/// returns it as the last state.
+/// Returns the `state` and `lastState` of a container whose latest instance in the runtime is `latest`. The `lastState`
+/// is only set if that instance has exited and the container is waiting to restart.
 fn container_states(
     ctx: &StatusContext<'_>,
     c: &core::Container,
@@ -419,14 +422,15 @@ fn default_waiting_state(
     }
 }
 
-/// Returns the status of a container that has no instance, because it has not been created yet or has been removed.
+/// Returns the status of a container that does not exist in the runtime, because it has not been created yet or has
+/// been removed.
 fn missing_container_status(
     ctx: &StatusContext<'_>,
     old_status: Option<&ContainerStatus>,
     c: &core::Container,
     container_type: ContainerType,
 ) -> ContainerStatus {
-    // The last reported status may predate the container's removal.
+    // The last reported status may be from before a `RestartAllContainers` rule removed the container.
     let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
     let removed = removed.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
@@ -476,7 +480,7 @@ mod tests {
         pending: Option<PendingResize>,
         #[serde(default)]
         resize_error: Option<String>,
-        /// JSON pointers into the status, with the expected values.
+        /// The expected values, keyed by a JSON pointer into the status or by `condition TYPE`.
         expect: BTreeMap<String, serde_json::Value>,
     }
 

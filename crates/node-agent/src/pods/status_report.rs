@@ -49,7 +49,7 @@ impl PodWorker {
         self.write_status(pod, status).await
     }
 
-    /// Returns the status of the pod as observed. `finished` is true if its containers will not run again.
+    /// Computes the pod's status from its observed state. `finished` is true if its containers will not run again.
     fn current_status(&self, pod: &Pod, observed: &ObservedPod, finished: bool) -> PodStatus {
         let now = self.context.clock.now();
         if let Some(rejection) = self.state.rejection() {
@@ -97,8 +97,8 @@ impl PodWorker {
         let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_report.status.as_ref() != Some(&status)) else {
             return Ok(());
         };
-        // The patch replaces whole lists, so the resource version is needed to protect conditions that others have set
-        // in the meantime.
+        // The patch replaces whole lists. The resource version keeps it from overwriting conditions that other clients
+        // have set in the meantime.
         let mut patch = json!({ "metadata": { "uid": self.involved_object.uid }, "status": diff });
         if let Some(revision) = revision {
             patch["metadata"]["resourceVersion"] = revision.to_string().into();
@@ -177,7 +177,8 @@ impl PodWorker {
             return Ok(SyncResult::Wait(None));
         }
         volumes::tear_down(&self.context.paths, uid).await?;
-        // A failure to remove the logs does not block the deletion. The orphan cleanup removes them later.
+        // A failure to remove the logs does not block the deletion. The periodic cleanup of orphaned pods removes them
+        // later.
         let logs = self.context.paths.pod_logs(namespace, name, uid);
         if let Err(e) = std::fs::remove_dir_all(&logs)
             // If the file system rejects the name, no logs were ever written.
@@ -222,8 +223,9 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
     serde_json::to_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })
 }
 
-/// Returns the error of a write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted pod,
-/// but admission also returns 403 for an existing one. Only the pod's watch, `latest`, can distinguish the two.
+/// Returns `error`, from a failed write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted
+/// pod, but admission may also return 403 for an existing one. Only the watch on the pod, `latest`, can tell the two
+/// apart.
 async fn ignore_if_gone<T>(error: Status, mut latest: watch::Receiver<Option<T>>) -> Result<()> {
     let is_gone = if error.reason == Reason::Forbidden {
         let deleted = async move { latest.wait_for(Option::is_none).await.is_ok() };

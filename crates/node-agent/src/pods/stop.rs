@@ -29,8 +29,9 @@ pub(super) struct StopRequest<'a> {
     pub(super) after: &'a [String],
 }
 
-/// Stops a container in a separate task: preStop hook, wait for other containers, stop signal, and a kill after the
-/// grace period. If it fails, the container is no longer marked as stopping, so that the next plan stops it again.
+/// Stops a container in a separate task, which runs the preStop hook, waits for other containers, sends the stop
+/// signal, and kills the container after the grace period. If the task fails, it clears the container's `stopping`
+/// flag, so that the next sync tries again.
 pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &ObservedPod, stop: &StopRequest<'_>) {
     worker.flags.lock().stopping.insert(stop.id.to_owned());
     let found = pod.spec.as_ref().and_then(|s| spec::find(s, stop.name));
@@ -95,7 +96,7 @@ async fn wait_for_others(mut running: watch::Receiver<BTreeSet<String>>, after: 
     let _ = running.wait_for(|ids| after.iter().all(|id| !ids.contains(id))).await;
 }
 
-/// Stops a container again with a shorter grace period.
+/// Repeats the stop request for a container that is already stopping, with a shorter grace period.
 pub(super) fn shorten_stop(context: &Arc<PodContext>, id: &str, grace: i64) {
     let (runtime, id) = (context.runtime.clone(), id.to_owned());
     tokio::spawn(async move {

@@ -5,13 +5,13 @@ use super::{PodContext, config, spec};
 use crate::tail::tail;
 use k8s_openapi::api::core::v1::Pod;
 
-/// The longest termination message in bytes.
+/// The maximum size of a termination message in bytes.
 const MAX_MESSAGE_BYTES: u64 = 4096;
 /// The maximum size of a message that is taken from a log, in bytes and in lines.
 const MAX_LOG_MESSAGE_BYTES: usize = 2048;
 const MAX_LOG_LINES: usize = 80;
-/// The number of bytes read from the end of a log. The runtime writes lines of at most 16 KiB, so this contains a
-/// complete one.
+/// The number of bytes read from the end of a log. The runtime writes lines of at most 16 KiB, so this covers at least
+/// one complete line.
 const LOG_TAIL_BYTES: u64 = 32 << 10;
 
 /// Returns an exited container's message: the runtime's message, followed by the one that the container wrote.

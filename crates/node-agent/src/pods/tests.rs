@@ -187,7 +187,7 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     panic!("timed out waiting until {description}");
 }
 
-/// The informer sees a deletion and a creation, or a single update if it has to relist.
+/// The informer sees either a deletion followed by a creation or, if it has to relist, a single update.
 #[tokio::test(start_paused = true)]
 async fn a_recreated_pod_is_treated_as_a_new_pod() {
     for relists in [false, true] {
@@ -209,7 +209,8 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
     }
 }
 
-/// A container may keep restarting for months, so the notifiers must not accumulate.
+/// Each restart adds an entry to `notifiers`. A container may keep restarting for months, so old entries must be
+/// removed.
 #[tokio::test(start_paused = true)]
 async fn notifiers_of_removed_containers_are_dropped() {
     let (node, mut test_pod) = (start_node(), pod());
@@ -276,7 +277,8 @@ fn is_opening_volume() -> bool {
     calls.any(|call| call.starts_with("437 "))
 }
 
-/// The clock is not paused, because it would stand still while a thread waits for the volume.
+/// This test does not pause Tokio's clock, because a paused clock does not advance while a blocking thread waits for
+/// the volume.
 #[tokio::test]
 async fn a_pod_whose_volume_hangs_is_evicted() {
     let (node, mut test_pod) = (start_node(), pod());

@@ -18,7 +18,7 @@ use std::path::Path;
 
 /// The number of IDs per pod. A pod's first ID is also a multiple of this.
 const IDS_PER_POD: u32 = 65_536;
-/// The end of the 32-bit ID space, in units of [`IDS_PER_POD`].
+/// The number of slots in the 32-bit ID space. A slot is a range of [`IDS_PER_POD`] IDs.
 const SLOT_COUNT: u32 = 65_536;
 /// The file that records a pod's IDs.
 const IDS_FILE: &str = "userns";
@@ -56,7 +56,7 @@ impl UserNamespaces {
     }
 }
 
-/// Returns true if the pod has its own user namespace.
+/// Returns true if the pod requests its own user namespace.
 pub(super) fn is_requested(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false))
 }
@@ -64,7 +64,7 @@ pub(super) fn is_requested(pod: &Pod) -> bool {
 /// Releases the IDs of a pod whose containers have exited.
 ///
 /// # Errors
-/// When its file cannot be removed.
+/// When the file that records the IDs cannot be removed.
 pub(super) fn release(paths: &Paths, uid: &str) -> Result<()> {
     let file = paths.pod(uid).join(IDS_FILE);
     private_file::remove(&file).map_err(Error::file("remove", &file))
@@ -102,8 +102,8 @@ fn find_free_range_start(pods_dir: &Path) -> Result<u32> {
     free.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
 }
 
-/// Returns the IDs available to pods, in units of [`IDS_PER_POD`]: the subordinate IDs of the user `kubelet`, or else
-/// all IDs from 65536 up.
+/// Returns the slots available to pods: those that hold the subordinate IDs of the user `kubelet`, or else all IDs from
+/// 65536 up. `users` and `groups` are the contents of `/etc/subuid` and `/etc/subgid`.
 fn available_slots(users: &str, groups: &str) -> Result<Range<u32>> {
     let [users, groups] =
         [users, groups].map(|file| file.lines().find_map(|line| line.trim().strip_prefix(SUBID_LINE_PREFIX)));
@@ -122,7 +122,7 @@ fn available_slots(users: &str, groups: &str) -> Result<Range<u32>> {
     }
 }
 
-/// Returns the first ID of the pod with this directory. None if it has no user namespace.
+/// Returns the first host ID recorded in a pod's directory. None if the pod has no user namespace.
 fn read_first_id(dir: &Path) -> Result<Option<u32>> {
     let file = dir.join(IDS_FILE);
     let text = match std::fs::read(&file) {

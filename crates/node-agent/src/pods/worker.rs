@@ -1,5 +1,5 @@
-//! The worker of a pod. It observes the pod, plans and runs the next actions, reports the status, and waits for a
-//! change.
+//! The worker that manages one pod. It observes the pod, plans and runs the next actions, reports the status, and waits
+//! for a change.
 
 use super::mount_failure::MountFailure;
 use super::observe::{ObservedPod, RuntimeState, observe};
@@ -25,13 +25,15 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The maximum number of plan rounds per sync. If there is still more to do, the worker continues after a delay.
+/// The maximum number of rounds (observe, plan, act) per sync. If there is still more to do, the worker continues after
+/// a delay.
 const MAX_ROUNDS: usize = 32;
 /// The first retry delay. It doubles with each failure, up to [`MAX_RETRY_DELAY`].
 pub(super) const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(2);
 const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
-/// How long a pod waits for a start permit before it starts without one. The pods that hold the permits may be stuck.
+/// How long a pod waits for one of the permits that limit concurrent pod starts. After that it starts without one,
+/// because the pods that hold the permits may be stuck.
 const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A container that cannot be started now.
@@ -51,21 +53,21 @@ pub(super) enum SyncResult {
     Removed,
 }
 
-/// The worker of a pod.
+/// The worker that manages one pod.
 pub(super) struct PodWorker {
     pub(super) context: Arc<PodContext>,
     pub(super) involved_object: InvolvedObject,
     /// The pod's state. Only [`Self::apply`] changes it.
     pub(super) state: WorkerState,
-    /// The pod from the API. None after its deletion.
+    /// Watches the latest version of the pod. The value is None after its deletion.
     pub(super) latest: watch::Receiver<Option<Object>>,
     pub(super) notify: Arc<Notify>,
     pub(super) flags: Arc<Mutex<ContainerFlags>>,
-    /// The tasks of running containers (postStart, probes), by container ID.
+    /// The tasks that run each container's postStart hook and probes, by container ID.
     pub(super) tasks: HashMap<String, AbortOnDropHandle<()>>,
     /// The waiting containers by name.
     pub(super) waiting_containers: BTreeMap<String, WaitingContainer>,
-    /// The time at which the volumes must be updated again.
+    /// The time at which the pod must be synced again, to refresh its volumes or to retry a failed step.
     pub(super) refresh_at: Option<Timestamp>,
     /// The IDs of the containers that were running at the last observation.
     pub(super) running_ids: watch::Sender<BTreeSet<String>>,
@@ -80,16 +82,16 @@ pub(super) struct PodWorker {
     pub(super) network_wait_reported: bool,
     /// The last reported failure to set up volumes.
     pub(super) mount_failure: Option<MountFailure>,
-    /// A requested termination.
+    /// Set when the node wants the pod terminated, for example to evict it.
     termination_request: Arc<watch::Sender<Option<Termination>>>,
     /// The last observed state.
     last_observed: ObservedPod,
-    /// Held while the pod is starting.
+    /// Held while the pod is starting. The permits limit how many pods start at once.
     start_permit: Option<OwnedSemaphorePermit>,
     pub(super) references: ReferenceWatches,
     /// The grace period in seconds with which each container is being stopped, by container ID.
     pub(super) stop_grace_periods: HashMap<String, i64>,
-    /// The number of consecutive failures.
+    /// The number of consecutive failed syncs.
     failures: u32,
     pub(super) last_report: StatusReport,
     startup: Startup,
@@ -104,10 +106,10 @@ pub(super) struct ResizeState {
     pub(super) error: Option<String>,
 }
 
-/// The watches of the objects that a pod refers to.
+/// The watches on the objects that a pod refers to.
 #[derive(Default)]
 pub(super) struct ReferenceWatches {
-    /// The generation of the pod whose referenced objects are being watched.
+    /// The pod's `metadata.generation` when the watches were last updated.
     generation: Option<i64>,
     /// The informers whose initial sync has not been awaited yet.
     pub(super) unsynced: Vec<Arc<Informer>>,
@@ -117,7 +119,7 @@ pub(super) struct ReferenceWatches {
 #[derive(Default)]
 pub(super) struct StatusReport {
     pub(super) status: Option<serde_json::Value>,
-    /// The pod's revision after the report.
+    /// The pod's resource version after the report.
     pub(super) revision: Option<u64>,
 }
 
@@ -203,7 +205,7 @@ impl PodWorker {
         self.last_observed.latest(container).is_some_and(|latest| latest.state == RuntimeState::Running)
     }
 
-    /// Returns the object for events about a container.
+    /// Returns the `involvedObject` for events about a container.
     pub(super) fn container_object(&self, pod: &Pod, container: &str) -> InvolvedObject {
         let field = pod.spec.as_ref().and_then(|s| spec::field_path(s, container)).unwrap_or_default();
         InvolvedObject { field_path: field, ..self.involved_object.clone() }
@@ -299,7 +301,8 @@ impl PodWorker {
         }
     }
 
-    /// Waits for a start permit. The pod keeps it until it has nothing more to start.
+    /// Waits for one of the permits that limit concurrent pod starts. The pod keeps it until it has nothing more to
+    /// start.
     pub(super) async fn acquire_start_permit(&mut self) {
         if self.start_permit.is_none() {
             let permit =
@@ -381,7 +384,7 @@ impl PodWorker {
             self.apply(StateEvent::Deleted);
         }
         if vanished && !self.is_static {
-            // The scheduler already considers the pod's resources as free.
+            // The scheduler already considers the pod's resources free.
             self.context.release_pod(&self.involved_object.uid);
         }
         let requested = self.termination_request.send_replace(None);
@@ -408,7 +411,8 @@ impl PodWorker {
             self.start_permit = None;
         }
         match acted {
-            // The next sync reads the status that has just been reported.
+            // All containers were removed for a restart. Begin a new sync, so that it reads the status that has just
+            // been reported.
             Ok(true) if !actions.removed.is_empty() => {
                 return Ok(Some(SyncResult::Wait(Some(self.context.clock.now()))));
             }
@@ -454,8 +458,8 @@ impl PodWorker {
         Ok(())
     }
 
-    /// Watches the objects that the pod refers to. A later generation may have more of them, for example those of
-    /// ephemeral containers.
+    /// Watches the objects that the pod refers to. A later generation of the pod may refer to more objects, for example
+    /// when an ephemeral container is added.
     fn register_references(&mut self, pod: &Pod) {
         let generation = Some(pod.metadata.generation.unwrap_or(0));
         let is_terminated = matches!(self.state, WorkerState::Terminated { .. } | WorkerState::Removing);

@@ -1,4 +1,4 @@
-//! The state machine of a pod's worker. Does no I/O.
+//! The state machine of a pod's worker. This module does no I/O.
 
 use super::status::Termination;
 
@@ -14,8 +14,7 @@ pub(super) enum WorkerState {
     Terminating { cause: TerminationCause },
     /// Nothing is running, and the pod's resources have been released.
     Terminated { cause: TerminationCause },
-    /// The final status of the deleted pod has been reported. The sandbox and the containers that it describes are
-    /// being removed.
+    /// The pod has been deleted and its final status has been reported. Its sandbox and containers are being removed.
     Removing,
 }
 
@@ -75,8 +74,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns true if the node can still stop the pod. That includes a deleted pod, whose status then shows the node's
-    /// reason.
+    /// Returns true if the node can still stop the pod for a reason of its own, such as eviction. This includes a pod
+    /// that is terminating because it was deleted; its status then shows the node's reason.
     pub(super) fn can_be_stopped(&self) -> bool {
         matches!(self, Self::Admitting | Self::Running | Self::Terminating { cause: TerminationCause::Deleted })
     }
@@ -143,12 +142,12 @@ mod tests {
                 vec![Terminating { cause: deleted() }, Terminated { cause: deleted() }, Removing],
             ),
             (
-                "deleted while it runs",
+                "deleted while running",
                 vec![Admitted, Deleted, FinalStatusReported, ResourcesReleased],
                 vec![Running, Terminating { cause: deleted() }, Removing],
             ),
             (
-                "deleted while it terminates",
+                "deleted while terminating",
                 vec![Admitted, Stopped(with_reason("Evicted")), Deleted, FinalStatusReported, Deleted],
                 vec![Running, Terminating { cause: evicted() }, Removing],
             ),

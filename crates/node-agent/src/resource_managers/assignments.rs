@@ -37,7 +37,7 @@ pub struct Assignment {
     pub memory: Vec<MemoryBlock>,
 }
 
-/// The assignments of all pods, by uid and in the order in which the containers start.
+/// The assignments of all pods, by UID. Each pod's assignments are in the order in which its containers start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Assignments(pub BTreeMap<String, Vec<Assignment>>);

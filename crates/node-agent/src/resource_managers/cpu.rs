@@ -40,7 +40,7 @@ impl StaticCpuPolicy {
         if self.full_cores { whole_cores(machine, &free) } else { free }
     }
 
-    /// Returns the NUMA nodes that can provide `count` CPUs for a container.
+    /// Returns the sets of NUMA nodes that can provide `count` CPUs for a container.
     pub fn hints(&self, machine: &Machine, assignments: &Assignments, uid: &str, count: usize) -> Vec<TopologyHint> {
         let node_mask =
             |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
@@ -96,7 +96,7 @@ impl StaticCpuPolicy {
     }
 }
 
-/// Returns the CPUs in `cpus` whose whole core is in `cpus`.
+/// Returns the CPUs in `cpus` whose sibling threads on the same core are all in `cpus` too.
 fn whole_cores(machine: &Machine, cpus: &CpuSet) -> CpuSet {
     let incomplete = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, location)| location.core);
     let incomplete: BTreeSet<u32> = incomplete.collect();
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn exclusive_cpus_are_excluded_from_the_shared_pool() {
-        // Two sockets with four cores each. CPUs 0 and 8 are threads of a core.
+        // Two sockets with four cores each. CPUs 0 and 8 are threads of the same core.
         let machine = machine(2, 1, 4, 2);
         let taken = assignments(&[("a", false, "1,9"), ("b", false, "2")]);
         assert_eq!(policy("0").shared_cpus(&machine, &taken).to_string(), "0,3-8,10-15");

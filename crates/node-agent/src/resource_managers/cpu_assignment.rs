@@ -1,6 +1,6 @@
 //! Chooses a container's CPUs so that it shares as little hardware as possible with other containers: whole NUMA nodes
-//! and sockets first, then whole cores, then single threads. It prefers the units with the fewest free CPUs, which
-//! keeps the other units whole. This module does no I/O.
+//! and sockets first, then whole cores, then single threads. At each level, it prefers the node, socket or core with
+//! the fewest free CPUs, so that the others stay entirely free. This module does no I/O.
 
 use super::cpu_set::CpuSet;
 use super::machine::{CpuLocation, Machine};
@@ -29,7 +29,7 @@ struct Allocation<'a> {
     machine: &'a Machine,
     free: CpuSet,
     chosen: CpuSet,
-    /// The number of CPUs that are still missing.
+    /// The number of CPUs that still have to be chosen.
     missing: usize,
 }
 
@@ -60,7 +60,8 @@ impl Allocation<'_> {
         group_by_levels(self.machine, self.free.iter().collect(), levels)
     }
 
-    /// Takes each unit of the last level that is completely free and not larger than the rest of the request.
+    /// Takes each NUMA node, socket or core, depending on the last of `levels`, that is completely free and has no more
+    /// CPUs than are still needed.
     fn take_whole(&mut self, levels: &[Level]) {
         let Some(level) = levels.last() else { return };
         let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();
@@ -100,7 +101,7 @@ mod tests {
 
     #[test]
     fn cpus_are_packed_as_in_kubernetes() {
-        // Two sockets with four cores each. CPUs 0 and 8 are threads of a core.
+        // Two sockets with four cores each. CPUs 0 and 8 are threads of the same core.
         let two_sockets = machine(2, 1, 4, 2);
         // One socket with two NUMA nodes of four cores each.
         let two_nodes = machine(1, 2, 4, 2);

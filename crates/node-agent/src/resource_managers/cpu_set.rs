@@ -22,7 +22,7 @@ impl CpuSet {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-    /// Returns true if the set has this CPU.
+    /// Returns true if the set contains this CPU.
     pub fn contains(&self, cpu: u32) -> bool {
         self.0.contains(&cpu)
     }

@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 impl ResourceManagers {
-    /// Keeps the CPUs of running containers up to date until cancelled. Does nothing without the static policy.
+    /// Keeps the cpusets of running containers up to date until cancelled. Does nothing unless the CPU manager's static
+    /// policy is enabled.
     pub async fn run(self: Arc<Self>, runtime: Arc<dyn Runtime>, cancel: CancellationToken) {
         // The cpuset that was last applied to each container, by container ID.
         let mut applied = HashMap::new();
@@ -55,7 +56,7 @@ impl ResourceManagers {
             match runtime.update_container(&container.id, resources).await {
                 // Keep going, because the other containers must still be moved off the exclusive CPUs.
                 Err(e) if !e.is_not_found() => outcome = Err(e),
-                // A container that is not found has ended meanwhile.
+                // The update succeeded, or the container has been removed in the meantime.
                 _ => drop(applied.insert(container.id, cpus)),
             }
         }

@@ -1,10 +1,10 @@
-//! The CPUs, caches and memory of the machine by NUMA node.
+//! The machine's CPUs and memory, by NUMA node.
 
 use super::cpu_set::CpuSet;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The highest NUMA node ID that the managers support.
+/// The highest NUMA node ID that the resource managers support.
 const MAX_NODE_ID: u32 = 63;
 
 /// The location of a CPU in the machine's topology.
@@ -24,7 +24,7 @@ pub struct CpuLocation {
 pub struct NumaNode {
     /// The memory in bytes, including huge pages.
     pub memory: u64,
-    /// The huge pages in bytes, by page size.
+    /// The huge page memory in bytes, by page size.
     pub huge_pages: BTreeMap<u64, u64>,
     /// The distances to all NUMA nodes, in the order of their IDs.
     pub distances: Vec<u64>,
@@ -89,7 +89,7 @@ fn node_directories(dir: &Path) -> Vec<(u32, std::path::PathBuf)> {
 
 fn read_node(dir: &Path) -> NumaNode {
     let read_file = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-    // Node 0 MemTotal:       16384 kB
+    // The line looks like `Node 0 MemTotal:       16384 kB`.
     let total = read_file("meminfo").lines().find_map(|line| {
         let (_, amount) = line.split_once("MemTotal:")?;
         amount.split_whitespace().next()?.parse::<u64>().ok()

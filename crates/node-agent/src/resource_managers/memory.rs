@@ -1,5 +1,6 @@
-//! The memory manager's static policy: Guaranteed pods get their memory from as few NUMA nodes as possible. A NUMA node
-//! serves either single-node allocations or the allocations of exactly one group of nodes. This module does no I/O.
+//! The memory manager's static policy: Guaranteed pods get their memory from as few NUMA nodes as possible. An
+//! allocation may span a group of nodes, but then all allocations on those nodes must span the same group. This module
+//! does no I/O.
 
 use super::AllocationError;
 use super::assignments::{Assignment, Assignments, MemoryBlock};
@@ -14,7 +15,7 @@ type Amounts = BTreeMap<String, u64>;
 /// The static policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StaticMemoryPolicy {
-    /// The memory of each NUMA node that is reserved for the system.
+    /// The memory that is reserved for the system on each NUMA node.
     pub reserved: BTreeMap<u32, Amounts>,
 }
 
@@ -37,7 +38,7 @@ impl NodeUsage {
 }
 
 impl StaticMemoryPolicy {
-    /// Returns the memory of each NUMA node that pods can use.
+    /// Returns the memory that pods can use on each NUMA node.
     pub fn allocatable(&self, machine: &Machine) -> BTreeMap<u32, Amounts> {
         let resource = |size: &u64| hugepages::resource_name(i64::try_from(*size).unwrap_or(i64::MAX));
         let node_amounts = |(id, node): (&u32, &NumaNode)| {
@@ -74,7 +75,7 @@ impl StaticMemoryPolicy {
         nodes
     }
 
-    /// Returns the NUMA nodes that can provide this memory for a container.
+    /// Returns the sets of NUMA nodes that can provide the `requested` memory for a container.
     pub fn hints(
         &self,
         machine: &Machine,
@@ -95,7 +96,7 @@ impl StaticMemoryPolicy {
                 |resource: &String| pod_memory.get(&(*mask, resource.clone())).map_or(0, PodMemory::reusable);
             requested.iter().all(|(r, size)| total(*mask, NodeUsage::free, r).saturating_add(reusable(r)) >= *size)
         };
-        // A node that serves a group of nodes cannot serve another group or a single node.
+        // A node that already has allocations can only be used with the same group of nodes as those allocations.
         let matches_existing_groups = |mask: &NodeMask| {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| node.group).all(|group| group == *mask)
@@ -152,7 +153,7 @@ struct PodMemory {
 }
 
 impl PodMemory {
-    /// Returns the memory of init containers that the next container can reuse.
+    /// Returns the memory that the pod's init containers have finished with, which the next container can reuse.
     fn reusable(&self) -> u64 {
         self.peak - self.running
     }
@@ -187,7 +188,7 @@ mod tests {
     fn allocate(assignments: &mut Assignments, uid: &str, size: u64, is_init: bool, nodes: Option<&[u32]>) -> Vec<u32> {
         let policy = StaticMemoryPolicy { reserved: [(0, request(GIB))].into() };
         let nodes = nodes.map(|nodes| nodes.iter().copied().collect());
-        // Two nodes with 8 GiB each, of which one GiB is reserved.
+        // Two nodes with 8 GiB each. One GiB is reserved on node 0.
         let Ok(memory) = policy.allocate(&machine(2, 1, 1, 1), assignments, uid, &request(size), nodes) else {
             return vec![];
         };
@@ -210,7 +211,7 @@ mod tests {
         );
         assignments.0.clear();
         assert_eq!(allocate(&mut assignments, "d", 9 * GIB, false, None), [0, 1]);
-        assert_eq!(allocate(&mut assignments, "e", GIB, false, None), [0, 1], "both nodes serve a group");
+        assert_eq!(allocate(&mut assignments, "e", GIB, false, None), [0, 1], "the two nodes already form a group");
         assert_eq!(allocate(&mut assignments, "f", 6 * GIB, false, None), [] as [u32; 0], "5 GiB are left");
     }
 

@@ -42,7 +42,7 @@ use topology::{NodeMask, TopologyPolicy, merge_hints};
 /// The reason why a pod's resources cannot be allocated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AllocationError {
-    /// The policy of the topology manager rejects the pod.
+    /// The topology manager's policy rejects the pod.
     Topology,
     /// A container would share a physical core.
     SmtAlignment(String),
@@ -51,7 +51,7 @@ pub enum AllocationError {
 }
 
 impl From<AllocationError> for Termination {
-    /// Returns the kubelet's reason and message.
+    /// Returns the reason and message that the kubelet would report.
     fn from(error: AllocationError) -> Self {
         let (reason, message) = match error {
             AllocationError::Topology => {
@@ -71,9 +71,9 @@ pub struct ResourceManagers {
     policies: ResourcePolicies,
     assignments: Mutex<Assignments>,
     file: StateFile,
-    /// Manages the devices of device plugins.
+    /// Manages the devices that device plugins provide.
     pub devices: Arc<DeviceManager>,
-    /// Manages the devices of ResourceClaims. None if there is no API connection.
+    /// Manages the devices that are allocated through ResourceClaims. None if there is no API connection.
     pub claims: Option<Arc<ClaimManager>>,
     /// Held while NUMA-aligned resources are allocated to a pod, so that its topology hints stay valid.
     alignment_lock: tokio::sync::Mutex<()>,
@@ -82,7 +82,7 @@ pub struct ResourceManagers {
 }
 
 impl Default for ResourceManagers {
-    /// Returns managers without policies, plugins and stored state.
+    /// Returns managers with no policies, plugins or stored state.
     fn default() -> Self {
         let paths = Paths::new(Path::new(""), Path::new(""));
         let devices = DeviceManager::new(paths, StateFile::default(), PodNotifier::default());
@@ -90,7 +90,7 @@ impl Default for ResourceManagers {
     }
 }
 
-/// The container settings that follow from its allocated resources.
+/// The settings that a container needs in order to use its allocated resources.
 #[derive(Debug, Default)]
 pub struct PreparedContainer {
     edits: ContainerEdits,
@@ -139,8 +139,8 @@ impl ResourceManagers {
     ) -> Self {
         let mut assignments: Assignments = file.load();
         for assignment in assignments.0.values_mut().flatten() {
-            // A running container keeps its CPUs and memory until it restarts, but they stay reserved only if the
-            // current policies allow it.
+            // A running container keeps using its CPUs and memory until it restarts, but they stay assigned to it only
+            // if the current policies allow that.
             match &policies.cpu {
                 Some(policy) if policy.is_assignable(&policies.machine, &assignment.cpus) => {}
                 Some(_) => {
@@ -160,7 +160,7 @@ impl ResourceManagers {
     /// Allocates CPUs, memory and devices to a new pod.
     ///
     /// # Errors
-    /// Returns the kubelet's reason and message if the node cannot provide the resources.
+    /// When the node cannot provide the resources. The error has the reason and message that the kubelet would report.
     pub async fn allocate(&self, pod: &Pod) -> std::result::Result<(), Termination> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let allocated = self.allocate_containers(uid, &container_requests(pod)).await;
@@ -176,7 +176,8 @@ impl ResourceManagers {
         requests: &[ContainerRequest],
     ) -> std::result::Result<(), AllocationError> {
         self.reserve_resources(uid, requests).await?;
-        // A plugin may need minutes to reset a device, or hang. Other pods must not wait for it.
+        // A plugin may need minutes to reset a device, or may hang. So devices are prepared without the lock, where
+        // they do not delay other pods.
         for request in requests {
             for request in device_requests(uid, request) {
                 let prepared = self.devices.prepare(request).await;
@@ -193,12 +194,12 @@ impl ResourceManagers {
         requests: &[ContainerRequest],
     ) -> std::result::Result<(), AllocationError> {
         let is_aligned = self.policies.settings.topology != TopologyPolicy::None;
-        // The lock may be held during a call for a device plugin's preferred allocation. Pods without aligned resources
-        // skip it, so that such a call does not delay them.
+        // Another pod may hold the lock while it waits for a device plugin's preferred allocation. Pods that need no
+        // NUMA alignment skip the lock, so that a slow plugin does not delay them.
         let needs_lock = is_aligned && requests.iter().any(|request| self.needs_alignment(request));
         let _alignment = if needs_lock { Some(self.alignment_lock.lock().await) } else { None };
-        // After a restart, the agent admits a pod again unless its status shows that it has started. Skip alignment in
-        // that case, because the hints would count the pod's own resources as taken.
+        // After a restart, the agent admits a pod again unless its status shows that it has started. A pod that already
+        // has resources skips alignment, because the topology hints would count its own resources as taken.
         let pod_nodes = match is_aligned && self.policies.settings.align_pods {
             true if requests.iter().any(|request| self.has_allocated_resources(uid, request)) => Some(None),
             true => Some(self.choose_numa_nodes(uid, &pod_request(requests))?),
@@ -305,7 +306,7 @@ impl ResourceManagers {
         Ok(())
     }
 
-    /// Releases the CPUs, memory and devices of a pod whose containers have ended.
+    /// Releases the CPUs, memory and device plugin devices of a pod whose containers have exited.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);
         let released = self.assignments.lock().0.remove(uid);
@@ -314,7 +315,7 @@ impl ResourceManagers {
         }
     }
 
-    /// Releases the CPUs, memory and devices of a pod whose containers have ended, and the devices of its claims.
+    /// Like `release`, but also releases the devices from the pod's ResourceClaims.
     ///
     /// # Errors
     /// When a DRA driver is unavailable or returns an error. The pod then cannot finish terminating yet.
@@ -325,14 +326,14 @@ impl ResourceManagers {
         released.map_err(|e| Error::Pod(format!("unprepare dynamic resources: {e}")))
     }
 
-    /// Returns the uids of all pods that have CPUs, memory, devices or claims.
+    /// Returns the UIDs of all pods that have CPUs, memory, devices or ResourceClaims.
     pub fn pods(&self) -> BTreeSet<String> {
         let devices = self.devices.inventory().allocations.into_keys();
         let claims = self.claims.iter().flat_map(|claims| claims.pods());
         self.assignments.lock().0.keys().cloned().chain(devices).chain(claims).collect()
     }
 
-    /// Prepares the devices of a pod's claims before its sandbox is created.
+    /// Prepares the devices for a pod's ResourceClaims before its sandbox is created.
     ///
     /// # Errors
     /// When the claims cannot be prepared yet. The pod then has to wait.
@@ -341,8 +342,8 @@ impl ResourceManagers {
         claims.prepare(pod).await.map_err(|e| Error::Pod(format!("prepare dynamic resources: {e}")))
     }
 
-    /// Prepares the devices of a container that is about to start. `has_cdi` is true if the container runtime supports
-    /// the Container Device Interface.
+    /// Prepares the devices for a container that is about to start, and returns its device, CPU and memory settings.
+    /// `has_cdi` is true if the container runtime supports the Container Device Interface.
     ///
     /// # Errors
     /// When the devices cannot be prepared yet. The container then has to wait.

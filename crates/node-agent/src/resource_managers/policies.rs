@@ -18,7 +18,7 @@ pub struct NodeReservation {
     pub memory: i64,
 }
 
-/// The policies of the managers. By default, all are disabled.
+/// The policies of the resource managers. By default, all are disabled.
 #[derive(Debug, Default)]
 pub struct ResourcePolicies {
     pub(super) settings: ResourceManagerSettings,
@@ -46,7 +46,7 @@ impl ResourcePolicies {
     }
 }
 
-/// Creates the CPU manager's static policy, which needs at least one CPU for the system.
+/// Creates the CPU manager's static policy, which requires at least one CPU to be reserved for the system.
 fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_milli: i64) -> Result<StaticCpuPolicy> {
     let count = usize::try_from(reserved_milli).unwrap_or(0).div_ceil(1000);
     let reserved = match &settings.reserved_cpus {

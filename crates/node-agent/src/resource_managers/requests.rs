@@ -1,4 +1,4 @@
-//! The resources that containers request from the managers.
+//! The resources that containers request from the CPU, memory and device managers.
 
 use crate::cgroup::QosClass;
 use crate::pods::resources;
@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 pub struct ContainerRequest {
     /// The container's name.
     pub name: String,
-    /// True for an init container that exits before the next container starts, which can then reuse its resources.
+    /// True for an init container other than a sidecar. It exits before the next container starts, so that container
+    /// can reuse its resources.
     pub is_init: bool,
     /// The number of exclusive CPUs. 0 if the container shares its CPUs.
     pub cpus: usize,
@@ -32,7 +33,7 @@ pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
         name: c.name.clone(),
         is_init: container_type == ContainerType::Init,
         cpus: if gets_exclusive_resources { whole_cpus(c) } else { 0 },
-        memory: if gets_exclusive_resources { memory(c) } else { BTreeMap::new() },
+        memory: if gets_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
         devices: devices(pod, c),
     };
     spec::declared(spec).map(request).collect()
@@ -43,7 +44,7 @@ fn whole_cpus(c: &Container) -> usize {
     if milli % 1000 == 0 { usize::try_from(milli / 1000).unwrap_or(0) } else { 0 }
 }
 
-fn memory(c: &Container) -> BTreeMap<String, u64> {
+fn memory_requests(c: &Container) -> BTreeMap<String, u64> {
     let requests = c.resources.iter().flat_map(|r| r.requests.iter().chain(&r.limits)).flat_map(BTreeMap::keys);
     let names = requests.filter(|name| *name == "memory" || name.starts_with("hugepages-"));
     let amount = |name: &String| u64::try_from(resources::request(c, name)?.value()).ok();
@@ -64,8 +65,8 @@ fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
     extended.filter_map(|(name, q)| Some((name.clone(), count(&q.0).filter(|count| *count > 0)?))).collect()
 }
 
-/// Returns the requests of a pod as a whole. The requests of containers that run at the same time are summed. An init
-/// container counts only if it needs more than that sum.
+/// Returns the requests of a pod as a whole: for each resource, the largest sum over containers that run at the same
+/// time. An init container runs alongside the sidecars that are declared before it.
 pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
     let mut total = ContainerRequest::default();
     let mut running = ContainerRequest::default();

@@ -11,31 +11,32 @@ const DEFAULT_MAX_NUMA_NODES: usize = 8;
 /// The largest allowed value of `max-allowable-numa-nodes`.
 const NUMA_NODES_LIMIT: usize = 16;
 
-/// The unparsed command-line flags of the managers.
+/// The unparsed command-line flags for the resource managers.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceManagerFlags {
     /// `--cpu-manager-policy`
     pub cpu_manager_policy: Option<String>,
-    /// `--cpu-manager-policy-options`, by name.
+    /// `--cpu-manager-policy-options`, as name-value pairs.
     pub cpu_manager_policy_options: Vec<(String, String)>,
     /// `--reserved-cpus`
     pub reserved_cpus: Option<String>,
     /// `--memory-manager-policy`
     pub memory_manager_policy: Option<String>,
-    /// `--reserved-memory`: `NODE:RESOURCE=QUANTITY`. An element without `NODE:` applies to the preceding node.
+    /// `--reserved-memory`: `NODE:RESOURCE=QUANTITY`. An element without `NODE:` applies to the same NUMA node as the
+    /// previous element.
     pub reserved_memory: Vec<String>,
     /// `--topology-manager-policy`
     pub topology_manager_policy: Option<String>,
     /// `--topology-manager-scope`
     pub topology_manager_scope: Option<String>,
-    /// `--topology-manager-policy-options`, by name.
+    /// `--topology-manager-policy-options`, as name-value pairs.
     pub topology_manager_policy_options: Vec<(String, String)>,
 }
 
 /// The settings of the managers. By default, all managers are disabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceManagerSettings {
-    /// True for the CPU manager's static policy.
+    /// True if the CPU manager uses the static policy.
     pub static_cpus: bool,
     /// `full-pcpus-only`
     pub full_cores: bool,
@@ -43,7 +44,7 @@ pub struct ResourceManagerSettings {
     pub strict_reservation: bool,
     /// The CPUs that are reserved for the system. If None, the agent chooses them.
     pub reserved_cpus: Option<CpuSet>,
-    /// True for the memory manager's static policy.
+    /// True if the memory manager uses the static policy.
     pub static_memory: bool,
     /// The reserved bytes by NUMA node and resource. If empty, the agent chooses the nodes.
     pub reserved_memory: BTreeMap<u32, BTreeMap<String, u64>>,
@@ -151,8 +152,8 @@ fn parse_bool(flag: &str, name: &str, value: &str) -> Result<bool, String> {
     value.parse().map_err(|_| format!("--{flag} {name}={value}: must be true or false"))
 }
 
-/// Parses elements such as `0:memory=1Gi`. An element without a node, such as `hugepages-2Mi=4Mi`, applies to the
-/// preceding node.
+/// Parses elements such as `0:memory=1Gi`. An element without a NUMA node, such as `hugepages-2Mi=4Mi`, applies to the
+/// same node as the previous element.
 fn parse_reserved_memory(input: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, u64>>, String> {
     let mut reserved: BTreeMap<u32, BTreeMap<String, u64>> = BTreeMap::new();
     let mut node = None;

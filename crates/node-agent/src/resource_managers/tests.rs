@@ -24,7 +24,7 @@ pub(super) fn pod(uid: &str, cpu: &str) -> Pod {
     serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
 }
 
-/// Returns the CPUs, the NUMA nodes and the quota with which a pod's container is created.
+/// Returns the CPUs, the NUMA nodes and the CPU quota with which a pod's container is created.
 async fn container_settings(managers: &ResourceManagers, pod: &Pod) -> (String, String, i64) {
     let container = &pod.spec.as_ref().unwrap().containers[0];
     let resources = pb::LinuxContainerResources { cpu_quota: 5, ..Default::default() };
@@ -79,7 +79,7 @@ async fn resources_come_from_the_same_numa_node() {
 async fn pods_without_aligned_resources_do_not_wait_for_device_plugins() {
     let dir = tempfile::tempdir().unwrap();
     let managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
-    let _held_by_another_pod = managers.alignment.lock().await;
+    let _held_by_another_pod = managers.alignment_lock.lock().await;
     let pod_json = json!({"metadata": {"uid": "a"}, "spec": {"containers": [{"name": "c"}]}});
     let best_effort = serde_json::from_value(pod_json).unwrap();
     managers.allocate(&best_effort).now_or_never().expect("the pod does not wait").unwrap();

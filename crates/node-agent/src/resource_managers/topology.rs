@@ -1,7 +1,7 @@
 //! Topology manager: decides from which NUMA nodes a container gets its resources. This module does no I/O.
 //!
-//! Each resource offers hints: sets of NUMA nodes that could provide it. The manager merges one hint of each resource
-//! by intersection, and takes the best result.
+//! Each resource offers hints: sets of NUMA nodes that could provide it. The manager intersects every combination of
+//! one hint per resource, and takes the best result.
 
 use super::machine::Machine;
 use std::cmp::Ordering;
@@ -16,7 +16,7 @@ impl NodeMask {
     pub fn count(self) -> u32 {
         self.0.count_ones()
     }
-    /// Returns true if the set has this node.
+    /// Returns true if the set contains this node.
     pub fn contains(self, node: u32) -> bool {
         1_u64.checked_shl(node).is_some_and(|bit| self.0 & bit != 0)
     }
@@ -61,13 +61,13 @@ impl FromIterator<u32> for NodeMask {
 /// A set of NUMA nodes that can provide a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopologyHint {
-    /// The nodes. None if the resource is not bound to nodes.
+    /// The nodes. None if the resource is not tied to particular NUMA nodes.
     pub nodes: Option<NodeMask>,
     /// True if no smaller set could provide the resource, even on an idle machine.
     pub preferred: bool,
 }
 
-/// The hints of a resource that no set of nodes can provide.
+/// The hints for a resource that no set of nodes can provide.
 pub const IMPOSSIBLE: [TopologyHint; 1] = [TopologyHint { nodes: None, preferred: false }];
 
 /// The policy of the topology manager.
@@ -99,7 +99,7 @@ impl TopologyPolicy {
 struct MergedHint {
     nodes: NodeMask,
     preferred: bool,
-    /// False until a hint with nodes has been merged.
+    /// True once a hint that names specific nodes has been merged.
     has_specific_nodes: bool,
 }
 
@@ -152,8 +152,12 @@ fn required_node_count(hints_by_resource: &[Vec<TopologyHint>]) -> u32 {
     hints_by_resource.iter().filter_map(smallest_hint).max().unwrap_or(0)
 }
 
-/// Orders merged hints, the best first. Preferred hints come first, fewest nodes first. Next come hints with exactly
-/// `min_nodes` nodes, then smaller hints, then larger hints, each ordered by how close they are to `min_nodes`.
+/// Orders merged hints from best to worst:
+///
+/// 1. Preferred hints, those with the fewest nodes first.
+/// 2. Hints with exactly `min_nodes` nodes.
+/// 3. Hints with fewer nodes, largest first.
+/// 4. Hints with more nodes, smallest first.
 fn compare(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
     let rank = |hint: &MergedHint| {
         let count = hint.nodes.count();
@@ -185,7 +189,7 @@ pub struct ResourceUnits {
     pub all: Vec<NodeMask>,
     /// The free units.
     pub available: Vec<NodeMask>,
-    /// The units of the pod's init containers that can be reused. They must be used first.
+    /// The units that the pod's init containers have finished with. They must be used before any free unit.
     pub reusable: Vec<NodeMask>,
 }
 
@@ -198,7 +202,7 @@ impl ResourceUnits {
         let subsets = nodes.subsets();
         let large_enough = subsets.iter().filter(|mask| count_local(&self.all, **mask) >= count);
         let min_nodes = large_enough.map(|mask| mask.count()).min().unwrap_or(nodes.count());
-        // Units without a NUMA node fit everywhere.
+        // A reusable unit without a NUMA node does not restrict the choice of nodes.
         let reusable: Vec<NodeMask> = self.reusable.iter().copied().filter(|unit| unit.count() > 0).collect();
         let has_enough_free = |mask: &NodeMask| {
             let free = count_local(&reusable, *mask) + count_local(&self.available, *mask);
@@ -286,7 +290,7 @@ mod tests {
         assert_eq!(
             spread,
             [TopologyHint { nodes: Some(mask(&[0, 1])), preferred: false }],
-            "an idle node would suffice"
+            "not preferred, because one node would suffice on an idle machine"
         );
         assert_eq!(units(&[first, second], &[second]).hints(&machine, 2), hints(&[&[1], &[0, 1]]));
         // Devices without a NUMA node do not restrict the choice.

@@ -1,4 +1,5 @@
-//! The agent's own containerd. The agent configures, starts and restarts it, or adopts one that is already running.
+//! The containerd that the agent manages. The agent configures, starts and restarts it, or adopts the one that an
+//! earlier run of the agent started.
 //!
 //! Containers survive the death of containerd and of the agent: each sandbox has its own shim process, and the next
 //! containerd with the same state directory finds them.
@@ -36,10 +37,10 @@ const LOG_TAIL_BYTES: u64 = 16 << 10;
 /// Directories to search for programs, in addition to PATH.
 const PROGRAM_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin"];
 
-/// The receivers of the runtime's events.
+/// The destinations to which the runtime's events are forwarded.
 #[derive(Debug, Clone)]
 pub struct RuntimeEvents {
-    /// Receives an event for each container that exits.
+    /// An event is sent here for each container that exits.
     pub container_events: mpsc::Sender<ContainerEvent>,
     /// Notified when the images change.
     pub images_changed: Arc<Notify>,
@@ -69,12 +70,12 @@ impl Drop for Containerd {
 }
 
 impl Containerd {
-    /// Starts containerd, or adopts a containerd that already runs with this node's configuration. containerd rereads
-    /// the registry settings for each pull.
+    /// Starts containerd, or adopts one that is already running with this node's configuration. Changed registry
+    /// settings need no restart, because containerd rereads them for each pull.
     ///
     /// # Errors
-    /// When a program is missing, the process is not root, or containerd does not start. The error then contains the
-    /// last line of its log.
+    /// When runc or containerd is not installed, the agent does not run as root, or containerd does not start. In the
+    /// last case, the error contains the last line of containerd's log.
     pub async fn start(paths: &Paths, registries: &Registries) -> Result<Self> {
         if !nix::unistd::geteuid().is_root() {
             return Err(Error::NotRoot);
@@ -132,9 +133,9 @@ impl Containerd {
         Ok(())
     }
 
-    /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream signals
-    /// its death, for child and adopted processes alike. After each start, an event with an empty ID triggers a check
-    /// of all containers.
+    /// Forwards events, and restarts containerd whenever it dies, until cancelled. The end of the event stream shows
+    /// that containerd has died, whether it is a child process or was adopted. After each start, an event with an empty
+    /// ID is sent, which makes the agent check all containers.
     pub async fn supervise(&mut self, destinations: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
         let mut backoff = Duration::from_millis(100);
@@ -214,7 +215,7 @@ impl Containerd {
         // With a stale socket, the first connection would fail instead of waiting.
         let _ = std::fs::remove_file(self.paths.containerd_socket());
         let log_path = self.paths.containerd_log();
-        // In append mode, writing continues at the start of the file after it is truncated.
+        // Use append mode, so that containerd writes at the start of the file again after the log is truncated.
         let log = OpenOptions::new().create(true).append(true).open(&log_path);
         let log = log.and_then(|log| log.set_len(0).map(|()| log)).map_err(Error::file("create", &log_path))?;
         let stderr = log.try_clone().map_err(Error::file("open", &log_path))?;
@@ -268,7 +269,7 @@ impl Containerd {
     }
 }
 
-/// Waits until a process that is not a child has exited.
+/// Waits until a process that is not a child has exited. Kills it after `STOP_TIMEOUT`.
 async fn wait_for_exit(pid: Pid) {
     let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
     while kill(pid, None).is_ok() {

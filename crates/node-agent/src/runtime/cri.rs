@@ -23,9 +23,10 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
-/// The size limit of a response in bytes. It fits a list of a few thousand containers with their annotations.
+/// The maximum size of a response in bytes. It is enough for a list of a few thousand containers with their
+/// annotations.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// The time limit of a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
+/// The time limit for a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time limit for creating a sandbox, including its network setup. It is the same as the kubelet's.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
@@ -40,8 +41,8 @@ pub fn channel(socket: &Path) -> Result<Channel> {
     Ok(endpoint.connect_with_connector_lazy(SocketConnector(socket.to_owned())))
 }
 
-/// Connects to a Unix socket. Unlike tonic's connector, it supports long paths, which occur because a plugin's socket
-/// path contains the plugin's name.
+/// Connects to a Unix socket. Unlike tonic's connector, it supports long paths. Plugin sockets need that, because their
+/// paths contain the plugin's name.
 struct SocketConnector(PathBuf);
 
 impl Service<Uri> for SocketConnector {
@@ -98,7 +99,7 @@ async fn with_timeout<T>(
     response
 }
 
-/// Returns the `operation_type` label of a call in the kubelet's metrics.
+/// Returns the `operation_type` label for a call in the kubelet's metrics.
 fn operation_type(call: &'static str) -> &'static str {
     match call {
         "Version" => "version",
@@ -131,8 +132,8 @@ fn operation_type(call: &'static str) -> &'static str {
     }
 }
 
-/// Turns a "not found" error into success, for idempotent calls. `status` confirms that the object itself is gone,
-/// because the error may refer to one of its parts instead.
+/// Turns a "not found" error into success, for idempotent calls. `status` is a status call that confirms that the
+/// sandbox or container itself is gone, because the error may refer to one of its parts instead.
 async fn ignore_not_found<T>(result: Result<()>, status: impl Future<Output = Result<T>>) -> Result<()> {
     match result {
         Err(e) if e.is_not_found() => match status.await {
@@ -309,7 +310,8 @@ impl Runtime for CriClient {
         // There is no overall timeout: a large image may take hours, as long as the pull makes progress.
         let response = tokio::select! {
             response = images.pull_image(with_lease(request, lease.as_deref())) => response,
-            // The lease remains until it expires, so that the next pull can resume the downloads.
+            // The containerd lease is left to expire. Until then it protects the partial downloads, so that the next
+            // pull can resume them.
             () = self.pull_monitor.wait_for_stall(lease.as_deref()) => {
                 RUNTIME_OPERATIONS.observe(operation_type("PullImage"), start.elapsed(), false);
                 let message =
@@ -341,7 +343,8 @@ impl Runtime for CriClient {
     }
 }
 
-/// Converts a grace period to CRI's whole seconds. Rounds up, because a preStop hook leaves a fractional remainder.
+/// Converts a grace period to CRI's whole seconds. Rounds up, because the time that is left after a preStop hook is
+/// rarely a whole number of seconds.
 fn whole_seconds(grace: Duration) -> i64 {
     let rounded = grace.as_secs().saturating_add(u64::from(grace.subsec_nanos() > 0));
     i64::try_from(rounded).unwrap_or(i64::MAX)

@@ -34,8 +34,8 @@ impl ContainerEngine {
         containerd.ensure_pause_image().await?;
         Ok(Self::Managed(Box::new(containerd)))
     }
-    /// Returns the registry settings from which pulls take their credentials. For an external runtime, the mirrors are
-    /// removed, because it configures mirrors itself.
+    /// Returns the registry settings in which image pulls look up credentials. For an external runtime, the mirrors are
+    /// removed, because it has its own mirror configuration.
     pub fn pull_credentials(&self, registries: Registries) -> Registries {
         match self {
             Self::Managed(_) => registries,
@@ -49,22 +49,22 @@ impl ContainerEngine {
             Self::External(cri) => Arc::new(cri.as_ref().clone()),
         }
     }
-    /// Returns an importer for images. External runtimes only support pulls.
+    /// Returns an importer for images. None for an external runtime, which only supports pulls.
     pub fn importer(&self) -> Option<Importer> {
         match self {
             Self::Managed(containerd) => Some(Importer::new(containerd.channel())),
             Self::External(_) => None,
         }
     }
-    /// Returns the content store. None for an external runtime.
+    /// Returns containerd's store of image content. None for an external runtime.
     pub fn content_store(&self) -> Option<ContentStore> {
         match self {
             Self::Managed(containerd) => Some(ContentStore::new(containerd.channel())),
             Self::External(_) => None,
         }
     }
-    /// Forwards events until cancelled. An external runtime sends none, so its changes are found by the periodic
-    /// relist.
+    /// Forwards events until cancelled. An external runtime sends none, so the agent finds its changes by listing all
+    /// containers periodically.
     pub async fn supervise(self, destinations: RuntimeEvents, cancel: CancellationToken) {
         match self {
             Self::Managed(mut containerd) => containerd.supervise(destinations, cancel).await,

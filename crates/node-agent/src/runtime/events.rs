@@ -13,7 +13,7 @@ pub struct ContainerEvent {
     pub id: String,
 }
 
-/// An event of the runtime.
+/// An event from the runtime.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
     /// A container's main process has exited.

@@ -26,9 +26,9 @@ pub struct FakeState {
     pub registry: BTreeSet<String>,
     /// The password that pulls require, if any.
     pub password: Option<String>,
-    /// Calls that fail, with the error's text.
+    /// The names of the CRI calls that fail, with the error message.
     pub failing: BTreeMap<&'static str, String>,
-    /// Calls that panic, and how many times.
+    /// The names of the CRI calls that panic, with the number of panics remaining.
     pub panicking: BTreeMap<&'static str, u32>,
     /// True while the runtime does not respond.
     pub is_unavailable: bool,
@@ -40,9 +40,9 @@ pub struct FakeState {
     pub calls: Vec<String>,
     /// The grace periods with which containers were stopped, in order.
     pub grace_periods: Vec<Duration>,
-    /// The usage of every container: bytes of memory and nanoseconds of CPU time.
+    /// The value that every container reports as both its memory usage in bytes and its CPU time in nanoseconds.
     pub usage: u64,
-    /// The network namespaces by sandbox.
+    /// The paths of the network namespaces, by sandbox ID.
     pub namespaces: BTreeMap<String, PathBuf>,
     /// The exit code of exec calls.
     pub exec_code: i32,
@@ -74,7 +74,7 @@ impl FakeRuntime {
             c.reason = if code == 0 { "Completed" } else { "Error" }.into();
         }
     }
-    /// Returns the state for a call that only reads.
+    /// Locks the state for a call that is not recorded in `calls`. Fails if the runtime is unavailable.
     fn read_state(&self, call: &'static str) -> Result<parking_lot::MutexGuard<'_, FakeState>> {
         let state = self.state.lock();
         match state.is_unavailable {

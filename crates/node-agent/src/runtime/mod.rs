@@ -1,4 +1,5 @@
-//! The container runtime: the [`Runtime`] trait for CRI, its client, the agent's own containerd, and a fake.
+//! The container runtime: the [`Runtime`] trait for CRI, the client that implements it, the containerd that the agent
+//! manages, and a fake for tests.
 
 pub mod containerd;
 pub mod cri;
@@ -18,7 +19,8 @@ use std::time::Duration;
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
 /// The sandbox and container label that holds the pod's namespace.
 pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-/// The sandbox and container label that holds the pod's UID. It identifies their pod, even after an agent restart.
+/// The sandbox and container label that holds the pod's UID. The agent uses it to find a pod's sandboxes and
+/// containers, even after a restart.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 /// The container label that holds the container's name in the pod spec.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
@@ -74,7 +76,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn exec_url(&self, request: pb::ExecRequest) -> Result<String>;
     /// Returns the streaming URL for a container's main process.
     async fn attach_url(&self, request: pb::AttachRequest) -> Result<String>;
-    /// Returns the streaming URL for ports in a sandbox.
+    /// Returns the streaming URL for forwarding ports to a sandbox.
     async fn port_forward_url(&self, request: pb::PortForwardRequest) -> Result<String>;
 
     /// Returns the image for a reference if it is present.

@@ -1,7 +1,7 @@
 //! The pause program, which keeps a sandbox's namespaces open, and its image.
 //!
-//! It sleeps forever and lets the kernel reap orphaned processes (in shared process namespaces). The program is about
-//! 150 bytes, so it is generated here instead of shipped.
+//! It sleeps forever. It ignores SIGCHLD, so that the kernel reaps orphaned processes when the pod shares its process
+//! namespace. The program is only about 150 bytes, so it is generated here instead of shipped as a file.
 
 use crate::images::archive::{Blob, ImageArchive};
 
@@ -18,20 +18,20 @@ const HEADERS_LEN: u64 = 64 + 56;
 const CODE_X86_64: [u8; 34] = [
     0xb8, 13, 0, 0, 0,                 // mov eax, 13 (rt_sigaction)
     0xbf, 17, 0, 0, 0,                 // mov edi, 17 (SIGCHLD)
-    0xbe, 0x9a, 0x00, 0x40, 0x00,      // mov esi, BASE + HEADERS + 34: the action below
+    0xbe, 0x9a, 0x00, 0x40, 0x00,      // mov esi, BASE_ADDRESS + HEADERS_LEN + 34: the address of SIGACTION
     0x31, 0xd2,                        // xor edx, edx
     0x41, 0xba, 8, 0, 0, 0,            // mov r10d, 8: size of a signal set
     0x0f, 0x05,                        // syscall
     0xb8, 34, 0, 0, 0,                 // mov eax, 34 (pause)
     0x0f, 0x05,                        // syscall
-    0xeb, 0xf7,                        // jmp back over itself, the syscall and the mov
+    0xeb, 0xf7,                        // jmp back to `mov eax, 34`
 ];
 /// The same for AArch64, which has no `pause` and uses `ppoll(NULL, 0, NULL, NULL)`.
 #[rustfmt::skip]
 const CODE_AARCH64: [u32; 14] = [
     0xd280_10c8,                       // mov x8, 134 (rt_sigaction)
     0xd280_0220,                       // mov x0, 17 (SIGCHLD)
-    0xd280_1601, 0xf2a0_0801,          // mov x1, BASE + HEADERS + 56: the action below
+    0xd280_1601, 0xf2a0_0801,          // mov x1, BASE_ADDRESS + HEADERS_LEN + 56: the address of SIGACTION
     0xd280_0002,                       // mov x2, 0
     0xd280_0103,                       // mov x3, 8: size of a signal set
     0xd400_0001,                       // svc 0
@@ -39,7 +39,7 @@ const CODE_AARCH64: [u32; 14] = [
     0xd280_0000, 0xd280_0001,          // mov x0, 0; mov x1, 0
     0xd280_0002, 0xd280_0003,          // mov x2, 0; mov x3, 0
     0xd400_0001,                       // svc 0
-    0x17ff_fffa,                       // b back to the mov of ppoll
+    0x17ff_fffa,                       // b (branch) back to `mov x8, 73`
 ];
 /// `struct sigaction`: handler SIG_IGN (1), no flags, no restorer, empty mask.
 const SIGACTION: [u64; 4] = [1, 0, 0, 0];
@@ -57,7 +57,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
     elf.extend([0; 8]);
     elf.extend([2, 0, machine, 0, 1, 0, 0, 0]); // executable, processor, version 1
     elf.extend((BASE_ADDRESS + HEADERS_LEN).to_le_bytes()); // entry
-    elf.extend(64u64.to_le_bytes()); // program headers
+    elf.extend(64u64.to_le_bytes()); // offset of the program headers
     elf.extend(0u64.to_le_bytes()); // no sections
     elf.extend(0u32.to_le_bytes()); // flags
     for field in [64u16, 56, 1, 0, 0, 0] {
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(elf[(action - BASE_ADDRESS) as usize..], SIGACTION.map(u64::to_le_bytes).concat());
         // The distance in words is a signed 26-bit number.
         let jump = (CODE_AARCH64[13] << 6).cast_signed() >> 6;
-        assert_eq!((13 + jump, immediate(CODE_AARCH64[7])), (7, 73), "the jump leads to the mov of ppoll");
+        assert_eq!((13 + jump, immediate(CODE_AARCH64[7])), (7, 73), "the jump leads to the ppoll setup");
     }
 
     #[test]

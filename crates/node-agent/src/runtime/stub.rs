@@ -1,4 +1,4 @@
-//! A stub runtime for tests that sends canned responses over gRPC.
+//! A stub runtime for tests. It sends canned responses over gRPC.
 
 use super::cri::channel;
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use super::{PendingChannel, StreamServices};
 use kybern_api::error::{Reason, Status};
 use kybern_wire::node::{Blob, Opened};
 
-/// The stream ID within the channel.
+/// The ID of the stream within the channel that carries the blob's data.
 const DATA_STREAM: u32 = 0;
 
 /// Sends a blob if the node has all of it.
@@ -27,7 +27,7 @@ pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: Pe
     let channel = pending.accept_with(Opened { code: 200, length, ..Opened::default() });
     loop {
         match chunks.message().await {
-            // If the server is lost, the transfer just ends.
+            // If the connection to the server is lost, the transfer just ends.
             Ok(Some(chunk)) => {
                 if channel.sender.send(DATA_STREAM, chunk.data).await.is_err() {
                     return;

@@ -1,4 +1,5 @@
-//! Exec and attach: relays a session with the runtime's streaming server over the channel.
+//! Exec and attach. Opens a session with the runtime's streaming server, and relays it over the channel to the API
+//! server.
 
 use super::{PendingChannel, StreamServices};
 use crate::pods::lookup::ContainerRef;
@@ -18,8 +19,8 @@ use tokio::net::TcpStream;
 
 /// The time limit for connecting to the streaming server on this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A container that started less than this long ago may have exited already, because the runtime reports exits with a
-/// delay.
+/// A container that was created less than this long ago may already have exited, even if the runtime still reports it
+/// as running.
 const NEW_CONTAINER_AGE: SignedDuration = SignedDuration::from_secs(1);
 /// The maximum delay before the runtime reports an exit.
 const EXIT_REPORT_DELAY: Duration = Duration::from_millis(300);

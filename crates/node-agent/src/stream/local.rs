@@ -1,4 +1,5 @@
-//! In-process requests. They reach the same handlers as requests from a reverse stream.
+//! Requests from within the agent, such as those from the kubelet API. They reach the same handlers as the requests
+//! that a server sends over its reverse stream.
 
 use super::{PendingChannel, StreamServices};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The ID of the only channel between the two links.
+/// The ID of the only channel between the client's `Link` and the node's.
 const CHANNEL_ID: u64 = 1;
 
 /// The body of a response. Dropping it ends the request.
@@ -40,7 +41,7 @@ impl StreamServices {
     }
 }
 
-/// Returns the client's and the node's end of a new channel.
+/// Returns the two ends of a new channel: the client's and the node's.
 fn connect_channels() -> Option<(Channel, Channel)> {
     // The links refer to each other, so one of the references is weak.
     let node_link: Arc<OnceLock<Weak<Link>>> = Arc::default();

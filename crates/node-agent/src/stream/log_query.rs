@@ -1,5 +1,5 @@
-//! Queries of the machine's logs, `/logs/?query=NAME`, with the kubelet's parameters. NAME is a service name or a file
-//! path. Services log to systemd's journal or to files.
+//! Queries for the machine's logs, `/logs/?query=NAME`, with the same parameters as the kubelet. NAME is the name of a
+//! system service or a file path. System services log to systemd's journal or to files.
 
 use super::system_logs::send_all;
 use jiff::Timestamp;
@@ -26,16 +26,16 @@ const AGENT_UNIT: &str = "kybern-agent";
 pub(super) enum LogQuery {
     /// The path of a log file.
     File(String),
-    /// The logs of services.
+    /// The logs of the system services with these names.
     Services(Vec<String>, LogOptions),
 }
 
-/// The options for the logs of services.
+/// The options that filter the logs of system services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct LogOptions {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
-    /// The boot, relative to the current one: 0, -1 and so on.
+    /// Which boot to read logs from: 0 for the current one, -1 for the previous one, and so on.
     boot: Option<i64>,
     pattern: Option<String>,
     tail_lines: Option<i64>,
@@ -88,7 +88,7 @@ fn is_valid_service_name(name: &str) -> bool {
 }
 
 fn parse_time(key: &str, value: &str) -> Result<Timestamp, Status> {
-    value.parse().map_err(|_| Status::bad_request(format!("{key}: must be a time as in RFC 3339, not {value:?}")))
+    value.parse().map_err(|_| Status::bad_request(format!("{key}: must be an RFC 3339 timestamp, not {value:?}")))
 }
 
 fn parse_number(key: &str, value: &str, min: i64, max: i64) -> Result<i64, Status> {
@@ -100,7 +100,7 @@ fn parse_number(key: &str, value: &str, min: i64, max: i64) -> Result<i64, Statu
 }
 
 impl LogOptions {
-    /// Returns the arguments of journalctl for these units.
+    /// Returns the journalctl arguments for reading these units.
     fn journalctl_args(&self, units: &[&str]) -> Vec<String> {
         let mut args = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
         let time = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();

@@ -1,5 +1,6 @@
-//! The reverse streams and the services behind them. The node opens a stream to every server, over which the server
-//! sends its requests for logs, exec, port-forward and metrics.
+//! Reverse streams and the handlers for the requests that arrive over them. The node opens a reverse stream to every
+//! server, and the server sends its requests for logs, exec, port-forward and metrics back over that stream. Each
+//! request has its own channel within the stream.
 
 mod blob;
 mod command;
@@ -38,19 +39,19 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The initial and maximum delay before reconnecting to a lost server.
+/// The initial and maximum delay before reconnecting to a server.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 const OPENMETRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Keeps a reverse stream to every server, and serves the channels that the servers open.
+/// Keeps a reverse stream open to every server, and serves the channels that the servers open.
 #[derive(Clone)]
 pub struct ReverseStreams {
-    /// The node's name in its certificate.
+    /// The node's name, as it appears in its certificate.
     pub node: String,
     /// Opens connections to servers.
     pub connect: ConnectFn,
-    /// The services behind the streams.
+    /// The handlers for the servers' requests.
     pub services: Arc<StreamServices>,
 }
 
@@ -64,21 +65,22 @@ pub trait HostHandler: Send + Sync + 'static {
     /// Handles a request, and returns the response as JSON.
     ///
     /// # Errors
-    /// Returns a Status with the cause and the remedy.
+    /// When the request fails. The Status explains the cause and how to fix it.
     async fn handle(&self, request: Bytes) -> Result<Bytes, Status>;
 }
 
-/// The node's services that servers reach through channels.
+/// Handles requests for logs, exec, port-forward, metrics and so on. The fields are the parts of the agent that it
+/// needs for that.
 pub struct StreamServices {
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// Finds containers.
     pub containers: Arc<dyn ContainerLookup>,
-    /// The clock, for `sinceSeconds` of logs.
+    /// The clock, for the `sinceSeconds` log option.
     pub clock: Arc<dyn Clock>,
     /// The node's resource usage.
     pub stats: Arc<StatsProvider>,
-    /// The node's CSI volumes, for their usage.
+    /// The node's CSI volumes, whose usage is reported in metrics and stats.
     pub volumes: Arc<CsiVolumes>,
     /// The image content store. None if this node does not share images.
     pub content_store: Option<ContentStore>,
@@ -143,7 +145,7 @@ impl PendingChannel {
     fn accept(self, code: u32, content_type: &str) -> Channel {
         self.accept_with(Opened { code, content_type: content_type.into(), ..Opened::default() })
     }
-    /// Accepts the channel with these properties.
+    /// Accepts the channel with this response metadata.
     fn accept_with(self, opened: Opened) -> Channel {
         // If the connection is lost, the caller finds out when it sends the first frame.
         self.out.send(FromNode { channel: self.id, frame: Some(from_node::Frame::Opened(opened)) }).ok();
@@ -178,7 +180,7 @@ async fn handle_host_request(services: &StreamServices, request: &Http) -> Resul
     host.handle(request.body.clone()).await
 }
 
-/// Serves the supported HTTP paths of the kubelet, and Kybern's own.
+/// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
 async fn serve_http(services: &StreamServices, request: &Http, pending: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let (content_type, body) = match path {
@@ -219,7 +221,7 @@ async fn serve_http(services: &StreamServices, request: &Http, pending: PendingC
         _ => return pending.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
     let channel = pending.accept(200, content_type);
-    // If the server is lost, there is nothing more to do.
+    // If the connection to the server is lost, there is nothing more to do.
     if channel.sender.send(0, body).await.is_ok() {
         channel.sender.close("");
     }

@@ -1,4 +1,4 @@
-//! Runs the reverse stream to one server.
+//! Runs the reverse stream to one server: the node opens the stream, and the server sends requests over it.
 
 use super::{PendingChannel, StreamServices};
 use kybern_stream::mux::{Data, FrameBody, Link};
@@ -26,7 +26,7 @@ pub(super) async fn run_reverse_stream(
     let mut incoming = incoming.into_inner();
     on_open();
     let link = Link::new(server_frame_sink(out.clone()));
-    // The tasks that serve the channels are aborted with the stream.
+    // The tasks that serve the channels are aborted when the stream ends.
     let mut tasks = JoinSet::new();
     while let Ok(Some(ToNode { channel, frame })) = incoming.message().await {
         while tasks.try_join_next().is_some() {}

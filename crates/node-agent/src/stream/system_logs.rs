@@ -1,6 +1,6 @@
 //! Serves the machine's logs below `/logs/`, as the kubelet does. A directory is returned as a page of links, and a
 //! file is returned unchanged. A directory path without a trailing slash is redirected. With the `query` parameter, the
-//! logs of services are returned.
+//! logs of system services are returned.
 
 use super::PendingChannel;
 use super::log_query::{self, LogOptions, LogQuery};
@@ -56,7 +56,7 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
         }
         Err(e) => return pending.reject(&Status::internal(format!("cannot read the log {name}: {e}"))),
     };
-    // If the server is lost, the transfer just ends.
+    // If the connection to the server is lost, the transfer just ends.
     match found {
         LogEntry::Directory(page) => {
             let content_type = "text/html; charset=utf-8".into();
@@ -73,7 +73,7 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
     }
 }
 
-/// Sends the reader's data until its end.
+/// Sends all of the reader's data.
 ///
 /// # Errors
 /// When reading fails, or the client has disconnected.
@@ -87,7 +87,7 @@ pub(super) async fn send_all(mut reader: impl AsyncRead + Unpin, channel: &Chann
     }
 }
 
-/// Sends the logs of services, from the journal or from the usual files.
+/// Sends the logs of system services: from the journal or else from `NAME`, `NAME.log` or `NAME/NAME.log` in `root`.
 async fn send_service_logs(
     root: &Path,
     services: &[String],
@@ -138,7 +138,8 @@ fn open_log_entry(root: &Path, name: &str, base: &str) -> io::Result<LogEntry> {
     if !resolved.starts_with(&root) {
         return Err(io::ErrorKind::NotFound.into());
     }
-    // A path component may have been replaced by a link since the check. Opening a pipe must not block.
+    // Refuse symbolic links, because a path component may have been replaced by one since the check. Use `O_NONBLOCK`
+    // in case the file is a named pipe.
     let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
     let file = File::from(openat2(AT_FDCWD, &resolved, how)?);

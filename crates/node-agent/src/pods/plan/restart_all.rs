@@ -1,6 +1,5 @@
-//! Restarts all containers of a pod in its sandbox if a restart rule with the action `RestartAllContainers` applies.
-//! All containers are killed and removed, and the pod then starts as if it were new. Ephemeral containers are not
-//! affected.
+//! Implements restart rules with the action `RestartAllContainers`. When one applies, all containers are killed and
+//! removed, and the pod then starts over in the same sandbox. Ephemeral containers are not affected.
 
 use super::{
     Action, ObservedContainer, ObservedPod, PlanInput, PodActions, RuntimeState, core, is_backing_off, resets_backoff,
@@ -9,18 +8,18 @@ use super::{
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
 
-/// The last instance of a container that was removed to restart all containers of the pod.
+/// What the agent remembers about a container that it removed in order to restart all containers of the pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct RemovedContainer {
-    /// The restart count.
+    /// The restart count of the removed instance.
     pub attempt: u32,
-    /// The backoff step of the next instance.
+    /// The backoff step for the next instance. It determines that instance's restart delay.
     pub step: u32,
 }
 
-/// Returns the container whose exit code triggers a restart of all containers. If there are several, returns the one
-/// that exited first.
+/// Returns the trigger: the container whose exit code causes all containers to restart. If there are several, returns
+/// the one that exited first.
 pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a ObservedContainer> {
     let triggers = spec::declared(pod.spec.as_ref()?).filter_map(|(c, _)| {
         let latest = observed.latest(&c.name).filter(|latest| latest.state == RuntimeState::Exited)?;

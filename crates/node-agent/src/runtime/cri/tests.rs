@@ -29,7 +29,7 @@ async fn cgroup_driver_is_read_from_the_runtime() {
     }
 }
 
-/// Creating a sandbox includes the pod's network, so it may take longer than other calls.
+/// Creating a sandbox includes setting up the pod's network, so it may take longer than other calls.
 #[tokio::test(start_paused = true)]
 async fn calls_without_a_response_time_out() {
     let (channel, _dir) = serve(|_| StubResponse::Silence);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tokio::fs::File;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader};
 
-/// The size in bytes of the blocks that are searched for the last lines.
+/// The size in bytes of the blocks in which a file is read backwards to find its last lines.
 const BLOCK_SIZE: u64 = 64 * 1024;
 /// The maximum line length in bytes. Runtimes split lines at 16 KiB, so a longer line is not a valid log line, and is
 /// passed on in parts.
@@ -86,7 +86,7 @@ impl LogFile {
     }
 }
 
-/// A change of a log file.
+/// A change to a log file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LogEvent {
     /// Data was appended.
@@ -100,7 +100,7 @@ pub(super) enum LogEvent {
 /// Watches one log file.
 pub(super) struct LogWatch {
     events: FileEvents,
-    /// The file's name, because the directory's events include other files.
+    /// The file's name, which is needed to ignore the directory's events about other files.
     name: OsString,
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// The number of bytes that are collected before they are sent.
+/// The number of bytes to buffer before sending them.
 const CHUNK_SIZE: usize = 32 * 1024;
 
 /// The parts of a line. The text includes the newline, unless the line is partial.
@@ -38,7 +38,7 @@ impl<'a> LogLine<'a> {
     }
 }
 
-/// Converts log lines to the client's format.
+/// Converts CRI log lines back to the container's output, applying the client's filters and byte limit.
 #[derive(Debug)]
 pub(super) struct LogWriter {
     /// Lines before this time are skipped. Set to None once a line is recent enough.
@@ -46,7 +46,7 @@ pub(super) struct LogWriter {
     timestamps: bool,
     /// The requested stream. None for both.
     stream: Option<&'static [u8]>,
-    /// The remaining number of bytes. None without a limit.
+    /// The number of bytes that may still be written. None if there is no limit.
     remaining: Option<u64>,
     /// True if the last line was partial and the next one continues it.
     in_partial_line: bool,
@@ -54,7 +54,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Creates a writer. `stream` is All, Stdout or Stderr.
+    /// Creates a writer. `stream` is `All`, `Stdout` or `Stderr`. `limit` is the maximum output size in bytes.
     pub(super) fn new(since: Option<jiff::Timestamp>, timestamps: bool, stream: &str, limit: Option<u64>) -> Self {
         let stream: Option<&'static [u8]> = match stream {
             "Stdout" => Some(b"stdout"),
@@ -63,7 +63,7 @@ impl LogWriter {
         };
         Self { since, timestamps, stream, remaining: limit, in_partial_line: false, out: BytesMut::new() }
     }
-    /// Adds a line. Returns false when the limit is reached. Invalid lines are skipped.
+    /// Adds a line. Returns false once the byte limit is reached. Invalid lines are skipped.
     pub(super) fn write_line(&mut self, line: &[u8]) -> bool {
         let Some(line) = LogLine::parse(line) else {
             tracing::debug!("a log line is not in the CRI format");
@@ -103,7 +103,7 @@ impl LogWriter {
         };
         self.out.extend_from_slice(&bytes[..n]);
     }
-    /// Returns true if the limit has been reached.
+    /// Returns true if the byte limit has been reached.
     pub(super) fn is_done(&self) -> bool {
         self.remaining == Some(0)
     }
@@ -111,7 +111,7 @@ impl LogWriter {
     pub(super) fn is_full(&self) -> bool {
         self.out.len() >= CHUNK_SIZE
     }
-    /// Returns the collected data.
+    /// Removes and returns the buffered data.
     pub(super) fn take(&mut self) -> Bytes {
         self.out.split().freeze()
     }

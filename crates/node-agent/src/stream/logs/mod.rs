@@ -115,14 +115,14 @@ async fn send_log(
             None => !is_running(services, request, &log.container).await,
         };
         if ended {
-            // The rest of the log is still sent.
+            // Stop following, but loop once more to send the rest of the log.
             log.watch = None;
         }
     }
 }
 
-/// Waits for the container to exit after its log was closed. Returns false if it keeps running, because of a rotation
-/// or because the program only closed its output.
+/// Waits for the container to exit after its log was closed. Returns false if it keeps running, which happens if the
+/// log was rotated or the program merely closed its output.
 async fn wait_for_exit(services: &StreamServices, request: &Logs, container: &str) -> bool {
     let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
     while Instant::now() < deadline {
