@@ -394,7 +394,7 @@ fn resets_backoff(c: &ObservedContainer) -> bool {
 }
 
 /// Returns true if an exited container is in restart backoff, and records the backoff in `out`. An instance without a
-/// finish time does not have to wait.
+/// finish time has never failed, so it does not have to wait.
 fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
     let due = instance.finished.map_or(input.now, |end| end + backoff(step));
     if input.now < due {

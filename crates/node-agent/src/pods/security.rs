@@ -48,13 +48,13 @@ fn int64_value(value: Option<i64>) -> Option<pb::Int64Value> {
     value.map(|value| pb::Int64Value { value })
 }
 
-fn supplemental_groups(pod_context: Option<&PodSecurityContext>) -> Vec<i64> {
-    let Some(pod_context) = pod_context else { return Vec::new() };
-    pod_context.supplemental_groups.iter().flatten().copied().chain(pod_context.fs_group).collect()
+fn supplemental_groups(pod_security: Option<&PodSecurityContext>) -> Vec<i64> {
+    let Some(pod_security) = pod_security else { return Vec::new() };
+    pod_security.supplemental_groups.iter().flatten().copied().chain(pod_security.fs_group).collect()
 }
 
-fn supplemental_groups_policy(pod_context: Option<&PodSecurityContext>) -> i32 {
-    match pod_context.and_then(|pod_context| pod_context.supplemental_groups_policy.as_deref()) {
+fn supplemental_groups_policy(pod_security: Option<&PodSecurityContext>) -> i32 {
+    match pod_security.and_then(|pod_security| pod_security.supplemental_groups_policy.as_deref()) {
         Some("Strict") => pb::SupplementalGroupsPolicy::Strict,
         _ => pb::SupplementalGroupsPolicy::Merge,
     }
@@ -103,13 +103,13 @@ fn is_privileged(c: &Container) -> bool {
 
 /// Returns the sandbox's security context.
 pub fn sandbox_security_context(spec: &PodSpec, seccomp_supported: bool) -> pb::LinuxSandboxSecurityContext {
-    let pod_context = spec.security_context.as_ref();
+    let pod_security = spec.security_context.as_ref();
     pb::LinuxSandboxSecurityContext {
         namespace_options: Some(namespace_options(spec)),
-        run_as_user: int64_value(pod_context.and_then(|p| p.run_as_user)),
-        run_as_group: int64_value(pod_context.and_then(|p| p.run_as_user.and(p.run_as_group))),
-        supplemental_groups: supplemental_groups(pod_context),
-        supplemental_groups_policy: supplemental_groups_policy(pod_context),
+        run_as_user: int64_value(pod_security.and_then(|p| p.run_as_user)),
+        run_as_group: int64_value(pod_security.and_then(|p| p.run_as_user.and(p.run_as_group))),
+        supplemental_groups: supplemental_groups(pod_security),
+        supplemental_groups_policy: supplemental_groups_policy(pod_security),
         privileged: spec.containers.iter().chain(spec.init_containers.iter().flatten()).any(is_privileged),
         // The pod's profile only applies to its containers. It may be too strict for the sandbox itself.
         seccomp: Some(seccomp_profile(None, seccomp_supported)),
@@ -147,11 +147,11 @@ pub struct SecurityContextParams<'a> {
 pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<pb::LinuxContainerSecurityContext> {
     let (c, image) = (params.container, params.image);
     let spec = params.pod.spec.clone().unwrap_or_default();
-    let pod_context = spec.security_context.as_ref();
+    let pod_security = spec.security_context.as_ref();
     let context = c.security_context.clone().unwrap_or_default();
-    let user = context.run_as_user.or(pod_context.and_then(|p| p.run_as_user));
-    let group = context.run_as_group.or(pod_context.and_then(|p| p.run_as_group));
-    if context.run_as_non_root.or(pod_context.and_then(|p| p.run_as_non_root)) == Some(true) {
+    let user = context.run_as_user.or(pod_security.and_then(|p| p.run_as_user));
+    let group = context.run_as_group.or(pod_security.and_then(|p| p.run_as_group));
+    if context.run_as_non_root.or(pod_security.and_then(|p| p.run_as_non_root)) == Some(true) {
         check_not_root(params, user)?;
     }
     let image_uid = image.uid.as_ref().map(|u| u.value);
@@ -163,8 +163,8 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         namespaces.pid = pb::NamespaceMode::Target.into();
         namespaces.target_id = target.into();
     }
-    let profile = context.seccomp_profile.as_ref().or(pod_context.and_then(|p| p.seccomp_profile.as_ref()));
-    let apparmor = context.app_armor_profile.as_ref().or(pod_context.and_then(|p| p.app_armor_profile.as_ref()));
+    let profile = context.seccomp_profile.as_ref().or(pod_security.and_then(|p| p.seccomp_profile.as_ref()));
+    let apparmor = context.app_armor_profile.as_ref().or(pod_security.and_then(|p| p.app_armor_profile.as_ref()));
     let mut seccomp = seccomp_profile(profile, params.seccomp);
     seccomp.localhost_ref = params.paths.on_machine(Path::new(&seccomp.localhost_ref)).display().to_string();
     let unless_unmasked =
@@ -178,8 +178,8 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
         run_as_group: int64_value(group),
         run_as_username: if uses_image_username { image.username.clone() } else { String::new() },
         readonly_rootfs: context.read_only_root_filesystem.unwrap_or(false),
-        supplemental_groups: supplemental_groups(pod_context),
-        supplemental_groups_policy: supplemental_groups_policy(pod_context),
+        supplemental_groups: supplemental_groups(pod_security),
+        supplemental_groups_policy: supplemental_groups_policy(pod_security),
         no_new_privs: context.allow_privilege_escalation == Some(false),
         masked_paths: unless_unmasked(&MASKED_PATHS),
         readonly_paths: unless_unmasked(&READ_ONLY_PATHS),
@@ -221,16 +221,16 @@ mod tests {
     use serde_json::json;
 
     fn build_context(
-        pod_context: serde_json::Value,
+        pod_security: serde_json::Value,
         container: serde_json::Value,
         image: pb::Image,
     ) -> Result<pb::LinuxContainerSecurityContext> {
-        let spec = json!({"containers": [], "securityContext": pod_context});
-        let pod_context =
+        let spec = json!({"containers": [], "securityContext": pod_security});
+        let pod =
             serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
         let c = serde_json::from_value(json!({"name": "c", "securityContext": container})).unwrap();
         container_security_context(&SecurityContextParams {
-            pod: &pod_context.unwrap(),
+            pod: &pod.unwrap(),
             container: &c,
             image: &image,
             target: None,
@@ -297,8 +297,8 @@ mod tests {
     #[test]
     fn seccomp_is_on_by_default() {
         use pb::security_profile::ProfileType;
-        let profile = |pod_context, container| {
-            build_context(pod_context, container, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type())
+        let profile = |pod_security, container| {
+            build_context(pod_security, container, pb::Image::default()).unwrap().seccomp.map(|s| s.profile_type())
         };
         let with_profile = |profile_type: &str| json!({"seccompProfile": {"type": profile_type}});
         assert_eq!(profile(json!({}), json!({})), Some(ProfileType::RuntimeDefault));

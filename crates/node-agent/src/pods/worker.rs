@@ -251,7 +251,7 @@ impl PodWorker {
                 Err(e) => {
                     let delay = (RETRY_DELAY * (1 << self.failures.min(8))).min(MAX_RETRY_DELAY);
                     self.failures += 1;
-                    tracing::warn!(pod_watch = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
+                    tracing::warn!(pod = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
                     Some(self.context.clock.now() + delay)
                 }
             };
