@@ -6,10 +6,10 @@ use std::path::Path;
 
 /// Returns at most the last `limit` bytes of a file as text. Empty if the file cannot be read.
 pub fn tail(path: &Path, limit: u64) -> String {
-    String::from_utf8_lossy(&read(path, limit).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&read_tail(path, limit).unwrap_or_default()).into_owned()
 }
 
-fn read(path: &Path, limit: u64) -> Result<Vec<u8>> {
+fn read_tail(path: &Path, limit: u64) -> Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let size = file.metadata()?.len();
     file.seek(SeekFrom::Start(size.saturating_sub(limit)))?;

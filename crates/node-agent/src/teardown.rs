@@ -24,19 +24,19 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the first error. The remaining steps still run.
 pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // The runtime no longer runs, so its cgroup driver is unknown.
-    let trees =
+    let cgroup_trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
     let mut pids = runtime_processes(paths);
     // containerd and the shims are killed first, because they could start other processes.
     kill_all(&pids);
-    let containers: Vec<i32> = trees.iter().flat_map(Cgroups::processes).collect();
-    kill_all(&containers);
-    pids.extend(containers);
+    let container_pids: Vec<i32> = cgroup_trees.iter().flat_map(Cgroups::processes).collect();
+    kill_all(&container_pids);
+    pids.extend(container_pids);
     wait_for_exit(&pids).await;
     kubelet_dir::remove_all(paths);
     let unmounted = csi::unmount_recorded(paths).and(directory::unmount(paths));
     let unmounted = unmounted.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
-    let removed = trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
+    let removed = cgroup_trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
     let pid_file = paths.containerd_pid();
     if pid_file.exists() {
         std::fs::remove_file(&pid_file).map_err(Error::file("remove", &pid_file))?;

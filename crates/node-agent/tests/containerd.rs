@@ -27,14 +27,14 @@ fn runtime_events(event_sender: tokio::sync::mpsc::Sender<ContainerEvent>) -> Ru
 }
 
 fn sandbox_config(cgroup_parent: &str, logs: &std::path::Path) -> pb::PodSandboxConfig {
-    let node = pb::NamespaceOption { network: pb::NamespaceMode::Node.into(), ..Default::default() };
+    let node_network = pb::NamespaceOption { network: pb::NamespaceMode::Node.into(), ..Default::default() };
     pb::PodSandboxConfig {
         metadata: Some(pb::PodSandboxMetadata { name: "p".into(), uid: "u".into(), namespace: "n".into(), attempt: 0 }),
         log_directory: logs.display().to_string(),
         linux: Some(pb::LinuxPodSandboxConfig {
             cgroup_parent: cgroup_parent.into(),
             security_context: Some(pb::LinuxSandboxSecurityContext {
-                namespace_options: Some(node),
+                namespace_options: Some(node_network),
                 ..Default::default()
             }),
             ..Default::default()
@@ -44,7 +44,7 @@ fn sandbox_config(cgroup_parent: &str, logs: &std::path::Path) -> pb::PodSandbox
 }
 
 fn container_config(command: &[&str]) -> pb::ContainerConfig {
-    let node = pb::NamespaceOption { network: pb::NamespaceMode::Node.into(), ..Default::default() };
+    let node_network = pb::NamespaceOption { network: pb::NamespaceMode::Node.into(), ..Default::default() };
     pb::ContainerConfig {
         metadata: Some(pb::ContainerMetadata { name: "c".into(), attempt: 0 }),
         image: Some(pb::ImageSpec { image: BUSYBOX.into(), ..Default::default() }),
@@ -52,7 +52,7 @@ fn container_config(command: &[&str]) -> pb::ContainerConfig {
         log_path: "c/0.log".into(),
         linux: Some(pb::LinuxContainerConfig {
             security_context: Some(pb::LinuxContainerSecurityContext {
-                namespace_options: Some(node),
+                namespace_options: Some(node_network),
                 ..Default::default()
             }),
             ..Default::default()
@@ -72,7 +72,7 @@ async fn start_sleeper(cri: &CriClient, cgroup: &str, logs: &std::path::Path) ->
 }
 
 /// Checks that a command that fails or times out counts as `Failed`, and a command that cannot be run as `Errored`.
-async fn check_handlers(cri: &CriClient, container: &str) {
+async fn check_exec_handler_errors(cri: &CriClient, container: &str) {
     let target = HandlerTarget { id: container.to_owned(), ip: String::new(), container: Default::default() };
     let run = async |command: &[&str]| {
         let action = ExecAction { command: Some(command.iter().map(|s| (*s).to_owned()).collect()) };
@@ -99,7 +99,7 @@ fn containers_survive_containerd_and_the_agent() {
         let response = cri.exec_sync(&container, &echo, Duration::from_secs(10)).await.expect("exec");
         assert_eq!((response.exit_code, &response.stdout[..]), (0, &b"hi\n"[..]));
         assert_eq!(cri.cgroup_driver().await.expect("driver"), CgroupDriver::Cgroupfs);
-        check_handlers(&cri, &container).await;
+        check_exec_handler_errors(&cri, &container).await;
 
         // After a crash, the supervisor restarts containerd, and the container keeps running.
         let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(16);
@@ -159,11 +159,11 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         let cri = containerd.cri();
         let content = ContentStore::new(containerd.channel());
         let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(4);
-        let (receivers, cancel) = (runtime_events(event_sender), CancellationToken::new());
-        let (images, stop) = (receivers.images_changed.clone(), cancel.clone());
+        let (events, cancel) = (runtime_events(event_sender), CancellationToken::new());
+        let (images_changed, stop) = (events.images_changed.clone(), cancel.clone());
         let channel = containerd.channel();
         let supervisor = tokio::spawn(async move {
-            containerd.supervise(receivers, stop).await;
+            containerd.supervise(events, stop).await;
             containerd
         });
         event_receiver.recv().await.expect("subscribed");
@@ -174,7 +174,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
             loop {
                 let archive = archive::open(&path, &paths.data_dir().join("scratch")).expect("open");
                 Importer::new(channel.clone()).import(&archive, &cri, "test").await.expect("import");
-                if tokio::time::timeout(Duration::from_secs(1), images.notified()).await.is_ok() {
+                if tokio::time::timeout(Duration::from_secs(1), images_changed.notified()).await.is_ok() {
                     return;
                 }
             }

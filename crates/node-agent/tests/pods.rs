@@ -61,9 +61,9 @@ async fn start_node(paths: &Paths, cgroup: &str, api: FakeApi) -> TestNode {
     import_busybox(&containerd, paths.data_dir()).await;
     let (event_sender, event_receiver) = mpsc::channel(64);
     let mut node = run_node(paths, cgroup, api, Arc::new(containerd.cri()), RuntimeFeatures::default(), event_receiver);
-    let (receivers, cancel) =
+    let (events, cancel) =
         (RuntimeEvents { container_events: event_sender, images_changed: Arc::default() }, node.cancel.clone());
-    node.tasks.push(tokio::spawn(async move { containerd.supervise(receivers, cancel).await }));
+    node.tasks.push(tokio::spawn(async move { containerd.supervise(events, cancel).await }));
     node
 }
 
@@ -176,7 +176,7 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
         api.put("configmaps", json!({ "metadata": { "name": "cm", "namespace": "default" }, "data": { "k": "v1" } }));
         api.put("secrets", json!({ "metadata": { "name": "s", "namespace": "default" }, "data": { "p": "cHc=" } }));
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let sleep =
+        let script =
             "trap 'echo bye > /dev/termination-log; exit 3' TERM; echo up; while true; do /bin/busybox sleep 0.1; done";
         api.put(
             "pods",
@@ -193,7 +193,7 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
                     "command": ["/bin/busybox", "sh", "-c", "echo from-init > /work/f"],
                 }],
                 "containers": [{
-                    "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", sleep],
+                    "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script],
                     "env": [{ "name": "K", "valueFrom": { "configMapKeyRef": { "name": "cm", "key": "k" } } }, { "name": "T", "value": "<$(K)>" }],
                     "volumeMounts": [
                         { "name": "cfg", "mountPath": "/cfg" }, { "name": "sec", "mountPath": "/sec" },
@@ -232,17 +232,17 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
         assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);
 
         api.delete_pod("default", "p", 20);
-        let last = Arc::new(parking_lot::Mutex::new(Value::Null));
+        let last_version = Arc::new(parking_lot::Mutex::new(Value::Null));
         api.wait_until("pods", "default", "p", |p| {
             if !p.is_null() {
-                *last.lock() = p.clone();
+                *last_version.lock() = p.clone();
             }
             p.is_null()
         })
         .await;
-        let ended = last.lock()["status"]["containerStatuses"][0]["state"]["terminated"].clone();
+        let terminated = last_version.lock()["status"]["containerStatuses"][0]["state"]["terminated"].clone();
         assert_eq!(
-            (&ended["exitCode"], &ended["message"]),
+            (&terminated["exitCode"], &terminated["message"]),
             (&json!(3), &json!("bye\n")),
             "ended by SIGTERM, with its termination message"
         );
@@ -271,10 +271,10 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
         let id = mirror["status"]["containerStatuses"][0]["containerID"].clone();
 
         // Deleting the mirror pod does not affect the static pod, and a new mirror is created.
-        let first = mirror["metadata"]["uid"].clone();
+        let old_uid = mirror["metadata"]["uid"].clone();
         api.delete_pod("default", "web-n1", 0);
         let recreated =
-            api.wait_until("pods", "default", "web-n1", |p| is_ready(p) && p["metadata"]["uid"] != first).await;
+            api.wait_until("pods", "default", "web-n1", |p| is_ready(p) && p["metadata"]["uid"] != old_uid).await;
         assert_eq!(recreated["status"]["containerStatuses"][0]["containerID"], id);
 
         // After a restart of the agent, the same container is still running.
@@ -296,20 +296,20 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
 }
 
 #[test]
-fn a_terminated_pod_fails_with_the_reason() {
+fn a_pod_that_the_node_terminates_fails_with_the_given_reason() {
     on_a_node("ordered", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let sleep = "while true; do /bin/busybox sleep 0.1; done";
-        let run = json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", sleep] }]);
-        api.put("pods", pod("p", json!({ "terminationGracePeriodSeconds": 60, "containers": run })));
+        let script = "while true; do /bin/busybox sleep 0.1; done";
+        let containers = json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
+        api.put("pods", pod("p", json!({ "terminationGracePeriodSeconds": 60, "containers": containers })));
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
         let uid = ready["metadata"]["uid"].as_str().expect("uid").to_owned();
         let termination =
             Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
         node.commands.send(Command::Terminate { uid, termination }).await.expect("command");
-        let ended = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
-        assert_eq!((&ended["status"]["reason"], &ended["status"]["message"]), (&json!("Evicted"), &json!("low")));
+        let failed = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
+        assert_eq!((&failed["status"]["reason"], &failed["status"]["message"]), (&json!("Evicted"), &json!("low")));
         node.stop().await;
     });
 }
@@ -319,10 +319,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
     on_a_node("ends", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let run = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
-        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": run("exit 0") })));
-        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": run("exit 7") })));
-        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": run("exit 1") })));
+        let containers_running = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
+        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": containers_running("exit 0") })));
+        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": containers_running("exit 7") })));
+        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": containers_running("exit 1") })));
         api.put("pods", pod("nocm", json!({ "containers": [{ "name": "main", "image": BUSYBOX, "envFrom": [{ "configMapRef": { "name": "gone" } }] }] })));
         api.put(
             "pods",
@@ -331,8 +331,8 @@ fn exits_restarts_and_invalid_pods_are_reported() {
                 json!({ "containers": [{ "name": "main", "image": "test.local/none:1", "imagePullPolicy": "Never" }] }),
             ),
         );
-        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": run("exit 0") })));
-        let mut greedy = run("exit 0");
+        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": containers_running("exit 0") })));
+        let mut greedy = containers_running("exit 0");
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));
         let state = |p: &Value| p["status"]["containerStatuses"][0]["state"].clone();
@@ -346,8 +346,9 @@ fn exits_restarts_and_invalid_pods_are_reported() {
         );
         let looping = api.wait_until("pods", "default", "loop", |p| is_waiting(p, "CrashLoopBackOff")).await;
         assert_eq!(looping["status"]["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 1);
-        let nocm = api.wait_until("pods", "default", "nocm", |p| is_waiting(p, "CreateContainerConfigError")).await;
-        assert_eq!(state(&nocm)["waiting"]["message"], "configmap \"gone\" not found");
+        let missing_config_map =
+            api.wait_until("pods", "default", "nocm", |p| is_waiting(p, "CreateContainerConfigError")).await;
+        assert_eq!(state(&missing_config_map)["waiting"]["message"], "configmap \"gone\" not found");
         api.wait_until("pods", "default", "never", |p| is_waiting(p, "ErrImageNeverPull")).await;
         let message = api.wait_for_event("iscsi", "FailedMount").await;
         assert!(message.starts_with("MountVolume.SetUp failed for volume \"v\" : "), "{message}");
@@ -388,13 +389,13 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
         let log = json!({ "volumeMounts": [{ "name": "log", "mountPath": "/log" }] });
         let sidecar = json!({ "restartPolicy": "Always", "volumeMounts": log["volumeMounts"],
             "startupProbe": { "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1 } });
-        let ends = paths.data_dir().join("ends");
+        let exit_log_dir = paths.data_dir().join("ends");
         let main = json!({ "volumeMounts": log["volumeMounts"], "resources": { "requests": { "cpu": "100m" } } });
         let mut desired = pod(
             "p",
             json!({
                 "terminationGracePeriodSeconds": 20,
-                "volumes": [{ "name": "log", "hostPath": { "path": ends, "type": "DirectoryOrCreate" } }],
+                "volumes": [{ "name": "log", "hostPath": { "path": exit_log_dir, "type": "DirectoryOrCreate" } }],
                 "initContainers": [
                     container("first", &script("first"), sidecar.clone()),
                     container("second", &script("second"), sidecar),
@@ -437,7 +438,7 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
 
         api.delete_pod("default", "p", 20);
         api.wait_until("pods", "default", "p", Value::is_null).await;
-        assert_eq!(std::fs::read_to_string(ends.join("ends")).expect("ends"), "main\nsecond\nfirst\n");
+        assert_eq!(std::fs::read_to_string(exit_log_dir.join("ends")).expect("ends"), "main\nsecond\nfirst\n");
         node.stop().await;
     });
 }
@@ -449,12 +450,12 @@ fn probes_hooks_and_security_contexts_work() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let failing = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
-        let trap_term = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
+        let ignore_sigterm = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
         api.put(
             "pods",
             pod(
                 "live",
-                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", trap_term, failing)] }),
+                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", ignore_sigterm, failing)] }),
             ),
         );
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });
@@ -590,8 +591,9 @@ fn conditions_set_by_others_are_kept() {
             pod("p", json!({ "readinessGates": gate, "containers": [container("main", LOOP_SCRIPT, json!({}))] })),
         );
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let kinds = ready["status"]["conditions"].as_array().expect("conditions").iter().map(|c| c["type"].clone());
-        assert!(kinds.clone().any(|k| k == "example.com/gate"), "{:?}", kinds.collect::<Vec<_>>());
+        let condition_types =
+            ready["status"]["conditions"].as_array().expect("conditions").iter().map(|c| c["type"].clone());
+        assert!(condition_types.clone().any(|k| k == "example.com/gate"), "{:?}", condition_types.collect::<Vec<_>>());
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;

@@ -46,7 +46,7 @@ struct FakeRegistry {
     /// The paths of the served API requests.
     served: Mutex<Vec<String>>,
     /// While true, blob responses stop after their first half and the connections stay open.
-    hangs: AtomicBool,
+    stalls_blobs: AtomicBool,
     /// While true, requests get no response and the connections stay open.
     is_silent: AtomicBool,
     /// Notified when a response stalls.
@@ -54,13 +54,13 @@ struct FakeRegistry {
 }
 
 impl FakeRegistry {
-    /// Listens on the loopback address with a self-signed certificate, which is written to `ca`.
-    async fn start(dir: &Path, ca: &Path) -> Arc<Self> {
+    /// Listens on the loopback address with a self-signed certificate, which is written to `ca_file`.
+    async fn start(dir: &Path, ca_file: &Path) -> Arc<Self> {
         let file = dir.join("tool.tar");
         std::fs::write(&file, busybox_archive("test.local/tool:1")).expect("archive");
         let archive = archive::open(&file, &dir.join("scratch")).expect("open");
         let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("certificate");
-        std::fs::write(ca, certified.cert.pem()).expect("CA");
+        std::fs::write(ca_file, certified.cert.pem()).expect("CA");
         let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).expect("key");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider)
@@ -75,7 +75,7 @@ impl FakeRegistry {
             archive,
             port,
             served: Mutex::default(),
-            hangs: false.into(),
+            stalls_blobs: false.into(),
             is_silent: false.into(),
             stalled: Notify::new(),
         });
@@ -135,8 +135,8 @@ impl FakeRegistry {
         let mut bytes = Vec::new();
         blob.open().expect("blob").read_to_end(&mut bytes).expect("bytes");
         let is_root = digest == root.digest;
-        let kind = if is_root { root.media_type.as_str() } else { "application/octet-stream" };
-        let body = if !is_root && self.hangs.load(Ordering::SeqCst) {
+        let content_type = if is_root { root.media_type.as_str() } else { "application/octet-stream" };
+        let body = if !is_root && self.stalls_blobs.load(Ordering::SeqCst) {
             bytes.truncate(bytes.len() / 2);
             self.stalled.notify_one();
             let half = stream::iter([Ok(Frame::data(Bytes::from(bytes)))]);
@@ -144,7 +144,8 @@ impl FakeRegistry {
         } else {
             Full::new(bytes.into()).boxed()
         };
-        let reply = Response::builder().header(header::CONTENT_TYPE, kind).header("Docker-Content-Digest", digest);
+        let reply =
+            Response::builder().header(header::CONTENT_TYPE, content_type).header("Docker-Content-Digest", digest);
         reply.body(body).expect("response")
     }
 }
@@ -184,12 +185,12 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
         let mut containerd = Containerd::start(&paths, &registries).await.expect("containerd");
         let cri = containerd.cri();
         let pull = async |image: &str| {
-            let [login] = registries.credentials(image).try_into().expect("the mirror's login");
-            cri.pull(image, Some(login)).await
+            let [credentials] = registries.credentials(image).try_into().expect("the mirror's login");
+            cri.pull(image, Some(credentials)).await
         };
         // The second image has the same content, so that only its manifest is requested.
         for (fault, image) in
-            [(&registry.hangs, "127.0.0.1:9/slow/tool:1"), (&registry.is_silent, "127.0.0.1:9/silent/tool:1")]
+            [(&registry.stalls_blobs, "127.0.0.1:9/slow/tool:1"), (&registry.is_silent, "127.0.0.1:9/silent/tool:1")]
         {
             fault.store(true, Ordering::SeqCst);
             for attempt in 1..=3 {
@@ -243,8 +244,8 @@ fn mirror_gets_rewritten_names_and_its_credentials() {
             // containerd keeps running, because it reads these files at each pull.
             registries.write(&paths.registry_hosts()).expect("hosts");
             let image = format!("127.0.0.1:9/{image}");
-            let [login] = registries.credentials(&image).try_into().expect("the mirror's login");
-            cri.pull(&image, Some(login)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
+            let [credentials] = registries.credentials(&image).try_into().expect("the mirror's login");
+            cri.pull(&image, Some(credentials)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
             let pulled = cri.image(&image).await.expect("image").expect("the image exists");
             assert!(
                 pulled.repo_digests.iter().any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_SIZE: usize = 32 * 1024;
 /// The stream ID for both directions.
-const DATA: u32 = 0;
+const DATA_STREAM: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
 pub(super) async fn forward(services: &StreamServices, forward: PortForward, pending: PendingChannel) {
@@ -28,7 +28,7 @@ pub(super) async fn forward(services: &StreamServices, forward: PortForward, pen
         tcp.and_then(TcpStream::from_std)
             .map_err(|e| Status::internal(format!("cannot connect to port {port} of the pod: {e}")))
     };
-    serve(connection.await, pending).await;
+    relay_or_reject(connection.await, pending).await;
 }
 
 /// Connects from the node's network namespace.
@@ -41,7 +41,7 @@ pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|e| Status::internal(format!("cannot connect to {address}: {e}")))
     };
-    serve(connection.await, pending).await;
+    relay_or_reject(connection.await, pending).await;
 }
 
 fn parse_port(port: u32) -> Result<u16, Status> {
@@ -59,7 +59,7 @@ fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
     Ok(stream)
 }
 
-async fn serve(connection: Result<TcpStream, Status>, pending: PendingChannel) {
+async fn relay_or_reject(connection: Result<TcpStream, Status>, pending: PendingChannel) {
     match connection {
         Ok(tcp) => relay(tcp, pending.accept(200, "")).await,
         Err(status) => pending.reject(&status),
@@ -76,9 +76,9 @@ async fn relay(tcp: TcpStream, channel: Channel) {
         loop {
             buffer.reserve(CHUNK_SIZE);
             match read.read_buf(&mut buffer).await {
-                Ok(0) => break sender.end(DATA).map(|()| String::new()),
+                Ok(0) => break sender.end(DATA_STREAM).map(|()| String::new()),
                 Ok(_) => {
-                    if let Err(e) = sender.send(DATA, buffer.split().freeze()).await {
+                    if let Err(e) = sender.send(DATA_STREAM, buffer.split().freeze()).await {
                         break Err(e);
                     }
                 }
@@ -101,7 +101,7 @@ async fn relay(tcp: TcpStream, channel: Channel) {
         }
     };
     tokio::select! {
-        ended = from_connection => sender.close(&ended.unwrap_or_default()),
+        close_error = from_connection => sender.close(&close_error.unwrap_or_default()),
         () = to_connection => {}
     }
 }

@@ -119,7 +119,7 @@ async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
     }
 }
 
-fn logs(tail: i64, follow: bool) -> What {
+fn logs_target(tail: i64, follow: bool) -> What {
     StreamTarget::Logs(pb::Logs {
         pod: "p".into(),
         container: "c".into(),
@@ -139,7 +139,7 @@ async fn a_followed_log_ends_with_its_container() {
     write!(file, "{}{}", line("one"), line("two")).expect("write");
     let (services, container) = services(path);
     let (mut channel, pending, mut responses) = channel_pair();
-    let task = tokio::spawn(async move { services.serve(Some(logs(1, true)), pending).await });
+    let task = tokio::spawn(async move { services.serve(Some(logs_target(1, true)), pending).await });
     assert!(responses.recv().await.is_some());
     read_until(&mut channel, 0, "two\n").await;
     write!(file, "{}", line("three")).expect("write");
@@ -157,15 +157,15 @@ async fn a_followed_log_ends_with_its_container() {
 #[tokio::test(start_paused = true)]
 async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
     use std::sync::atomic::Ordering::SeqCst;
-    let ends: [fn(&SingleContainer); 2] =
+    let ways_to_exit: [fn(&SingleContainer); 2] =
         [|container| container.running.store(false, SeqCst), |container| container.restarts.store(1, SeqCst)];
-    for end in ends {
+    for exit in ways_to_exit {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("0.log");
         std::fs::write(&path, "2024-05-01T10:00:00Z stdout F all\n").expect("write");
         let (services, container) = services(path);
         let (mut channel, pending, mut responses) = channel_pair();
-        let task = tokio::spawn(async move { services.serve(Some(logs(1, true)), pending).await });
+        let task = tokio::spawn(async move { services.serve(Some(logs_target(1, true)), pending).await });
         assert!(responses.recv().await.is_some());
         read_until(&mut channel, 0, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;

@@ -19,7 +19,7 @@ const NEW_DATA_LINK: &str = "..data_tmp";
 /// When a file cannot be written. The old content is then kept.
 pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) -> Result<()> {
     let current = std::fs::read_link(dir.join(DATA_LINK)).ok().filter(|c| is_plain_name(c));
-    if current.as_ref().is_some_and(|c| is_current(&dir.join(c), payload)) {
+    if current.as_ref().is_some_and(|c| has_same_files(&dir.join(c), payload)) {
         // The agent may have been killed after writing the files but before creating the links.
         return link_names(dir, payload);
     }
@@ -73,7 +73,7 @@ fn is_plain_name(target: &Path) -> bool {
 }
 
 /// Returns true if the directory contains exactly these files.
-fn is_current(dir: &Path, payload: &Payload) -> bool {
+fn has_same_files(dir: &Path, payload: &Payload) -> bool {
     let same = |(path, file): (&String, &super::payload::VolumeFile)| {
         std::fs::read(dir.join(path)).is_ok_and(|content| content == file.content)
     };
@@ -104,7 +104,7 @@ fn link_names(dir: &Path, payload: &Payload) -> Result<()> {
     for entry in std::fs::read_dir(dir).map_err(Error::file("list", dir))?.flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+        let is_link = entry.file_type().is_ok_and(|file_type| file_type.is_symlink());
         if is_link && !name.starts_with("..") && !names.contains(name.as_ref()) {
             std::fs::remove_file(entry.path()).map_err(Error::file("remove", &entry.path()))?;
         }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_points_of_other_volumes_stay() {
+    fn mount_points_of_other_volumes_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &payload(&[("a", "1"), ("b", "1")]), None, Timestamp::UNIX_EPOCH).unwrap();
         std::fs::create_dir(dir.path().join("directory")).unwrap();

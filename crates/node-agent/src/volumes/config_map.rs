@@ -43,10 +43,10 @@ pub(super) fn files(
     mode: Option<i32>,
     optional: bool,
 ) -> Result<Payload> {
-    let Some(map) = context.lookup.config_map(context.namespace(), name) else {
+    let Some(config_map) = context.lookup.config_map(context.namespace(), name) else {
         return if optional { Ok(Payload::new()) } else { Err(Error::Pod(format!("configmap {name:?} not found"))) };
     };
-    let texts = map.data.unwrap_or_default().into_iter().map(|(k, v)| (k, v.into_bytes()));
-    let binary = map.binary_data.unwrap_or_default().into_iter().map(|(k, v)| (k, v.0));
-    project_keys(texts.chain(binary).collect(), items, mode, optional, "configmap")
+    let text_entries = config_map.data.unwrap_or_default().into_iter().map(|(k, v)| (k, v.into_bytes()));
+    let binary_entries = config_map.binary_data.unwrap_or_default().into_iter().map(|(k, v)| (k, v.0));
+    project_keys(text_entries.chain(binary_entries).collect(), items, mode, optional, "configmap")
 }

@@ -40,7 +40,7 @@ fn payload(context: &VolumeContext<'_>, source: &DownwardAPIVolumeSource) -> Res
 pub(super) fn files(
     context: &VolumeContext<'_>,
     items: &[DownwardAPIVolumeFile],
-    mode: Option<i32>,
+    default_mode: Option<i32>,
 ) -> Result<Payload> {
     let mut payload = Payload::new();
     for item in items {
@@ -54,7 +54,7 @@ pub(super) fn files(
         } else {
             continue;
         };
-        let file = VolumeFile::new(text, item.mode.or(mode).unwrap_or(DEFAULT_MODE));
+        let file = VolumeFile::new(text, item.mode.or(default_mode).unwrap_or(DEFAULT_MODE));
         payload.insert(clean_relative_path(&item.path)?, file);
     }
     Ok(payload)

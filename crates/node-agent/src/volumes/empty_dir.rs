@@ -33,15 +33,15 @@ impl VolumeType for EmptyDirVolume {
 
 fn set_up(source: &EmptyDirVolumeSource, dir: &Path, pod: &Pod, group: Option<u32>) -> Result<()> {
     let medium = source.medium.as_deref().unwrap_or_default();
-    let (kind, option) = match hugepages::mount_option(medium, pod)? {
-        Some(pages) => ("hugetlbfs", Some(pages)),
+    let (fs_type, option) = match hugepages::mount_option(medium, pod)? {
+        Some(page_size_option) => ("hugetlbfs", Some(page_size_option)),
         None if medium == "Memory" => ("tmpfs", size_option(source)),
         None => return ownership::create_shared_dir(dir, group),
     };
     // After a reboot, the directory still exists, but is no longer mounted.
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
     let options: Vec<String> = std::iter::once("mode=0777".to_owned()).chain(option).collect();
-    if ensure_mounted(dir, kind, &options.join(","))? {
+    if ensure_mounted(dir, fs_type, &options.join(","))? {
         ownership::make_writable(dir, group)?;
     }
     Ok(())

@@ -6,16 +6,16 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Mounts an in-memory file system on a directory. Returns false if one is already mounted.
-pub(super) fn ensure_mounted(dir: &Path, kind: &str, options: &str) -> Result<bool> {
+pub(super) fn ensure_mounted(dir: &Path, fs_type: &str, options: &str) -> Result<bool> {
     if is_mounted(dir) {
         return Ok(false);
     }
     let mount = |options: &str| {
-        mount(Some(kind), dir, Some(kind), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))
+        mount(Some(fs_type), dir, Some(fs_type), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some(options))
             .map_err(|e| Error::file("mount a memory file system on", dir)(e.into()))
     };
     // Use `noswap`, because secrets must not be written to disk. Kernels before 6.4 reject that option.
-    if kind != "tmpfs" || mount(&format!("{options},noswap")).is_err() {
+    if fs_type != "tmpfs" || mount(&format!("{options},noswap")).is_err() {
         mount(options)?;
     }
     Ok(true)

@@ -39,8 +39,8 @@ impl VolumeType for HostPathVolume {
 
 fn resolve(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
     let path = paths.on_machine(Path::new(&source.path));
-    let kind = source.type_.as_deref().unwrap_or_default();
-    match kind {
+    let path_type = source.type_.as_deref().unwrap_or_default();
+    match path_type {
         "DirectoryOrCreate" if !path.exists() => {
             std::fs::create_dir_all(&path).map_err(Error::file("create", &path))?;
         }
@@ -49,16 +49,16 @@ fn resolve(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
         }
         _ => {}
     }
-    if matches_type(kind, &path) {
+    if matches_type(path_type, &path) {
         return Ok(path);
     }
-    Err(Error::Pod(format!("hostPath type check failed: {} is not {}", path.display(), type_description(kind))))
+    Err(Error::Pod(format!("hostPath type check failed: {} is not {}", path.display(), type_description(path_type))))
 }
 
-fn matches_type(kind: &str, path: &Path) -> bool {
-    let Ok(meta) = std::fs::metadata(path) else { return kind.is_empty() };
+fn matches_type(path_type: &str, path: &Path) -> bool {
+    let Ok(meta) = std::fs::metadata(path) else { return path_type.is_empty() };
     let file_type = meta.file_type();
-    match kind {
+    match path_type {
         "Directory" | "DirectoryOrCreate" => file_type.is_dir(),
         "File" | "FileOrCreate" => file_type.is_file(),
         "Socket" => file_type.is_socket(),
@@ -68,8 +68,8 @@ fn matches_type(kind: &str, path: &Path) -> bool {
     }
 }
 
-fn type_description(kind: &str) -> &str {
-    match kind {
+fn type_description(path_type: &str) -> &str {
+    match path_type {
         "Directory" | "DirectoryOrCreate" => "a directory",
         "File" | "FileOrCreate" => "a file",
         "Socket" => "a socket file",
@@ -84,12 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn types_are_checked_and_created() {
+    fn paths_are_checked_or_created_according_to_their_type() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("kubelet"));
-        let resolve =
-            |path: String, kind: &str| resolve(&paths, &HostPathVolumeSource { path, type_: Some(kind.into()) });
-        let resolve_name = |name: &str, kind: &str| resolve(dir.path().join(name).display().to_string(), kind);
+        let resolve = |path: String, path_type: &str| {
+            resolve(&paths, &HostPathVolumeSource { path, type_: Some(path_type.into()) })
+        };
+        let resolve_name =
+            |name: &str, path_type: &str| resolve(dir.path().join(name).display().to_string(), path_type);
         assert!(resolve_name("x", "Directory").unwrap_err().to_string().ends_with("is not a directory"));
         assert!(resolve_name("x", "DirectoryOrCreate").unwrap().is_dir());
         assert!(resolve_name("f", "FileOrCreate").unwrap().is_file());

@@ -39,9 +39,9 @@ pub(super) struct KubeletMountPoint {
 impl KubeletMountPoint {
     /// Returns the mount point for a pod's volume. `name` is the name of its PersistentVolume, or else its name in the
     /// pod. None if volumes of this type are not exposed.
-    pub(super) fn new(paths: &Paths, uid: &str, kind: &dyn VolumeType, name: &str) -> Option<Self> {
-        let path = paths.kubelet_volumes(uid).join(kind.plugin_dir()?).join(name);
-        Some(Self { path, is_remote: kind.is_remote() })
+    pub(super) fn new(paths: &Paths, uid: &str, volume_type: &dyn VolumeType, name: &str) -> Option<Self> {
+        let path = paths.kubelet_volumes(uid).join(volume_type.plugin_dir()?).join(name);
+        Some(Self { path, is_remote: volume_type.is_remote() })
     }
 
     /// Bind-mounts the volume at this mount point. The pod does not depend on that, so this waits only briefly for a
@@ -101,7 +101,7 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
         return;
     }
     let volumes = paths.kubelet_volumes(uid);
-    for plugin in TYPES.iter().filter_map(|kind| kind.plugin_dir()).map(|name| volumes.join(name)) {
+    for plugin in TYPES.iter().filter_map(|volume_type| volume_type.plugin_dir()).map(|name| volumes.join(name)) {
         for mount_point in entries(&plugin) {
             if let Err(error) = unbind(&mount_point) {
                 tracing::warn!(path = %mount_point.display(), %error, "cannot remove an exposed volume");
@@ -115,7 +115,7 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
 
 /// Removes the volumes of all pods from the kubelet's directory.
 pub(crate) fn remove_all(paths: &Paths) {
-    entries(&paths.pods()).iter().for_each(|pod| remove(paths, &uid(pod)));
+    entries(&paths.pods()).iter().for_each(|pod| remove(paths, &pod_uid(pod)));
 }
 
 /// Removes the volumes of pods that no longer exist. They are left behind when a pod is removed by an older version of
@@ -124,13 +124,13 @@ pub(crate) fn remove_stale(paths: &Paths) {
     // If the directory belongs to another kubelet, so do the pods in it.
     if is_own(paths.kubelet_dir()) {
         let pods = entries(&paths.kubelet_dir().join("pods"));
-        let stale = pods.iter().map(|pod| uid(pod)).filter(|uid| !paths.pod(uid).exists());
+        let stale = pods.iter().map(|pod| pod_uid(pod)).filter(|uid| !paths.pod(uid).exists());
         stale.for_each(|uid| remove(paths, &uid));
     }
 }
 
 /// Returns the UID of the pod with this directory.
-fn uid(pod: &Path) -> String {
+fn pod_uid(pod: &Path) -> String {
     pod.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
@@ -156,17 +156,18 @@ mod tests {
             (Some("csi"), None),
             (None, Some(LOCAL)),
         ] {
-            let kind = TYPES.iter().find(|kind| kind.pod_fields().first().copied() == field).unwrap();
+            let volume_type =
+                TYPES.iter().find(|volume_type| volume_type.pod_fields().first().copied() == field).unwrap();
             let mount_point = |plugin: &str| KubeletMountPoint {
                 path: Path::new("/k/pods/u/volumes").join(plugin).join("v"),
                 is_remote: field == Some("nfs"),
             };
-            assert_eq!(KubeletMountPoint::new(&paths, "u", *kind, "v"), plugin.map(mount_point), "{field:?}");
+            assert_eq!(KubeletMountPoint::new(&paths, "u", *volume_type, "v"), plugin.map(mount_point), "{field:?}");
         }
     }
 
     #[test]
-    fn volumes_are_exposed_once_and_removed_without_their_files() {
+    fn volumes_are_exposed_once_and_removing_them_keeps_their_files() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         let [first, second] = ["first", "second"].map(|name| dir.path().join(name));

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_files_of_a_mount_in_a_volume_are_not_removed() {
+    async fn removing_a_volume_keeps_the_files_that_are_mounted_inside_it() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
         let (other, volume) = (dir.path().join("other"), paths.storage().join("pvc-1"));

@@ -82,7 +82,7 @@ pub async fn set_up(
             Err(e) if failure.as_ref().is_none_or(Error::is_pending) => failure = Some(volume_error(volume, e)),
             Err(_) => {}
         }
-        if TYPES.iter().any(|kind| kind.is_read_only(volume)) {
+        if TYPES.iter().any(|volume_type| volume_type.is_read_only(volume)) {
             mounted.read_only.insert(volume.name.clone());
         }
     }
@@ -94,9 +94,9 @@ async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Vol
     let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
     let dir = paths.pod(uid).join("volumes").join(&volume.name);
     let target = PodVolume { paths, uid, volume, dir: &dir };
-    for kind in TYPES {
-        let Some(path) = kind.set_up(context, &target).await? else { continue };
-        if let Some(mount_point) = KubeletMountPoint::new(paths, uid, *kind, &volume.name) {
+    for volume_type in TYPES {
+        let Some(path) = volume_type.set_up(context, &target).await? else { continue };
+        if let Some(mount_point) = KubeletMountPoint::new(paths, uid, *volume_type, &volume.name) {
             mount_point.expose(&path).await;
         }
         return Ok(path);
@@ -112,11 +112,11 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
 }
 
 /// Returns the reason why a pod's volumes can never be set up on this node. None if they can.
-pub fn unsupported(pod: &Pod, image_volumes: bool) -> Option<Error> {
+pub fn unsupported(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
     let is_supported =
         |field: &str| matches!(field, "name" | "image") || TYPES.iter().any(|kind| kind.pod_fields().contains(&field));
     pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|v| {
-        let reason = if v.image.is_some() && !image_volumes {
+        let reason = if v.image.is_some() && !supports_image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
             let json = serde_json::to_value(v).ok()?;

@@ -89,10 +89,10 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     }
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
     let arguments = export.arguments(dir);
-    let text = arguments.join(OsString::from(" ").as_os_str()).display().to_string();
+    let arguments_text = arguments.join(OsString::from(" ").as_os_str()).display().to_string();
     let mount_error = |reason: String, output: &[u8]| {
         let output = String::from_utf8_lossy(output);
-        let command = format!("Mounting command: {program}\nMounting arguments: {text}");
+        let command = format!("Mounting command: {program}\nMounting arguments: {arguments_text}");
         Error::Pod(format!("mount failed: {reason}\n{command}\nOutput: {}\n", output.trim_end()))
     };
     let mut command = tokio::process::Command::new(program);
@@ -116,10 +116,10 @@ mod tests {
         NfsMount::from_source(&volume, options.iter().map(|o| (*o).to_owned()).collect())
     }
 
-    /// Creates a fake `mount` that records its arguments, one per line, and then runs the shell command `end`.
-    fn fake_mount(dir: &Path, end: &str) -> String {
+    /// Creates a fake `mount` that records its arguments, one per line, and then runs the shell command `last_command`.
+    fn fake_mount(dir: &Path, last_command: &str) -> String {
         let program = dir.join("mount");
-        let script = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}/args\n{end}\n", dir.display());
+        let script = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}/args\n{last_command}\n", dir.display());
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         program.display().to_string()
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_mount_has_the_programs_output() {
+    async fn a_mount_error_includes_the_programs_output() {
         let dir = tempfile::tempdir().unwrap();
         let program = fake_mount(dir.path(), "echo access denied by server >&2; exit 32");
         let error = set_up(&export("h", false, &[]), &dir.path().join("v"), &program).await.unwrap_err().to_string();

@@ -101,14 +101,14 @@ fn is_used(volume: &Path, pods: &Path) -> bool {
 /// without following links, and is then only accessed through its file descriptor.
 fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) -> io::Result<()> {
     let root_dir = File::from(open(root, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?);
-    let mut todo = entries(&root_dir, Path::new(""));
-    while let Some(path) = todo.pop() {
+    let mut unvisited = entries(&root_dir, Path::new(""));
+    while let Some(path) = unvisited.pop() {
         if stop.is_cancelled() {
             return Ok(());
         }
         let changed = open_entry(&root_dir, &path).and_then(|file| chgrp(&file, group).map(|()| file));
         match changed {
-            Ok(file) => todo.extend(entries(&file, &path)),
+            Ok(file) => unvisited.extend(entries(&file, &path)),
             Err(error) => log_unchanged(&root.join(&path), &error),
         }
     }

@@ -35,13 +35,13 @@ pub const DEFAULT_MODE: i32 = 0o644;
 pub fn project_keys(
     data: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
-    mode: Option<i32>,
+    default_mode: Option<i32>,
     optional: bool,
     kind: &str,
 ) -> Result<Payload> {
-    let mode = mode.unwrap_or(DEFAULT_MODE);
+    let default_mode = default_mode.unwrap_or(DEFAULT_MODE);
     let Some(items) = items.filter(|i| !i.is_empty()) else {
-        return Ok(data.into_iter().map(|(k, v)| (k, VolumeFile::new(v, mode))).collect());
+        return Ok(data.into_iter().map(|(k, v)| (k, VolumeFile::new(v, default_mode))).collect());
     };
     let mut payload = Payload::new();
     for item in items {
@@ -49,7 +49,7 @@ pub fn project_keys(
             Some(content) => {
                 payload.insert(
                     clean_relative_path(&item.path)?,
-                    VolumeFile::new(content.clone(), item.mode.unwrap_or(mode)),
+                    VolumeFile::new(content.clone(), item.mode.unwrap_or(default_mode)),
                 );
             }
             None if optional => {}

@@ -54,9 +54,9 @@ async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, c
     // The ownership does not change if the pod only reads the volume.
     let group = context.persistent_fs_group().filter(|_| !is_claim_read_only(target.volume));
     let bound = BoundVolume { claim, volume: &volume, spec: &spec, group };
-    for kind in TYPES {
-        let Some(path) = kind.set_up_persistent(context, target, &bound).await? else { continue };
-        if let Some(mount_point) = KubeletMountPoint::new(target.paths, target.uid, *kind, name) {
+    for volume_type in TYPES {
+        let Some(path) = volume_type.set_up_persistent(context, target, &bound).await? else { continue };
+        if let Some(mount_point) = KubeletMountPoint::new(target.paths, target.uid, *volume_type, name) {
             mount_point.expose(&path).await;
         }
         return Ok(path);

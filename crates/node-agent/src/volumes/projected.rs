@@ -44,7 +44,7 @@ async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource
         } else if let Some(d) = &projection.downward_api {
             downward_api::files(context, d.items.as_deref().unwrap_or_default(), mode)?
         } else if let Some(t) = &projection.service_account_token {
-            token(context, t, mode, dir).await?
+            token_payload(context, t, mode, dir).await?
         } else {
             return Err(Error::Pod("this type of projection is not supported".into()));
         };
@@ -53,7 +53,7 @@ async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource
     Ok(payload)
 }
 
-async fn token(
+async fn token_payload(
     context: &mut VolumeContext<'_>,
     projection: &ServiceAccountTokenProjection,
     mode: Option<i32>,
@@ -65,13 +65,13 @@ async fn token(
     let is_private = owner.or(context.fs_group()).is_some();
     let mode = if is_private { 0o600 } else { mode.unwrap_or(DEFAULT_MODE) };
     let file = |text: String| Payload::from([(path.clone(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
-    let last = std::fs::read_to_string(dir.join(&path)).ok();
+    let last_token = std::fs::read_to_string(dir.join(&path)).ok();
     if context.lookup.is_restored(context.pod) {
         // No server is reachable to issue tokens. Until one is, the pod keeps its last token, or has none after a
         // reboot.
-        return Ok(last.map(file).unwrap_or_default());
+        return Ok(last_token.map(file).unwrap_or_default());
     }
-    let token = context.tokens.get(context.pod, projection, last, context.now).await?;
+    let token = context.tokens.get(context.pod, projection, last_token, context.now).await?;
     context.refresh_at = Some(context.refresh_at.map_or(token.refresh_at, |r| r.min(token.refresh_at)));
     Ok(file(token.text))
 }

@@ -14,20 +14,20 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-/// Bind-mounts the subpath `sub` of a volume on `mount_point`. A missing subpath is created as a directory.
+/// Bind-mounts the subpath `sub_path` of a volume on `mount_point`. A missing subpath is created as a directory.
 ///
 /// # Errors
 /// When the path escapes the volume, through `..` or a link.
-pub fn bind(volume: &Path, sub: &str, mount_point: &Path) -> Result<()> {
+pub fn bind(volume: &Path, sub_path: &str, mount_point: &Path) -> Result<()> {
     let open_error = |e: Errno| match e {
-        Errno::EXDEV => Error::Pod(format!("subPath {sub:?} leads out of the volume")),
-        e => Error::file("open", &volume.join(sub))(e.into()),
+        Errno::EXDEV => Error::Pod(format!("subPath {sub_path:?} leads out of the volume")),
+        e => Error::file("open", &volume.join(sub_path))(e.into()),
     };
-    let path = Path::new(sub);
+    let path = Path::new(sub_path);
     if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Pod(format!("subPath {sub:?} must be relative and without \"..\"")));
+        return Err(Error::Pod(format!("subPath {sub_path:?} must be relative and without \"..\"")));
     }
-    let fd = open_beneath(volume, path).map_err(open_error)?;
+    let fd = open_or_create_beneath(volume, path).map_err(open_error)?;
     unbind(mount_point).map_err(Error::file("clear", mount_point))?;
     create_mount_point(&fd, mount_point).map_err(Error::file("create", mount_point))?;
     mount_bind(Path::new(&format!("/proc/self/fd/{}", fd.as_raw_fd())), mount_point)
@@ -49,8 +49,10 @@ pub(super) fn mount_bind(source: &Path, mount_point: &Path) -> Result<()> {
 ///
 /// # Errors
 /// When it cannot be created.
-pub(super) fn create_dir(volume: &Path, sub: &Path) -> Result<()> {
-    open_beneath(volume, sub).map(drop).map_err(|e| Error::file("create", &volume.join(sub))(e.into()))
+pub(super) fn create_dir(volume: &Path, sub_path: &Path) -> Result<()> {
+    open_or_create_beneath(volume, sub_path)
+        .map(drop)
+        .map_err(|e| Error::file("create", &volume.join(sub_path))(e.into()))
 }
 
 /// Unmounts and removes all bind mounts at `<root>/<volume>/<container>/<index>`. The mounted files are not touched.
@@ -76,9 +78,9 @@ pub fn remove_binds(root: &Path) -> Result<()> {
 ///
 /// # Errors
 /// When the file does not exist or is not text.
-pub fn read_file(volume: &Path, sub: &str, limit: u64) -> io::Result<String> {
+pub fn read_file(volume: &Path, sub_path: &str, limit: u64) -> io::Result<String> {
     let root = open(volume, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    let fd = openat_beneath(&root, Path::new(sub), OFlag::O_PATH)?;
+    let fd = openat_beneath(&root, Path::new(sub_path), OFlag::O_PATH)?;
     if file_type(&fd)? != SFlag::S_IFREG {
         return Err(io::Error::other("not a regular file"));
     }
@@ -87,16 +89,16 @@ pub fn read_file(volume: &Path, sub: &str, limit: u64) -> io::Result<String> {
     Ok(text)
 }
 
-fn open_beneath(volume: &Path, sub: &Path) -> nix::Result<OwnedFd> {
+fn open_or_create_beneath(volume: &Path, sub_path: &Path) -> nix::Result<OwnedFd> {
     let root = open(volume, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
-    match openat_beneath(&root, sub, OFlag::O_PATH) {
+    match openat_beneath(&root, sub_path, OFlag::O_PATH) {
         Err(Errno::ENOENT) => {}
         found => return found,
     }
     // A new directory has the permissions of the volume, so the same users can write to it.
     let mode = Mode::from_bits_truncate(fstat(&root)?.st_mode);
     let mut current = PathBuf::from(".");
-    for component in sub {
+    for component in sub_path {
         let parent = openat_beneath(&root, &current, OFlag::O_PATH)?;
         current.push(component);
         match mkdirat(&parent, Path::new(component), mode) {
@@ -106,7 +108,7 @@ fn open_beneath(volume: &Path, sub: &Path) -> nix::Result<OwnedFd> {
         // The umask may have removed permissions.
         fchmod(openat_beneath(&root, &current, OFlag::O_DIRECTORY)?, mode)?;
     }
-    openat_beneath(&root, sub, OFlag::O_PATH)
+    openat_beneath(&root, sub_path, OFlag::O_PATH)
 }
 
 /// Opens a path below a directory. Neither links nor `..` can escape it.

@@ -65,7 +65,7 @@ impl TokenManager {
         Self { writer, tokens: Mutex::default() }
     }
 
-    /// Returns the token for a projection. If it cannot be renewed, the `last` one stays in use, so that containers
+    /// Returns the token for a projection. If it cannot be renewed, the `last_token` one stays in use, so that containers
     /// can restart while no server can be reached.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl TokenManager {
         &self,
         pod: &Pod,
         projection: &ServiceAccountTokenProjection,
-        last: Option<String>,
+        last_token: Option<String>,
         now: Timestamp,
     ) -> Result<Token> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -86,7 +86,7 @@ impl TokenManager {
             return Ok(token);
         }
         let request = self.request_token(pod, &key, now);
-        let token = match last {
+        let token = match last_token {
             None => request.await?,
             Some(text) => match tokio::time::timeout(RENEWAL_TIMEOUT, request).await {
                 Ok(Ok(token)) => token,

@@ -42,7 +42,7 @@ async fn delete_pods(api: &FakeApi, names: &[&str]) {
 }
 
 #[test]
-fn a_panic_in_a_pods_task_does_not_affect_others() {
+fn a_panic_in_one_pods_task_does_not_affect_other_pods() {
     on_a_node("panic", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
@@ -59,7 +59,7 @@ fn a_panic_in_a_pods_task_does_not_affect_others() {
 }
 
 #[test]
-fn a_pod_deleted_during_its_start_starts_no_containers() {
+fn a_pod_deleted_during_startup_starts_no_containers() {
     on_a_node("deleted", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
@@ -130,8 +130,8 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
         for (name, spec, reason) in waiting {
             api.put("pods", pod(name, spec));
             api.wait_for_event(name, reason).await;
-            let state = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-            let pending = api.wait_until("pods", "default", name, |p| state(p) == "ContainerCreating").await;
+            let waiting_reason = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
+            let pending = api.wait_until("pods", "default", name, |p| waiting_reason(p) == "ContainerCreating").await;
             assert_eq!(pending["status"]["phase"], "Pending", "{name}");
             delete_pods(&api, &[name]).await;
         }
@@ -175,10 +175,10 @@ fn a_failed_pull_stays_in_the_status_during_retries() {
         api.put("pods", pod("init", with_init));
         let pulls = || fake.state.lock().calls.iter().filter(|c| c.starts_with("PullImage")).count();
         wait_until("each pod has attempted two pulls", || pulls() >= 4).await;
-        for (name, list, default) in
+        for (name, status_field, initial_reason) in
             [("p", "containerStatuses", "ContainerCreating"), ("init", "initContainerStatuses", "PodInitializing")]
         {
-            let state = |p: &Value| p["status"][list][0]["state"].clone();
+            let state = |p: &Value| p["status"][status_field][0]["state"].clone();
             let reason = |p: &Value| state(p)["waiting"]["reason"].as_str().unwrap_or_default().to_owned();
             let mut reasons: Vec<String> = api.history("pods", "default", name).iter().map(reason).collect();
             reasons.retain(|r| !r.is_empty());

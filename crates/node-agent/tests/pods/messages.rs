@@ -47,13 +47,13 @@ fn termination_messages_stay_in_the_status() {
         };
         check().await;
         // A new generation makes the agent write each status again.
-        let touch = |name: &str| {
+        let bump_generation = |name: &str| {
             let mut pod = api.get("pods", "default", name).expect("the pod");
             pod["metadata"]["generation"] = 2.into();
             api.put("pods", pod);
         };
         let names = pods.iter().map(|(name, ..)| *name).chain(["again"]);
-        names.clone().for_each(touch);
+        names.clone().for_each(bump_generation);
         let is_observed = |p: &Value| p["status"]["observedGeneration"] == 2;
         for name in names.clone() {
             api.wait_until("pods", "default", name, is_observed).await;

@@ -27,8 +27,8 @@ fn config_map_volumes_are_read_only_and_updated_independently() {
         let content =
             |volume: &str| std::fs::read_to_string(kubelet_volumes.join("kubernetes.io~configmap").join(volume)).ok();
         assert_eq!(content("outer/a").as_deref(), Some("1"), "the volumes are visible at the kubelet's path");
-        let write = "echo 2 > /outer/a || echo 2 > /outer/new || echo 2 > /outer/inner/b || echo refused";
-        assert_eq!(node.exec("p", write).await, "refused\n");
+        let try_to_write = "echo 2 > /outer/a || echo 2 > /outer/new || echo 2 > /outer/inner/b || echo refused";
+        assert_eq!(node.exec("p", try_to_write).await, "refused\n");
 
         let wait_for_content = async |expected: &str| {
             let deadline = Instant::now() + Duration::from_secs(20);

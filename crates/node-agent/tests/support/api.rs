@@ -124,7 +124,7 @@ fn key(plural: &str, object: &Value) -> Key {
     (plural.into(), text("namespace"), text("name"))
 }
 
-fn encode(value: &Value) -> Object {
+fn to_object(value: &Value) -> Object {
     let mut value = value.clone();
     if let Some(map) = value.as_object_mut() {
         map.remove("kind");
@@ -138,10 +138,10 @@ fn encode(value: &Value) -> Object {
 }
 
 fn selects(selection: &Selection, plural: &str, key: &Key) -> bool {
-    let named = selection.fields.strip_prefix("metadata.name=");
+    let selected_name = selection.fields.strip_prefix("metadata.name=");
     key.0 == plural
         && (selection.namespace.is_empty() || selection.namespace == key.1)
-        && named.is_none_or(|n| n == key.2)
+        && selected_name.is_none_or(|n| n == key.2)
 }
 
 fn merge(into: &mut Value, patch: &Value) {
@@ -162,12 +162,12 @@ fn merge(into: &mut Value, patch: &Value) {
 impl Transport for FakeApi {
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
         let found = FakeApi::get(self, &resource.plural, namespace, name);
-        found.map(|v| encode(&v)).ok_or_else(|| Status::not_found("", &resource.plural, name))
+        found.map(|v| to_object(&v)).ok_or_else(|| Status::not_found("", &resource.plural, name))
     }
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         let state = self.state.lock();
         let chosen = state.objects.iter().filter(|(k, _)| selects(selection, &resource.plural, k));
-        Ok(List { revision: state.revision, items: chosen.map(|(_, v)| encode(v)).collect() })
+        Ok(List { revision: state.revision, items: chosen.map(|(_, v)| to_object(v)).collect() })
     }
     async fn watch(
         &self,
@@ -190,7 +190,7 @@ impl Transport for FakeApi {
                             .history
                             .iter()
                             .filter(|(k, _, v)| revision(v) > Some(from) && selects(&selection, &plural, k))
-                            .map(|(_, event, v)| Ok(WatchEvent::Object(*event, encode(v))))
+                            .map(|(_, event, v)| Ok(WatchEvent::Object(*event, to_object(v))))
                             .collect();
                         let latest = state.revision;
                         drop(state);

@@ -148,13 +148,13 @@ impl Announcer {
                     if self.api.is_connected() {
                         last_connected = now;
                     }
-                    let own_state = if now - last_connected < SERVER_TIMEOUT {
+                    let own_connectivity = if now - last_connected < SERVER_TIMEOUT {
                         Connectivity::Connected
                     } else {
                         Connectivity::Disconnected
                     };
                     let connectivity_of =
-                        |a| if a == self.address { Some(own_state) } else { neighbours.connectivity(a, now) };
+                        |a| if a == self.address { Some(own_connectivity) } else { neighbours.connectivity(a, now) };
                     let owned =
                         addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
                     let has_listened_long_enough = now - started_at >= NODE_TIMEOUT;
@@ -167,7 +167,7 @@ impl Announcer {
                     // Send no heartbeats until this node is ready to take addresses, because the other nodes would then
                     // leave addresses to it.
                     if has_listened_long_enough || !already_assigned.is_empty() {
-                        self.send_heartbeat(&virtual_ips, own_state)?;
+                        self.send_heartbeat(&virtual_ips, own_connectivity)?;
                     }
                 }
             }

@@ -94,8 +94,8 @@ impl ClusterState {
     pub(super) fn addresses(&self, slices: &Store) -> Vec<AnnouncedAddress> {
         let mut nodes: BTreeMap<IpAddr, BTreeSet<&str>> = BTreeMap::new();
         for (key, service) in &self.services {
-            let with_pods = service.local.then(|| nodes_with_pods(key, slices));
-            let is_eligible = |name: &&str| with_pods.as_ref().is_none_or(|n| n.contains(*name));
+            let endpoint_nodes = service.local.then(|| nodes_with_ready_endpoints(key, slices));
+            let is_eligible = |name: &&str| endpoint_nodes.as_ref().is_none_or(|n| n.contains(*name));
             let eligible: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
             for address in &service.addresses {
                 // Services that share an address are served by the same node.
@@ -133,7 +133,7 @@ impl AnnouncedAddress {
 }
 
 /// Returns the names of the nodes with a ready endpoint.
-fn nodes_with_pods(service: &str, slices: &Store) -> BTreeSet<String> {
+fn nodes_with_ready_endpoints(service: &str, slices: &Store) -> BTreeSet<String> {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
     let service_slices =
         slices.in_namespace(namespace).filter(|s| s.object.metadata.label(SERVICE_NAME_LABEL) == Some(name));
@@ -281,7 +281,7 @@ mod tests {
         }
         assert!(!owners_before.contains(&Some([10, 0, 0, 5].into())), "a node that is not ready is not chosen");
         assert!(
-            owners_before.iter().zip(&owners_after).all(|(a, w)| (a == w) == (*a != lost)),
+            owners_before.iter().zip(&owners_after).all(|(before, after)| (before == after) == (*before != lost)),
             "{owners_before:?}\n{owners_after:?}"
         );
         assert!(owners(&addresses, &[5]).iter().all(Option::is_some), "an unready node is the last resort");

@@ -42,7 +42,7 @@ impl ClusterConnection for Disconnected {
 }
 
 /// Creates three nodes and one Service with an address from a pool.
-async fn cluster() -> MemoryApi {
+async fn create_cluster() -> MemoryApi {
     let api = MemoryApi::default();
     let writer = Writer::new(Arc::new(api.clone()), "test", 0);
     let create = async |plural: &str, namespace: &str, tree: &Value| {
@@ -84,7 +84,7 @@ async fn run_node(name: &'static str, api: MemoryApi, stop: CancellationToken) -
     }
 }
 
-fn start(
+fn start_node(
     network: &TestNetwork,
     name: &'static str,
     api: &MemoryApi,
@@ -154,8 +154,8 @@ fn address_has_one_owner_and_fails_over_to_the_next_node() {
         network.run_ip("switch", &format!("link set to-{host} master bridge0"));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let api = runtime.block_on(cluster());
-    let mut running: HashMap<&str, _> = NODES.map(|n| (n, start(&network, n, &api))).into();
+    let api = runtime.block_on(create_cluster());
+    let mut running: HashMap<&str, _> = NODES.map(|n| (n, start_node(&network, n, &api))).into();
 
     let first = wait_for_single_owner(&network);
     assert_eq!(answering_node(&network, ""), first);

@@ -134,20 +134,20 @@ pub struct PluginDirs {
 ///
 /// # Errors
 /// When a directory or file cannot be written.
-pub fn install(paths: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<()> {
-    std::fs::create_dir_all(&paths.bin_dir)?;
-    std::fs::create_dir_all(&paths.conf_dir)?;
+pub fn install(dirs: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<()> {
+    std::fs::create_dir_all(&dirs.bin_dir)?;
+    std::fs::create_dir_all(&dirs.conf_dir)?;
     std::fs::create_dir_all(&conf.data_dir)?;
-    let link = paths.bin_dir.join("kybern");
+    let link = dirs.bin_dir.join("kybern");
     if std::fs::read_link(&link).ok().as_deref() != Some(program) {
         let _ = std::fs::remove_file(&link);
         std::os::unix::fs::symlink(program, &link)?;
     }
-    write_atomically(&paths.bin_dir.join("loopback"), LOOPBACK_PLUGIN, 0o755)?;
+    write_atomically(&dirs.bin_dir.join("loopback"), LOOPBACK_PLUGIN, 0o755)?;
     let mut plugin = serde_json::to_value(conf)?;
     plugin["capabilities"] = serde_json::json!({ "bandwidth": true });
     let list = serde_json::json!({ "cniVersion": conf.cni_version, "name": conf.name, "plugins": [plugin] });
-    write_atomically(&paths.conf_dir.join(CONFIG_FILE), &serde_json::to_vec_pretty(&list)?, 0o644)
+    write_atomically(&dirs.conf_dir.join(CONFIG_FILE), &serde_json::to_vec_pretty(&list)?, 0o644)
 }
 
 /// Replaces a file atomically, so that a partly written file is never read or executed.
@@ -164,12 +164,12 @@ fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// When no configuration is installed, or it cannot be read.
-pub fn read_installed(paths: &PluginDirs) -> io::Result<NetConf> {
+pub fn read_installed(dirs: &PluginDirs) -> io::Result<NetConf> {
     #[derive(Deserialize)]
     struct List {
         plugins: Vec<NetConf>,
     }
-    let list: List = serde_json::from_slice(&std::fs::read(paths.conf_dir.join(CONFIG_FILE))?)?;
+    let list: List = serde_json::from_slice(&std::fs::read(dirs.conf_dir.join(CONFIG_FILE))?)?;
     list.plugins.into_iter().next().ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
@@ -190,9 +190,9 @@ mod tests {
         for _ in 0..2 {
             install(&paths, Path::new("/bin/true"), &conf).unwrap();
         }
-        let call = |verb: &str| {
+        let call = |command: &str| {
             let mut plugin = Command::new(paths.bin_dir.join("loopback"));
-            let output = plugin.env("CNI_COMMAND", verb).env("CNI_NETNS", "/run/netns/x").output().unwrap();
+            let output = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
             assert!(output.status.success());
             String::from_utf8(output.stdout).unwrap()
         };

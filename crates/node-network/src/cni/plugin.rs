@@ -56,12 +56,12 @@ struct CmdArgs {
 }
 
 impl CmdArgs {
-    fn from_env(var: impl Fn(&str) -> String) -> Result<Self, CniError> {
+    fn from_env(env_var: impl Fn(&str) -> String) -> Result<Self, CniError> {
         let args = Self {
-            container: var("CNI_CONTAINERID"),
-            netns: Some(var("CNI_NETNS")).filter(|n| !n.is_empty()).map(PathBuf::from),
-            interface: var("CNI_IFNAME"),
-            pod: parse_pod(&var("CNI_ARGS")),
+            container: env_var("CNI_CONTAINERID"),
+            netns: Some(env_var("CNI_NETNS")).filter(|n| !n.is_empty()).map(PathBuf::from),
+            interface: env_var("CNI_IFNAME"),
+            pod: parse_pod(&env_var("CNI_ARGS")),
         };
         if args.container.is_empty() || args.interface.is_empty() || args.interface.len() > 15 {
             return Err(CniError::new(
@@ -102,13 +102,14 @@ fn parse_pod(args: &str) -> String {
 /// Runs one command. Reads the environment and standard input, and writes to standard output. Returns the exit code,
 /// 0 or 1.
 pub fn run(command: &str) -> u8 {
-    let mut text = String::new();
+    let mut conf_json = String::new();
     // VERSION is also called by hand, without input.
-    let read = if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut text) };
-    let var = |name: &str| std::env::var(name).unwrap_or_default();
-    let result = read.map_err(CniError::from).and_then(|_| dispatch(command, &text, var));
+    let read = if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut conf_json) };
+    let env_var = |name: &str| std::env::var(name).unwrap_or_default();
+    let result = read.map_err(CniError::from).and_then(|_| dispatch(command, &conf_json, env_var));
     let failed = result.is_err();
-    let result = result.unwrap_or_else(|f| json!({ "cniVersion": version(&text), "code": f.code, "msg": f.message }));
+    let result = result
+        .unwrap_or_else(|error| json!({ "cniVersion": version(&conf_json), "code": error.code, "msg": error.message }));
     // If the result cannot be written, the runtime must see the command as failed.
     if !result.is_null() && writeln!(io::stdout(), "{result}").is_err() {
         return 1;
@@ -117,27 +118,28 @@ pub fn run(command: &str) -> u8 {
 }
 
 /// Returns the requested version if it is supported, else the newest.
-fn version(text: &str) -> &'static str {
-    let conf: Value = serde_json::from_str(text).unwrap_or_default();
+fn version(conf_json: &str) -> &'static str {
+    let conf: Value = serde_json::from_str(conf_json).unwrap_or_default();
     let requested = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
     requested.or(VERSIONS.last()).copied().unwrap_or_default()
 }
 
-fn dispatch(command: &str, text: &str, var: impl Fn(&str) -> String) -> Result<Value, CniError> {
+fn dispatch(command: &str, conf_json: &str, env_var: impl Fn(&str) -> String) -> Result<Value, CniError> {
     if command == "VERSION" {
-        return Ok(json!({ "cniVersion": version(text), "supportedVersions": VERSIONS }));
+        return Ok(json!({ "cniVersion": version(conf_json), "supportedVersions": VERSIONS }));
     }
-    let conf: NetConf = serde_json::from_str(text).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
+    let conf: NetConf =
+        serde_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
     if !VERSIONS.contains(&conf.cni_version.as_str()) {
         let message = format!("CNI version {} is not supported", conf.cni_version);
         return Err(CniError::new(error_code::INCOMPATIBLE_VERSION, message));
     }
     match command {
-        "ADD" => add(&conf, &CmdArgs::from_env(var)?),
-        "DEL" => delete(&conf, &CmdArgs::from_env(var)?).map(|()| Value::Null),
-        "CHECK" => check(&conf, &CmdArgs::from_env(var)?).map(|()| Value::Null),
+        "ADD" => add(&conf, &CmdArgs::from_env(env_var)?),
+        "DEL" => delete(&conf, &CmdArgs::from_env(env_var)?).map(|()| Value::Null),
+        "CHECK" => check(&conf, &CmdArgs::from_env(env_var)?).map(|()| Value::Null),
         // These commands concern the network as a whole and have no container.
-        "GC" => collect_garbage(&conf, text).map(|()| Value::Null),
+        "GC" => collect_garbage(&conf, conf_json).map(|()| Value::Null),
         "STATUS" => status(&conf).map(|()| Value::Null),
         _ => Err(CniError::new(error_code::INVALID_ENVIRONMENT, format!("unknown CNI_COMMAND {command:?}"))),
     }
@@ -160,8 +162,9 @@ struct Attachment {
 
 /// Removes the links and addresses of containers that no longer exist. Continues after an error and returns the first
 /// one.
-fn collect_garbage(conf: &NetConf, text: &str) -> Result<(), CniError> {
-    let in_use: GcArgs = serde_json::from_str(text).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
+fn collect_garbage(conf: &NetConf, conf_json: &str) -> Result<(), CniError> {
+    let in_use: GcArgs =
+        serde_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
     // Without a list, any attachment may be in use.
     let Some(attachments) = in_use.attachments else { return Ok(()) };
     let valid: BTreeSet<String> = attachments.iter().map(|a| owner(&a.container, &a.interface)).collect();
@@ -194,7 +197,7 @@ fn check_cidr_size(conf: &NetConf) -> Result<(), CniError> {
 fn add(conf: &NetConf, args: &CmdArgs) -> Result<Value, CniError> {
     check_cidr_size(conf)?;
     let (address, mac) = attach_sandbox(conf, args)?;
-    Ok(result(conf, args, address, mac))
+    Ok(add_result(conf, args, address, mac))
 }
 
 /// Gives the sandbox an address and a link. Undoes everything on failure.
@@ -217,7 +220,7 @@ fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]),
 pub fn attach(conf: &NetConf, container: &str, netns: &Path, pod: &str) -> io::Result<Ipv4Addr> {
     let interface = ATTACHED_INTERFACE.to_owned();
     let args = CmdArgs { container: container.into(), netns: Some(netns.to_owned()), interface, pod: pod.into() };
-    attach_sandbox(conf, &args).map(|(address, _)| address).map_err(|f| io::Error::other(f.message))
+    attach_sandbox(conf, &args).map(|(address, _)| address).map_err(|error| io::Error::other(error.message))
 }
 
 /// Removes the link and address that [`attach`] created for a container.
@@ -233,15 +236,15 @@ pub fn detach(conf: &NetConf, container: &str) -> io::Result<()> {
 /// # Errors
 /// When the link or the address cannot be removed.
 pub fn remove_attachment(conf: &NetConf, owner: &str) -> io::Result<()> {
-    let host = host_link(owner);
+    let host_end = host_link(owner);
     netns::run_in_async(
         "/proc/thread-self/ns/net".as_ref(),
-        move || async move { Links::open()?.delete(&host).await },
+        move || async move { Links::open()?.delete(&host_end).await },
     )?;
     AddressStore::open(&conf.data_dir, conf.pod_cidr)?.release(owner)
 }
 
-fn result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Value {
+fn add_result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -> Value {
     let mac = mac.map(|b| format!("{b:02x}")).join(":");
     let addresses_and_gateways: Vec<(IpNet, IpNet)> =
         conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();

@@ -31,7 +31,7 @@ const NODE_RESIZE_ERROR: &str = "NodeResizeError";
 /// The state of an expansion that the node does not retry. The control plane may start a new one.
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 /// The annotation on a claim whose last expansion did not require a `NodeExpandVolume` call.
-const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
+const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-required";
 
 /// An expansion that the control plane has started.
 pub(super) struct Expansion {
@@ -56,7 +56,7 @@ fn conditions(claim: &PersistentVolumeClaim) -> &[PersistentVolumeClaimCondition
 }
 
 /// Returns true if a claim is waiting for the node expansion.
-fn is_pending(claim: &PersistentVolumeClaim) -> bool {
+fn awaits_node_expansion(claim: &PersistentVolumeClaim) -> bool {
     match resize_state(claim) {
         "NodeResizePending" | "NodeResizeInProgress" => true,
         INFEASIBLE => false,
@@ -72,18 +72,20 @@ impl CsiVolumes {
 
     /// Returns true if a claim is waiting for the node expansion, or has only been expanded on another node.
     pub(super) fn needs_expansion(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> bool {
-        self.sizes(request, claim).is_some_and(|(local, reported)| local < reported) || is_pending(claim)
+        self.local_and_reported_size(request, claim).is_some_and(|(local, reported)| local < reported)
+            || awaits_node_expansion(claim)
     }
 
     /// Returns the file system's size on this node and the size in the claim's status. The local size starts out as the
     /// reported one.
-    fn sizes(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
+    fn local_and_reported_size(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
         let reported = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
         let mut volumes = self.volumes.lock();
         let Some(volume) = volumes.get_mut(&request.id).filter(|_| request.is_for_many_writers()) else {
             return Some((reported, reported));
         };
-        let is_required = claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED));
+        let is_required =
+            claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED_ANNOTATION));
         let local = volume.size.filter(|_| is_required).unwrap_or(reported);
         volume.size = Some(local);
         Some((local, reported))
@@ -99,10 +101,10 @@ impl CsiVolumes {
         let can_expand = !request.read_only && driver.has(Capability::ExpandVolume);
         let Some(claim) = request.claim.as_deref().filter(|_| can_expand) else { return Ok(None) };
         let namespace = request.pod.metadata.namespace.as_deref().unwrap_or_default();
-        let claim: PersistentVolumeClaim = self.read("persistentvolumeclaims", namespace, claim).await?;
-        let volume: PersistentVolume = self.read("persistentvolumes", "", &request.name).await?;
+        let claim: PersistentVolumeClaim = self.get_object("persistentvolumeclaims", namespace, claim).await?;
+        let volume: PersistentVolume = self.get_object("persistentvolumes", "", &request.name).await?;
         let desired = volume.spec.unwrap_or_default().capacity;
-        let sizes = self.sizes(request, &claim).filter(|_| resize_state(&claim) != INFEASIBLE);
+        let sizes = self.local_and_reported_size(request, &claim).filter(|_| resize_state(&claim) != INFEASIBLE);
         let (Some(bytes), Some((local, reported))) = (storage_bytes(desired.as_ref()), sizes) else { return Ok(None) };
         let Some(capacity) =
             desired.and_then(|mut resources| resources.remove("storage")).filter(|_| local.min(reported) < bytes)
@@ -113,7 +115,7 @@ impl CsiVolumes {
         Ok(Some(Expansion { claim, capacity, bytes, is_reported: reported >= bytes, secrets }))
     }
 
-    async fn read<T: DeserializeOwned>(&self, resource: &'static str, namespace: &str, name: &str) -> Result<T> {
+    async fn get_object<T: DeserializeOwned>(&self, resource: &'static str, namespace: &str, name: &str) -> Result<T> {
         let object = self.writer.transport().get(&Resource::new("", "v1", resource), namespace, name).await?;
         object.deserialize().map_err(|source| Error::Decode { target: resource, source })
     }
@@ -300,7 +302,7 @@ mod tests {
             (json!({ "conditions": [{ "type": "Resizing", "status": "True" }] }), false),
         ] {
             let claim = json!({ "metadata": {}, "status": status });
-            assert_eq!(is_pending(&serde_json::from_value(claim).unwrap()), expected, "{status}");
+            assert_eq!(awaits_node_expansion(&serde_json::from_value(claim).unwrap()), expected, "{status}");
         }
     }
 }

@@ -27,8 +27,8 @@ impl CsiVolumes {
     }
 
     async fn remove_late_mounts(self: Arc<Self>, record: VolumeRecord, uid: String) {
-        let (id, end, mut backoff) = (&record.id, Instant::now() + WATCH_PERIOD, MIN_BACKOFF);
-        while Instant::now() < end {
+        let (id, deadline, mut backoff) = (&record.id, Instant::now() + WATCH_PERIOD, MIN_BACKOFF);
+        while Instant::now() < deadline {
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
             if !self.adopt_late_mount(&record, &uid) {
@@ -53,10 +53,10 @@ impl CsiVolumes {
             None => is_published || is_staged,
         };
         if is_leftover {
-            let unused =
+            let state_without_pods =
                 || VolumeState::restore(VolumeRecord { pods: BTreeMap::new(), ..record.clone() }, |_, _| false);
             let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
-            volumes.entry(record.id.clone()).or_insert_with(unused).add_removed_pod(uid, name);
+            volumes.entry(record.id.clone()).or_insert_with(state_without_pods).add_removed_pod(uid, name);
         }
         is_leftover
     }

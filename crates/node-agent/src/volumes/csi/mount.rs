@@ -154,7 +154,7 @@ impl CsiVolumes {
             let result = self.finish_first_expansion(request, expansion, outcome).await;
             result.map_err(|e| request.step_error(Step::Expand, &e))?;
         }
-        self.apply_group(request, &context, cancel).await;
+        self.apply_fs_group(request, &context, cancel).await;
         self.mark_ready(request, &context.spec);
         self.save_record(&request.id, WriteMode::Append).await.map_err(|e| request.step_error(Step::Publish, &e))
     }
@@ -169,7 +169,7 @@ impl CsiVolumes {
         let (attachment, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
             (String::new(), HashMap::new())
         } else {
-            self.attach(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
+            self.wait_for_attachment(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
         };
         let stage_secrets = self.secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
         let expansion = self.pending_expansion(request, &driver).await;
@@ -186,7 +186,7 @@ impl CsiVolumes {
 
     /// Waits until the control plane has attached the volume. Returns the UID of the VolumeAttachment and its
     /// attachment metadata.
-    async fn attach(&self, request: &VolumeRequest) -> Result<(String, HashMap<String, String>)> {
+    async fn wait_for_attachment(&self, request: &VolumeRequest) -> Result<(String, HashMap<String, String>)> {
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachable = true;
         }
@@ -313,7 +313,7 @@ impl CsiVolumes {
     }
 
     /// Applies the pod's fsGroup to the files, unless the driver does that itself or its `fsGroupPolicy` rules it out.
-    async fn apply_group(&self, request: &VolumeRequest, context: &MountContext, cancel: &CancellationToken) {
+    async fn apply_fs_group(&self, request: &VolumeRequest, context: &MountContext, cancel: &CancellationToken) {
         let policy = context.spec.fs_group_policy.as_deref();
         let group = request.group_to_apply(policy).filter(|_| !context.driver.has(Capability::VolumeMountGroup));
         if let (Some(group), Some(record)) = (group, self.record(&request.id)) {

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// The Node annotation that maps each driver to its ID for the node, as JSON.
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 /// The time limit for reading the node's labels.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const TOPOLOGY_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a failed write is first retried. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum delay between retries.
@@ -83,7 +83,7 @@ impl NodeInfo {
         }
         let nodes = Resource::new("", "v1", "nodes");
         let stored = self.writer.transport().get(&nodes, "", &self.node);
-        let Ok(Ok(node)) = tokio::time::timeout(CHECK_TIMEOUT, stored).await else { return Ok(()) };
+        let Ok(Ok(node)) = tokio::time::timeout(TOPOLOGY_CHECK_TIMEOUT, stored).await else { return Ok(()) };
         for (key, value) in &info.topology {
             if let Some(label) = node.metadata.label(key).filter(|label| label != value) {
                 return Err(Error::Pod(format!(
@@ -105,7 +105,7 @@ impl NodeInfo {
                 self.changed.notified().await;
                 continue;
             }
-            let mut is_done = true;
+            let mut all_written = true;
             for (driver, change) in changes {
                 // Write each driver separately: the API may reject one, for example for an invalid ID, and that must
                 // not block the others.
@@ -114,11 +114,11 @@ impl NodeInfo {
                     Ok(()) => self.changes.lock().retain(|name, latest| change.get(name) != Some(latest)),
                     Err(error) => {
                         tracing::warn!(driver, %error, "cannot update a driver in the CSINode; retrying");
-                        is_done = false;
+                        all_written = false;
                     }
                 }
             }
-            if is_done {
+            if all_written {
                 backoff = MIN_BACKOFF;
                 continue;
             }
@@ -180,7 +180,7 @@ impl NodeInfo {
             return Ok(Some(node.spec.drivers));
         }
         let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };
-        self.writer.delete(cluster_path(&resource, &self.node), &options).await?;
+        self.writer.delete(cluster_scoped_path(&resource, &self.node), &options).await?;
         Ok(None)
     }
 
@@ -190,12 +190,16 @@ impl NodeInfo {
             "kind": "CSINode", "apiVersion": "storage.k8s.io/v1",
             "metadata": { "name": self.node, "ownerReferences": owner }, "spec": { "drivers": drivers },
         });
-        self.writer.create(cluster_path(&csi_nodes(), ""), &object).await.map(drop).map_err(Into::into)
+        self.writer.create(cluster_scoped_path(&csi_nodes(), ""), &object).await.map(drop).map_err(Into::into)
     }
 
     async fn patch(&self, drivers: &[CSINodeDriver]) -> Result<()> {
         let (resource, patch) = (csi_nodes(), json!({ "spec": { "drivers": drivers } }));
-        self.writer.patch(cluster_path(&resource, &self.node), MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
+        self.writer
+            .patch(cluster_scoped_path(&resource, &self.node), MERGE_PATCH, &patch)
+            .await
+            .map(drop)
+            .map_err(Into::into)
     }
 
     /// Adds the topology labels of new drivers to the Node, and updates its node ID annotation.
@@ -209,11 +213,15 @@ impl NodeInfo {
         let ids = if ids.is_empty() { Value::Null } else { json!(ids).to_string().into() };
         let patch = json!({ "metadata": { "labels": labels, "annotations": { NODE_ID_ANNOTATION: ids } } });
         let nodes = Resource::new("", "v1", "nodes");
-        self.writer.patch(cluster_path(&nodes, &self.node), MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
+        self.writer
+            .patch(cluster_scoped_path(&nodes, &self.node), MERGE_PATCH, &patch)
+            .await
+            .map(drop)
+            .map_err(Into::into)
     }
 }
 
-fn cluster_path<'a>(resource: &'a Resource, name: &'a str) -> ObjectPath<'a> {
+fn cluster_scoped_path<'a>(resource: &'a Resource, name: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource, namespace: "", name, subresource: "" }
 }
 
@@ -251,18 +259,18 @@ mod tests {
     use std::sync::Arc;
     use tokio_util::sync::CancellationToken;
 
-    fn info(name: &str, id: &str, volumes: i64, zone: &str) -> DriverInfo {
+    fn info(name: &str, id: &str, volume_limit: i64, zone: &str) -> DriverInfo {
         let segments = [("example.com/zone".to_owned(), zone.to_owned())].into();
         let response = pb::NodeGetInfoResponse {
             node_id: id.into(),
-            max_volumes_per_node: volumes,
+            max_volumes_per_node: volume_limit,
             accessible_topology: Some(pb::Topology { segments }).filter(|_| !zone.is_empty()),
         };
         DriverInfo::new(name, response).unwrap()
     }
 
     #[test]
-    fn a_changed_entry_is_removed_first() {
+    fn an_entry_with_a_new_node_id_is_removed_before_it_is_added_again() {
         let stored = ["a", "b", "c", "d"].map(|name| info(name, "old", 1, "").entry);
         let changes = [
             ("a".to_owned(), Some(info("a", "new", 1, ""))),

@@ -85,8 +85,8 @@ fn plugin_dir() -> PathBuf {
 }
 
 /// Returns a pod's directory.
-fn pod_dir(pod: &str) -> PathBuf {
-    Path::new(KUBELET_DIR).join("pods").join(pod)
+fn pod_dir(pod_uid: &str) -> PathBuf {
+    Path::new(KUBELET_DIR).join("pods").join(pod_uid)
 }
 
 /// All paths are returned as drivers see them.
@@ -100,26 +100,26 @@ impl VolumeRecord {
     }
 
     /// Returns the path at which the driver publishes the volume for a pod: a directory or a block device.
-    pub(super) fn target_path(&self, pod: &str) -> PathBuf {
-        let name = self.pods.get(pod).map_or(&self.name, |p| &p.name);
+    pub(super) fn target_path(&self, pod_uid: &str) -> PathBuf {
+        let name = self.pods.get(pod_uid).map_or(&self.name, |p| &p.name);
         if self.block {
-            return plugin_dir().join("volumeDevices/publish").join(name).join(pod);
+            return plugin_dir().join("volumeDevices/publish").join(name).join(pod_uid);
         }
-        pod_dir(pod).join("volumes/kubernetes.io~csi").join(name).join("mount")
+        pod_dir(pod_uid).join("volumes/kubernetes.io~csi").join(name).join("mount")
     }
 
     /// Returns the link to a block device in the pod's directory.
-    fn device_link(&self, pod: &str) -> PathBuf {
-        let name = self.pods.get(pod).map_or(&self.name, |p| &p.name);
-        pod_dir(pod).join("volumeDevices/kubernetes.io~csi").join(name)
+    fn device_link(&self, pod_uid: &str) -> PathBuf {
+        let name = self.pods.get(pod_uid).map_or(&self.name, |p| &p.name);
+        pod_dir(pod_uid).join("volumeDevices/kubernetes.io~csi").join(name)
     }
 
     /// Returns the directory that holds `vol_data.json` for a pod's mount.
-    fn pod_data_dir(&self, pod: &str) -> PathBuf {
+    fn pod_data_dir(&self, pod_uid: &str) -> PathBuf {
         if self.block {
             return plugin_dir().join("volumeDevices").join(&self.name).join("data");
         }
-        self.target_path(pod).parent().map(Path::to_owned).unwrap_or_default()
+        self.target_path(pod_uid).parent().map(Path::to_owned).unwrap_or_default()
     }
 
     /// Creates the directory for staging the volume.
@@ -130,31 +130,31 @@ impl VolumeRecord {
             return Ok(());
         }
         let data = json!({ "driverName": self.id.driver, "volumeHandle": self.id.handle });
-        write_data(paths, dir.parent().unwrap_or(&dir), &data)
+        write_data_file(paths, dir.parent().unwrap_or(&dir), &data)
     }
 
     /// Creates the parent directory of the volume's path for a pod. The driver creates the path itself.
-    pub(super) fn create_target_dir(&self, paths: &Paths, node: &str, pod: &str) -> Result<()> {
-        let target = self.target_path(pod);
+    pub(super) fn create_target_dir(&self, paths: &Paths, node: &str, pod_uid: &str) -> Result<()> {
+        let target = self.target_path(pod_uid);
         create_dir(paths, target.parent().unwrap_or(&target))?;
         let mode = if self.ephemeral { "Ephemeral" } else { "Persistent" };
         let data = json!({
-            "specVolID": self.pods.get(pod).map_or(&self.name, |p| &p.name),
+            "specVolID": self.pods.get(pod_uid).map_or(&self.name, |p| &p.name),
             "volumeHandle": self.id.handle,
             "driverName": self.id.driver,
             "nodeName": node,
             "attachmentID": self.id.attachment_name(node),
             "volumeLifecycleMode": mode,
         });
-        write_data(paths, &self.pod_data_dir(pod), &data)
+        write_data_file(paths, &self.pod_data_dir(pod_uid), &data)
     }
 
     /// Creates a link to a published block device in the pod's directory.
-    pub(super) fn link_device(&self, paths: &Paths, pod: &str) -> Result<()> {
-        let link = self.device_link(pod);
+    pub(super) fn link_device(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
+        let link = self.device_link(pod_uid);
         create_dir(paths, link.parent().unwrap_or(&link))?;
         let link_path = paths.on_machine(&link);
-        match std::os::unix::fs::symlink(self.target_path(pod), &link_path) {
+        match std::os::unix::fs::symlink(self.target_path(pod_uid), &link_path) {
             Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(Error::file("link", &link_path)(e)),
             _ => Ok(()),
         }
@@ -162,18 +162,18 @@ impl VolumeRecord {
 
     /// Removes the paths of a volume that the driver has unpublished for a pod. Only empty directories are removed, so
     /// no file of the volume can be lost. May block.
-    pub(super) fn remove_target(&self, paths: &Paths, pod: &str) -> Result<()> {
-        let (target, pod_dir) = (self.target_path(pod), pod_dir(pod));
+    pub(super) fn remove_target(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
+        let (target, pod_dir) = (self.target_path(pod_uid), pod_dir(pod_uid));
         unmount_unused(&paths.on_machine(&target))?;
         remove_empty(&paths.on_machine(&target))?;
         if self.block {
-            remove_empty(&paths.on_machine(&self.device_link(pod)))?;
+            remove_empty(&paths.on_machine(&self.device_link(pod_uid)))?;
             remove_empty_parents(paths, &target, target.parent().unwrap_or(&target));
         } else {
-            remove_empty(&paths.on_machine(&self.pod_data_dir(pod).join(DATA_FILE)))?;
+            remove_empty(&paths.on_machine(&self.pod_data_dir(pod_uid).join(DATA_FILE)))?;
             remove_empty_parents(paths, &target, &pod_dir);
         }
-        remove_empty_parents(paths, &self.device_link(pod), &pod_dir);
+        remove_empty_parents(paths, &self.device_link(pod_uid), &pod_dir);
         Ok(())
     }
 
@@ -182,10 +182,10 @@ impl VolumeRecord {
         let staging = self.staging_path();
         unmount_unused(&paths.on_machine(&staging))?;
         remove_empty(&paths.on_machine(&staging))?;
-        let data = if self.block { self.pod_data_dir("") } else { staging.parent().unwrap_or(&staging).to_owned() };
-        let file = data.join(DATA_FILE);
+        let data_dir = if self.block { self.pod_data_dir("") } else { staging.parent().unwrap_or(&staging).to_owned() };
+        let file = data_dir.join(DATA_FILE);
         remove_empty(&paths.on_machine(&file))?;
-        let top: &Path = if self.block { data.parent().unwrap_or(&data) } else { &data };
+        let top: &Path = if self.block { data_dir.parent().unwrap_or(&data_dir) } else { &data_dir };
         remove_empty_parents(paths, &file, top);
         Ok(())
     }
@@ -197,7 +197,7 @@ fn create_dir(paths: &Paths, dir: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o750).create(&dir).map_err(Error::file("create", &dir))
 }
 
-fn write_data(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
+fn write_data_file(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
     create_dir(paths, dir)?;
     let file = paths.on_machine(dir).join(DATA_FILE);
     std::fs::write(&file, data.to_string()).map_err(Error::file("write", &file))
@@ -321,14 +321,14 @@ fn last_version(text: &[u8]) -> Option<VolumeRecord> {
 /// # Errors
 /// When a volume cannot be unmounted.
 pub fn unmount_recorded(paths: &Paths) -> Result<()> {
-    let targets = |r: &VolumeRecord| r.pods.keys().map(|pod| r.target_path(pod)).collect::<Vec<_>>();
+    let targets = |r: &VolumeRecord| r.pods.keys().map(|pod_uid| r.target_path(pod_uid)).collect::<Vec<_>>();
     let records = RecordStore::new(paths).load();
     let mount_points = records.iter().flat_map(|r| targets(r).into_iter().chain([r.staging_path()]));
     let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.on_machine(&path)).collect();
     unmount_below(&mount_points.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
     for record in &records {
         // Errors are ignored: a directory in which a driver has left files is kept.
-        record.pods.keys().for_each(|pod| record.remove_target(paths, pod).unwrap_or_default());
+        record.pods.keys().for_each(|pod_uid| record.remove_target(paths, pod_uid).unwrap_or_default());
         record.remove_staging(paths).unwrap_or_default();
     }
     Ok(())
@@ -342,11 +342,11 @@ pub(super) mod tests {
     /// Returns the files and directories that volumes have left in the plugin directory.
     pub(in crate::volumes::csi) fn leftovers(paths: &Paths) -> Vec<String> {
         let (top, mut found) = (paths.on_machine(&plugin_dir()), Vec::new());
-        let mut todo = vec![top.clone()];
-        while let Some(dir) = todo.pop() {
+        let mut unvisited = vec![top.clone()];
+        while let Some(dir) = unvisited.pop() {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
                 found.push(entry.strip_prefix(&top).unwrap().display().to_string());
-                todo.extend(entry.is_dir().then_some(entry));
+                unvisited.extend(entry.is_dir().then_some(entry));
             }
         }
         let shared = ["d.example.com", "volumeDevices", "volumeDevices/publish", "volumeDevices/staging"];
@@ -355,7 +355,7 @@ pub(super) mod tests {
     }
 
     fn record(block: bool) -> VolumeRecord {
-        let pod = PodRecord { name: "pvc-1".into(), ready: false };
+        let pod_uid = PodRecord { name: "pvc-1".into(), ready: false };
         VolumeRecord {
             id: VolumeId { driver: "d.example.com".into(), handle: "h/1".into() },
             name: "pvc-1".into(),
@@ -363,7 +363,7 @@ pub(super) mod tests {
             ephemeral: false,
             attachable: true,
             attachment: String::new(),
-            pods: [("u1".to_owned(), pod)].into(),
+            pods: [("u1".to_owned(), pod_uid)].into(),
         }
     }
 

@@ -37,12 +37,12 @@ impl PluginHandler for CsiDriverHandler {
         let volumes = &self.0;
         check_versions(plugin)?;
         let driver = Driver::connect(plugin).await?;
-        let other = {
+        let other_instance = {
             let drivers = volumes.drivers.borrow();
             drivers.get(&plugin.name).filter(|d| d.socket != plugin.socket).map(|d| d.driver.clone())
         };
-        if let Some(other) = other
-            && other.is_alive().await
+        if let Some(other_instance) = other_instance
+            && other_instance.is_alive().await
         {
             return Err(Error::Pod(format!("another driver with the name {} is already registered", plugin.name)));
         }
@@ -83,7 +83,7 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
     let cancel = volumes.cancel.clone();
     let refresh = async {
         loop {
-            let period = update_period(&volumes, &driver.name).await;
+            let period = wait_for_update_period(&volumes, &driver.name).await;
             tokio::time::sleep(period).await;
             let response = driver.node_info().await.and_then(|response| DriverInfo::new(&driver.name, response));
             match response {
@@ -100,7 +100,7 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
 }
 
 /// Waits until a driver's CSIDriver object has an update period, and returns it.
-async fn update_period(volumes: &Arc<CsiVolumes>, driver: &str) -> Duration {
+async fn wait_for_update_period(volumes: &Arc<CsiVolumes>, driver: &str) -> Duration {
     let (drivers, key) = (volumes.driver_objects(), NamespacedName::new("", driver));
     let period = |store: &Store| {
         let object: CSIDriver = store.get(&key)?.object.deserialize().ok()?;

@@ -96,7 +96,7 @@ impl VolumeRequest {
         let publish_secret = secret
             .map(|s| SecretReference { name: Some(s.name.clone()), namespace: Some(context.namespace().to_owned()) });
         check_driver_name(&source.driver)?;
-        check_usage(context.pod, &volume.name, false)?;
+        check_volume_mode(context.pod, &volume.name, false)?;
         Ok(Self {
             id: VolumeId { driver: source.driver.clone(), handle },
             name: volume.name.clone(),
@@ -127,7 +127,7 @@ impl VolumeRequest {
         let spec = persistent.spec.clone().unwrap_or_default();
         let block = spec.volume_mode.as_deref() == Some("Block");
         check_driver_name(&source.driver)?;
-        check_usage(context.pod, &volume.name, block)?;
+        check_volume_mode(context.pod, &volume.name, block)?;
         Ok(Self {
             id: VolumeId { driver: source.driver.clone(), handle: source.volume_handle.clone() },
             name: persistent.metadata.name.clone().unwrap_or_default(),
@@ -246,7 +246,7 @@ fn check_driver_name(name: &str) -> Result<()> {
 }
 
 /// Checks that containers list a block volume in `volumeDevices`, and a file system volume in `volumeMounts`.
-fn check_usage(pod: &Pod, name: &str, block: bool) -> Result<()> {
+fn check_volume_mode(pod: &Pod, name: &str, block: bool) -> Result<()> {
     let containers = pod.spec.iter().flat_map(spec::declared).map(|(c, _)| c);
     for c in containers {
         let is_mounted = c.volume_mounts.iter().flatten().any(|m| m.name == name);
@@ -305,14 +305,18 @@ mod tests {
 
     #[test]
     fn access_modes_depend_on_the_driver() {
-        for (mode, older, newer) in [
+        for (mode, without_multi_writer, with_multi_writer) in [
             ("ReadWriteOnce", Mode::SingleNodeWriter, Mode::SingleNodeMultiWriter),
             ("ReadWriteOncePod", Mode::SingleNodeWriter, Mode::SingleNodeSingleWriter),
             ("ReadOnlyMany", Mode::MultiNodeReaderOnly, Mode::MultiNodeReaderOnly),
             ("ReadWriteMany", Mode::MultiNodeMultiWriter, Mode::MultiNodeMultiWriter),
         ] {
             let request = request(&[mode], "");
-            assert_eq!((request.access_mode(false), request.access_mode(true)), (older, newer), "{mode}");
+            assert_eq!(
+                (request.access_mode(false), request.access_mode(true)),
+                (without_multi_writer, with_multi_writer),
+                "{mode}"
+            );
         }
         assert_eq!(request(&[], "").access_mode(false), Mode::SingleNodeWriter);
     }
@@ -331,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_declare_their_lifecycle_modes() {
+    fn a_volume_needs_a_lifecycle_mode_that_its_driver_declares() {
         let with_modes = |modes: &[&str]| CSIDriverSpec {
             volume_lifecycle_modes: Some(modes.iter().map(|&m| m.to_owned()).collect()),
             ..CSIDriverSpec::default()

@@ -91,15 +91,15 @@ impl CsiVolumes {
     }
 
     async fn usage(&self) -> Arc<Vec<VolumeUsage>> {
-        let mut last = self.stats.0.lock().await;
-        if let Some((at, volumes)) = &*last
+        let mut cached = self.stats.0.lock().await;
+        if let Some((at, volumes)) = &*cached
             && at.elapsed() < MAX_AGE
         {
             return volumes.clone();
         }
         let usages = join_all(self.usage_queries().into_iter().map(|query| self.query_usage(query))).await;
         let volumes: Arc<Vec<VolumeUsage>> = Arc::new(usages.into_iter().flatten().collect());
-        *last = Some((Instant::now(), volumes.clone()));
+        *cached = Some((Instant::now(), volumes.clone()));
         volumes
     }
 
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_has_one_row_in_each_metric() {
+    fn a_claim_has_one_sample_in_each_metric() {
         let usage = |pod: &str, claim: Option<&str>| VolumeUsage {
             pod: pod.into(),
             namespace: "ns".into(),

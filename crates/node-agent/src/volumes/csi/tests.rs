@@ -104,8 +104,8 @@ fn start_agent(paths: &Paths, writer: &Writer) -> (Arc<CsiVolumes>, Arc<Informer
 }
 
 impl TestNode {
-    /// Starts a node. `driver` is the spec of the CSIDriver object.
-    async fn start(driver: Value) -> Self {
+    /// Starts a node. `driver_spec` is the spec of the CSIDriver object.
+    async fn start(driver_spec: Value) -> Self {
         let (dir, api) = (tempfile::tempdir().unwrap(), MemoryApi::default());
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         for name in ["pods", "plugins"] {
@@ -131,7 +131,7 @@ impl TestNode {
             dir,
         };
         node.create("nodes", "", json!({ "metadata": { "name": "n1" } })).await;
-        node.create("csidrivers", "", json!({ "metadata": { "name": DRIVER }, "spec": driver })).await;
+        node.create("csidrivers", "", json!({ "metadata": { "name": DRIVER }, "spec": driver_spec })).await;
         node
     }
 
@@ -263,7 +263,7 @@ fn pod(uid: &str, source: Value) -> Pod {
     serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
-fn with_claim(uid: &str, claim: &str) -> Pod {
+fn pod_with_claim(uid: &str, claim: &str) -> Pod {
     pod(uid, json!({ "persistentVolumeClaim": { "claimName": claim } }))
 }
 
@@ -272,7 +272,7 @@ async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let pods = [with_claim("u1", "v"), with_claim("u2", "v")];
+    let pods = [pod_with_claim("u1", "v"), pod_with_claim("u2", "v")];
     let (path, ()) = tokio::join!(node.mount(&pods[0]), node.attach("v"));
     let target = Path::new("/var/lib/kubelet/pods/u1/volumes/kubernetes.io~csi/v/mount");
     assert_eq!(path, node.paths.on_machine(target));
@@ -302,7 +302,7 @@ async fn a_restarted_agent_restores_its_mounts() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let pod = with_claim("u1", "v");
+    let pod = pod_with_claim("u1", "v");
     let path = node.mount(&pod).await;
     let link = node.dir.path().join("link");
     std::os::unix::fs::symlink(node.paths.kubelet_dir(), &link).unwrap();
@@ -332,7 +332,7 @@ async fn a_restarted_agent_does_not_trust_a_device_file() {
     node.register().await;
     node.create_claim("v", "1Gi").await;
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "volumeMode": "Block" } })).await;
-    let pod = with_claim("u1", "v");
+    let pod = pod_with_claim("u1", "v");
     let path = node.mount(&pod).await;
     unmount_below(&[path.as_path()]).unwrap();
     std::fs::remove_dir(&path).unwrap();
@@ -348,7 +348,7 @@ async fn a_migrated_in_tree_volume_needs_its_csi_driver() {
     node.create_claim("v", "1Gi").await;
     let source = json!({ "csi": null, "awsElasticBlockStore": { "volumeID": "aws://eu-1a/vol-1" } });
     node.patch("persistentvolumes", "", "v", json!({ "spec": source })).await;
-    let error = node.mount_error(&with_claim("u1", "v")).await;
+    let error = node.mount_error(&pod_with_claim("u1", "v")).await;
     assert!(error.ends_with("driver name ebs.csi.aws.com not found in the list of registered CSI drivers"), "{error}");
 }
 
@@ -359,7 +359,7 @@ async fn failed_steps_are_retried_and_a_failed_publish_stages_again() {
     node.create_claim("v", "1Gi").await;
     let errors = [("stage", Code::Unavailable), ("publish", Code::FailedPrecondition), ("unpublish", Code::NotFound)];
     node.driver.state.send_modify(|state| state.errors.extend(errors));
-    let pod = with_claim("u1", "v");
+    let pod = pod_with_claim("u1", "v");
     let error = format!("CSI driver {DRIVER}: rpc error: code = Unavailable desc = injected");
     assert_eq!(node.mount_error(&pod).await, format!("MountVolume.MountDevice failed for volume \"v\" : {error}"));
     node.mount(&pod).await;
@@ -374,7 +374,7 @@ async fn sub_paths_are_unmounted_before_their_volume() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let path = node.mount(&with_claim("u1", "v")).await;
+    let path = node.mount(&pod_with_claim("u1", "v")).await;
     let mount_point = node.paths.sub_paths("u1").join("data/c/0");
     sub_path::bind(&path, "sub", &mount_point).unwrap();
     node.driver.state.send_modify(|state| state.errors.push(("unpublish", Code::Unavailable)));
@@ -390,7 +390,7 @@ async fn a_shutdown_waits_until_volumes_are_unmounted() {
     node.register().await;
     node.create_claim("v", "1Gi").await;
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "volumeMode": "Block" } })).await;
-    node.mount(&with_claim("u1", "v")).await;
+    node.mount(&pod_with_claim("u1", "v")).await;
     let mut unmounted = std::pin::pin!(node.csi.wait_until_unmounted(["u1".to_owned()].into()));
     assert!(unmounted.as_mut().now_or_never().is_none());
     node.csi.wait_until_unmounted(["other".to_owned()].into()).await;
@@ -406,22 +406,22 @@ async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    node.mount(&with_claim("u1", "v")).await;
+    node.mount(&pod_with_claim("u1", "v")).await;
     node.driver.state.send_modify(|state| state.errors.push(("unstage", Code::Internal)));
     node.csi.unmount_pod("u1").await.unwrap();
     node.driver.wait_for_calls(4).await;
-    node.mount(&with_claim("u2", "v")).await;
+    node.mount(&pod_with_claim("u2", "v")).await;
     let calls = node.driver.wait_for_calls(6).await;
     let last = |name: &str| calls.iter().rposition(|call| call == name);
     assert!(last("stage v") > last("unstage v"), "{calls:?}");
 }
 
 #[tokio::test]
-async fn a_volume_is_unstaged_while_the_disk_is_full() {
+async fn a_volume_is_unstaged_even_if_the_disk_is_full() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    node.mount(&with_claim("u1", "v")).await;
+    node.mount(&pod_with_claim("u1", "v")).await;
     let mut records = std::fs::read_dir(node.paths.csi_volumes()).unwrap();
     // A directory in place of the temporary file makes rewriting the record fail, as a full disk would.
     std::fs::create_dir(records.next().unwrap().unwrap().path().with_extension("new")).unwrap();
@@ -435,9 +435,9 @@ async fn a_hanging_call_delays_only_its_volume() {
     node.register().await;
     node.create_claim(HANGING, "1Gi").await;
     node.create_claim("v", "1Gi").await;
-    assert!(node.set_up_once(&with_claim("u1", HANGING), now()).await.unwrap_err().is_pending());
+    assert!(node.set_up_once(&pod_with_claim("u1", HANGING), now()).await.unwrap_err().is_pending());
     assert_eq!(node.driver.wait_for_calls(1).await, ["stage hanging"]);
-    node.mount(&with_claim("u2", "v")).await;
+    node.mount(&pod_with_claim("u2", "v")).await;
     node.csi.unmount_pod("u2").await.unwrap();
 }
 
@@ -499,7 +499,7 @@ async fn file_systems_grow_with_their_volumes() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "2Gi").await;
-    let pod = with_claim("u1", "v");
+    let pod = pod_with_claim("u1", "v");
     node.mount(&pod).await;
     assert_eq!(node.driver.wait_for_calls(3).await, ["stage v", "publish v", "expand v"]);
     let capacity = || {
@@ -523,7 +523,7 @@ async fn a_volume_that_cannot_be_expanded_is_still_mounted() {
     node.create_claim("v", "2Gi").await;
     node.create_claim("w", "2Gi").await;
     node.driver.state.send_modify(|state| state.errors.push(("expand", Code::FailedPrecondition)));
-    node.mount(&with_claim("u1", "v")).await;
+    node.mount(&pod_with_claim("u1", "v")).await;
     let claim = node.api.tree(&resource("persistentvolumeclaims"), "ns", "v").unwrap();
     assert_eq!(claim["status"]["capacity"]["storage"], "1Gi");
     node.mount(&pod("u2", json!({ "persistentVolumeClaim": { "claimName": "w", "readOnly": true } }))).await;
@@ -531,11 +531,11 @@ async fn a_volume_that_cannot_be_expanded_is_still_mounted() {
 }
 
 #[tokio::test]
-async fn the_usage_of_volumes_is_in_the_nodes_statistics() {
+async fn volume_usage_is_in_the_node_statistics() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    node.mount(&with_claim("u1", "v")).await;
+    node.mount(&pod_with_claim("u1", "v")).await;
     let mut summary = json!({ "pods": [{ "podRef": { "uid": "u1" } }, { "podRef": { "uid": "u2" } }] });
     node.csi.add_to_summary(&mut summary).await;
     let volume = &summary["pods"][0]["volume"][0];
@@ -559,8 +559,10 @@ async fn a_driver_that_the_api_rejects_does_not_block_others() {
 async fn a_driver_cannot_replace_another_instance_that_still_responds() {
     let node = TestNode::start(json!({})).await;
     let (handler, first) = (CsiDriverHandler(node.csi.clone()), node.plugin());
-    let old = Plugin { versions: vec!["0.3.0".into()], ..first.clone() };
-    assert!(handler.register(&old).await.unwrap_err().to_string().ends_with("[\"0.3.0\"] are supported"));
+    let unsupported_version = Plugin { versions: vec!["0.3.0".into()], ..first.clone() };
+    assert!(
+        handler.register(&unsupported_version).await.unwrap_err().to_string().ends_with("[\"0.3.0\"] are supported")
+    );
     handler.register(&first).await.unwrap();
     handler.register(&first).await.unwrap();
     let second = Plugin { socket: "second.sock".into(), ..first.clone() };

@@ -38,7 +38,7 @@ impl CsiVolumes {
     pub fn wait_until_unmounted(&self, pods: BTreeSet<String>) -> impl Future<Output = ()> {
         let used: Vec<VolumeId> = {
             let volumes = self.volumes.lock();
-            volumes.iter().filter(|(_, volume)| is_used(volume, &pods)).map(|(id, _)| id.clone()).collect()
+            volumes.iter().filter(|(_, volume)| is_used_by_any(volume, &pods)).map(|(id, _)| id.clone()).collect()
         };
         async move {
             loop {
@@ -47,7 +47,9 @@ impl CsiVolumes {
                 let is_mounted = {
                     let volumes = self.volumes.lock();
                     // A volume without pods still has to be unstaged.
-                    used.iter().filter_map(|id| volumes.get(id)).any(|v| v.mounts.is_empty() || is_used(v, &pods))
+                    used.iter()
+                        .filter_map(|id| volumes.get(id))
+                        .any(|v| v.mounts.is_empty() || is_used_by_any(v, &pods))
                 };
                 if !is_mounted {
                     return;
@@ -183,6 +185,6 @@ impl CsiVolumes {
     }
 }
 
-fn is_used(volume: &VolumeState, pods: &BTreeSet<String>) -> bool {
+fn is_used_by_any(volume: &VolumeState, pods: &BTreeSet<String>) -> bool {
     volume.mounts.keys().any(|uid| pods.contains(uid))
 }

@@ -24,15 +24,15 @@ fn cmd_args(id: &str, netns: &str) -> CmdArgs {
 #[test]
 fn attached_pods_reach_each_other() {
     let pid = std::process::id();
-    let names = [format!("kybern-cn-{pid}"), format!("kybern-ca-{pid}"), format!("kybern-cb-{pid}")];
+    let namespaces = [format!("kybern-cn-{pid}"), format!("kybern-ca-{pid}"), format!("kybern-cb-{pid}")];
     let dir = std::env::temp_dir().join(format!("kybern-cni-{pid}"));
     let _ = std::fs::remove_dir_all(&dir);
-    for n in &names {
+    for n in &namespaces {
         netns::create(n).unwrap();
     }
-    let (conf, pods) = (conf(&dir), [cmd_args("a", &names[1]), cmd_args("b", &names[2])]);
+    let (conf, pods) = (conf(&dir), [cmd_args("a", &namespaces[1]), cmd_args("b", &namespaces[2])]);
     // The plugin works in the caller's namespace, so it runs on a thread inside the node's namespace.
-    let outcome = netns::run_in(&netns::path(&names[0]), move || {
+    let outcome = netns::run_in(&netns::path(&namespaces[0]), move || {
         let a = setup_veth_here(&conf, &pods[0])?;
         let b = setup_veth_here(&conf, &pods[1])?;
         let mut reached = Vec::new();
@@ -49,7 +49,7 @@ fn attached_pods_reach_each_other() {
         }
         Ok((a, b, reached))
     });
-    for n in &names {
+    for n in &namespaces {
         netns::delete(n).unwrap();
     }
     std::fs::remove_dir_all(&dir).unwrap();
@@ -102,7 +102,7 @@ fn results_have_the_format_of_the_requested_version() {
 
 /// GC and STATUS have no container.
 #[test]
-fn unused_attachments_are_collected() {
+fn gc_removes_unused_attachments() {
     let test_network = TestNetwork::new("gc", &["node"]);
     let dir = tempfile::tempdir().unwrap();
     let mut conf = serde_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();

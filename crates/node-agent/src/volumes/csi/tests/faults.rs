@@ -19,7 +19,7 @@ async fn the_driver_releases_a_volume_after_a_reboot() {
 }
 
 #[tokio::test]
-async fn a_late_mount_of_a_removed_pod_is_unmounted() {
+async fn a_late_mount_for_a_removed_pod_is_unmounted() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
@@ -41,7 +41,7 @@ async fn a_late_mount_of_a_removed_pod_is_unmounted() {
 }
 
 #[tokio::test]
-async fn a_volume_that_was_detached_by_force_is_staged_again() {
+async fn a_force_detached_volume_is_staged_again() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
