@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{Read, Result, Seek, SeekFrom};
 use std::path::Path;
 
-/// Returns at most the last `limit` bytes of a file as text. Empty if the file cannot be read.
+/// Returns the last `limit` bytes of a file as text, or the whole file if it is shorter. Empty if the file cannot be
+/// read.
 pub fn tail(path: &Path, limit: u64) -> String {
     String::from_utf8_lossy(&read_tail(path, limit).unwrap_or_default()).into_owned()
 }

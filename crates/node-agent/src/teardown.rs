@@ -1,6 +1,6 @@
 //! Removes a node's processes, mounts and cgroups from the machine, whatever state they are in.
 //!
-//! It does not use the runtime, so it also works after all processes have been killed.
+//! The teardown does not use the container runtime, so it also works after all processes have been killed.
 
 use crate::cgroup::{CgroupDriver, Cgroups};
 use crate::config::Paths;
@@ -17,13 +17,13 @@ pub use crate::mounts::{mounts_below, unmount_below};
 /// How long to wait for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills every container, shim and containerd of a node, unmounts its mounts and removes its cgroups. Files are kept.
-/// The agent must not be running.
+/// Kills a node's containers, shims and containerd, unmounts everything that the node has mounted, and removes its
+/// cgroups. Files are kept. The agent must not be running.
 ///
 /// # Errors
-/// Returns the first error. The remaining steps still run.
+/// Returns the first error. A failed step does not prevent the later ones from running.
 pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
-    // The runtime no longer runs, so its cgroup driver is unknown.
+    // The runtime cannot be asked for its cgroup driver, so the cgroups of both drivers are cleaned up.
     let cgroup_trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
     let mut pids = runtime_processes(paths);

@@ -1,4 +1,5 @@
-//! Tests the supervised containerd: start, import, containers, restart, adoption and removal.
+//! Tests the containerd that the agent supervises: starting it, importing images, running containers, restarting it
+//! after a crash, adopting it after an agent restart, and stopping it.
 
 #[expect(dead_code, reason = "this suite needs no API")]
 mod support;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use support::{BUSYBOX, busybox_archive, import_busybox, on_a_node};
 use tokio_util::sync::CancellationToken;
 
-/// Returns event receivers that forward container events to `event_sender` and ignore image events.
+/// Returns a `RuntimeEvents` that forwards container events to `event_sender` and ignores image events.
 fn runtime_events(event_sender: tokio::sync::mpsc::Sender<ContainerEvent>) -> RuntimeEvents {
     RuntimeEvents { container_events: event_sender, images_changed: Arc::default() }
 }
@@ -91,7 +92,7 @@ fn containers_survive_containerd_and_the_agent() {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         containerd.ensure_pause_image().await.expect("pause image");
         import_busybox(&containerd, paths.data_dir()).await;
-        // Importing it twice is not an error.
+        // Importing the image twice is not an error.
         import_busybox(&containerd, paths.data_dir()).await;
         let cri = containerd.cri();
         let container = start_sleeper(&cri, &cgroup, &paths.logs().join("p")).await;
@@ -101,7 +102,8 @@ fn containers_survive_containerd_and_the_agent() {
         assert_eq!(cri.cgroup_driver().await.expect("driver"), CgroupDriver::Cgroupfs);
         check_exec_handler_errors(&cri, &container).await;
 
-        // After a crash, the supervisor restarts containerd, and the container keeps running.
+        // After a crash, the supervisor restarts containerd, and the container keeps running. Each time the supervisor
+        // has subscribed to containerd's events, it sends an event with an empty ID.
         let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(16);
         let cancel = CancellationToken::new();
         let supervisor = tokio::spawn({
@@ -194,7 +196,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
         };
         let whole = read(0).await;
         assert_eq!(whole.len() as u64, size);
-        assert!(whole.starts_with(b"{"), "an image's id is the digest of its configuration");
+        assert!(whole.starts_with(b"{"), "an image's ID is the digest of its configuration");
         assert_eq!(read(5).await, whole[5..]);
         let missing = format!("sha256:{}", "0".repeat(64));
         assert_eq!(content.size(&missing).await.expect("size"), None);
@@ -211,7 +213,7 @@ fn archives_in_a_directory_are_imported() {
         let cri: Arc<dyn Runtime> = Arc::new(containerd.cri());
         let dir = paths.data_dir().join("images");
         std::fs::create_dir_all(&dir).expect("directory");
-        std::fs::write(dir.join("bad.tar"), "no archive").expect("file");
+        std::fs::write(dir.join("bad.tar"), "not an archive").expect("file");
         std::fs::write(dir.join("first.tar"), busybox_archive("test.local/first:1")).expect("file");
         let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(4);
         let directory = |event_sender| ArchiveDirectory {
@@ -239,7 +241,7 @@ fn archives_in_a_directory_are_imported() {
         cancel.cancel();
         task.await.expect("task");
 
-        // A restarted agent only reads new archives, but imports a removed image again.
+        // A restarted agent skips the archives that it has already imported, unless their image has been removed.
         cri.remove_image("test.local/second:1").await.expect("remove");
         let cancel = CancellationToken::new();
         let task = tokio::spawn(directory(event_sender).run(cancel.clone()));
@@ -257,7 +259,7 @@ fn an_unused_containerd_is_stopped() {
     on_a_node("refused", |paths, _| async move {
         let containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         let pid: i32 = std::fs::read_to_string(paths.containerd_pid()).expect("pid").parse().expect("number");
-        // No node has started to use containerd.
+        // The handle is dropped before a node has started to use containerd.
         drop(containerd);
         assert!(!paths.containerd_pid().exists());
         // An error means that the process has already been reaped.

@@ -1,4 +1,4 @@
-//! Tests pods on a real containerd, in the node's network: start, probes, restarts, termination and removal.
+//! Tests host-network pods on a real containerd: start, probes, restarts, termination and removal.
 
 #[path = "pods/faults.rs"]
 mod faults;
@@ -133,7 +133,7 @@ fn run_node(
     TestNode { runtime, pods: pod_informer, paths: paths.clone(), cancel, tasks: vec![pods], commands: command_sender }
 }
 
-/// Returns managers without plugins, drivers and stored state.
+/// Returns resource managers that have no device plugins, DRA drivers or stored state.
 fn resource_managers(paths: &Paths, api: Arc<dyn Transport>) -> ResourceManagers {
     let devices = DeviceManager::new(paths.clone(), StateFile::default(), PodNotifier::default());
     let claims = ClaimManager::new(api, "n1", StateFile::default(), PodNotifier::default());
@@ -213,7 +213,7 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
         let memory = format!("/sys/fs/cgroup/memory{cgroup}/kubepods");
         assert!(std::path::Path::new(&memory).exists() || !std::path::Path::new("/sys/fs/cgroup/memory").exists());
 
-        // A changed ConfigMap is updated in the volume while the container runs.
+        // A change to a ConfigMap reaches the volume while the container is running.
         api.put("configmaps", json!({ "metadata": { "name": "cm", "namespace": "default" }, "data": { "k": "v2" } }));
         let file = paths.pod(ready["metadata"]["uid"].as_str().expect("uid")).join("volumes/cfg/k");
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
@@ -520,7 +520,7 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
                 LOOP_SCRIPT,
                 json!({ "volumeMounts": mount, "lifecycle": { "stopSignal": "SIGUSR1" } }),
             );
-            // Both volumes need the same pull.
+            // Both volumes use the same image, so they share one pull.
             let volumes = json!([{ "name": "data", "image": image }, { "name": "same", "image": image }]);
             json!({ "os": { "name": "linux" }, "volumes": volumes, "containers": [c] })
         };
@@ -581,7 +581,7 @@ fn conditions_set_by_others_are_kept() {
         let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         let (_event_sender, event_receiver) = mpsc::channel(1);
         let node = run_node(&paths, &cgroup, api.clone(), fake, RuntimeFeatures::default(), event_receiver);
-        // The condition is set after the agent has read the pod and before its first report.
+        // Another client sets the condition after the agent has read the pod and before its first status update.
         api.before_next_patch(|pod| {
             pod["status"]["conditions"] = json!([{ "type": "example.com/gate", "status": "True" }])
         });

@@ -1,4 +1,4 @@
-//! Tests pulls from a mirror with renamed repositories, its own certificate and credentials.
+//! Tests pulls from a registry mirror that has different repository names, its own certificate and its own credentials.
 
 #[expect(dead_code, reason = "this suite needs no API")]
 mod support;
@@ -43,7 +43,7 @@ fn reply(status: u16, body: impl Into<Bytes>) -> Reply {
 struct FakeRegistry {
     archive: ImageArchive,
     port: u16,
-    /// The paths of the served API requests.
+    /// The paths of the registry API requests that have been served.
     served: Mutex<Vec<String>>,
     /// While true, blob responses stop after their first half and the connections stay open.
     stalls_blobs: AtomicBool,
@@ -175,7 +175,7 @@ fn after_real_time(wait: Duration) -> oneshot::Receiver<()> {
     receiver
 }
 
-/// Later pulls resume the first pull's downloads, and stall as well.
+/// A retried pull resumes the first pull's downloads, and stalls as well.
 #[test]
 fn a_stalled_pull_fails_until_the_registry_recovers() {
     on_a_node("hang", |paths, _| async move {
@@ -241,7 +241,7 @@ fn mirror_gets_rewritten_names_and_its_credentials() {
             if let Some(rewriter) = rewriter {
                 tokio::spawn(rewriter.run(cancel.clone()));
             }
-            // containerd keeps running, because it reads these files at each pull.
+            // containerd needs no restart, because it reads these files on every pull.
             registries.write(&paths.registry_hosts()).expect("hosts");
             let image = format!("127.0.0.1:9/{image}");
             let [credentials] = registries.credentials(&image).try_into().expect("the mirror's login");

@@ -1,4 +1,5 @@
-//! Relays TCP connections over a channel. They are opened in a pod's network namespace or in the node's.
+//! Relays TCP connections over a channel to the server. The connections are opened in a pod's network namespace or in
+//! the node's.
 
 use super::{PendingChannel, StreamServices};
 use bytes::BytesMut;
@@ -14,7 +15,7 @@ use tokio::net::TcpStream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_SIZE: usize = 32 * 1024;
-/// The stream ID for both directions.
+/// The ID of the channel's stream that carries the connection's bytes, in both directions.
 const DATA_STREAM: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
@@ -31,7 +32,7 @@ pub(super) async fn forward(services: &StreamServices, forward: PortForward, pen
     relay_or_reject(connection.await, pending).await;
 }
 
-/// Connects from the node's network namespace.
+/// Connects to the requested IP address and port from the node's network namespace.
 pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
     let connection = async {
         let ip: IpAddr = dial.ip.parse().map_err(|_| Status::bad_request(format!("invalid IP address {}", dial.ip)))?;

@@ -52,7 +52,7 @@ impl ContainerLookup for SingleContainer {
     }
 }
 
-/// Returns the services of a node with one container, which logs to this file.
+/// Returns the stream handlers for a node with one container, which logs to the file `log`.
 pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContainer>) {
     let paths = Paths::new(&log.with_extension("data"), &log.with_extension("state"));
     let container = Arc::new(SingleContainer { log, running: true.into(), restarts: 0.into() });
@@ -86,7 +86,8 @@ pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContaine
     )
 }
 
-/// Returns the server's and the node's end of a new channel. The receiver yields the node's `Opened` frame.
+/// Returns the server's end of a new channel, the node's end, and a queue that receives the `Opened` frame when the
+/// node accepts the channel.
 fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
     let (to_node, mut for_node) = mpsc::unbounded_channel();
     let (to_server, mut for_server) = mpsc::unbounded_channel();
@@ -152,8 +153,8 @@ async fn a_followed_log_ends_with_its_container() {
     task.await.expect("task");
 }
 
-/// A program may close its output and keep running, or exit before the log is watched. No file event then signals its
-/// exit.
+/// A program may close its output and keep running, or exit before the log is watched. In both cases, no file event
+/// signals its exit.
 #[tokio::test(start_paused = true)]
 async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
     use std::sync::atomic::Ordering::SeqCst;
@@ -169,7 +170,7 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
         assert!(responses.recv().await.is_some());
         read_until(&mut channel, 0, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert!(!task.is_finished(), "the container still runs");
+        assert!(!task.is_finished(), "the container is still running");
         end(&container);
         assert_eq!(channel.receiver.recv().await, Ok(None));
         task.await.expect("task");
@@ -251,7 +252,7 @@ async fn a_command_runs_through_the_runtimes_streaming_server() {
     task.await.expect("task");
 }
 
-/// The test's own network namespace represents the pod's.
+/// The test's own network namespace stands in for the pod's.
 #[tokio::test]
 async fn a_port_is_reached_inside_the_pods_namespace() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bind");

@@ -1,7 +1,7 @@
 //! Replaces a directory's files atomically, so readers see either all old or all new ones.
 //!
-//! The files are in a hidden directory. `..data` is a link to it, and each visible name is a link through `..data`.
-//! An update writes another hidden directory and renames a new `..data` over the old one.
+//! The files are in a hidden directory. `..data` is a symlink to it, and each visible name is a symlink to
+//! `..data/<name>`. An update writes another hidden directory and renames a new `..data` over the old one.
 
 use super::payload::Payload;
 use crate::error::{Error, Result};
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 const DATA_LINK: &str = "..data";
 const NEW_DATA_LINK: &str = "..data_tmp";
 
-/// Writes the payload to `dir`. Does nothing if the content is the same.
+/// Writes the files in `payload` to `dir`, unless their content is unchanged. `group` is the pod's fsGroup, which gets
+/// read access to them.
 ///
 /// # Errors
 /// When a file cannot be written. The old content is then kept.
@@ -28,7 +29,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
     std::fs::create_dir(&target).map_err(Error::file("create", &target))?;
     let result = write_files(&target, payload, group).and_then(|()| replace_data_link(dir, &version));
     if let Err(e) = result {
-        // Remove the incomplete directory. Each attempt creates a new one, so they would fill the disk or memory.
+        // Remove the incomplete directory. Each attempt creates a new one, so leftovers would fill the disk or memory.
         let _ = std::fs::remove_dir_all(&target);
         return Err(e);
     }
@@ -66,8 +67,8 @@ fn replace_data_link(dir: &Path, version: &Path) -> Result<()> {
     std::fs::rename(&next, &data).map_err(Error::file("replace", &data))
 }
 
-/// Returns false if a link target points outside its directory. A container may be able to change the link, and that
-/// must not make the agent remove other directories.
+/// Returns true if a link target is a single file name, and therefore cannot point outside its directory. A container
+/// may be able to change the link, and that must not make the agent remove other directories.
 fn is_plain_name(target: &Path) -> bool {
     target.file_name() == Some(target.as_os_str())
 }
@@ -132,7 +133,7 @@ mod tests {
         let first = std::fs::read_link(dir.path().join(DATA_LINK)).unwrap();
 
         write(dir.path(), &payload(&[("a", "1"), ("d/b", "2")]), None, at(5)).unwrap();
-        assert_eq!(std::fs::read_link(dir.path().join(DATA_LINK)).unwrap(), first, "unchanged contents stay");
+        assert_eq!(std::fs::read_link(dir.path().join(DATA_LINK)).unwrap(), first, "nothing is rewritten");
 
         write(dir.path(), &payload(&[("a", "3"), ("c", "4")]), None, at(0)).unwrap();
         assert_eq!((read("a").as_deref(), read("c").as_deref(), read("d/b")), (Some("3"), Some("4"), None));
@@ -163,7 +164,7 @@ mod tests {
         assert_eq!(visible, BTreeSet::from(["a", "directory", "file"].map(str::to_owned)));
     }
 
-    /// CVE-2017-1002102
+    /// Regression test for CVE-2017-1002102.
     #[test]
     fn a_tampered_data_link_removes_nothing_outside_the_volume() {
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Writes the volumes whose files come from the API.
+//! Writes the volumes whose files come from API objects: configMap, secret, downwardAPI and projected volumes.
 
 use super::context::VolumeContext;
 use super::files::ensure_mounted;

@@ -1,4 +1,4 @@
-//! The pod and the services that volume types use to set up a volume.
+//! The context for setting up a volume: its pod, and access to API objects, tokens and CSI drivers.
 
 use super::csi::PodCsi;
 use super::ownership::FsGroup;

@@ -2,9 +2,9 @@
 //! volumes on request.
 //!
 //! A volume goes through the same steps as with the kubelet: the node reports it as in use, the control plane attaches
-//! it, and the driver stages it once per node and publishes it once per pod. Each pod's mount has a task that retries
-//! failed steps; the pod's worker only polls the result. Calls for the same volume are serialized, while different
-//! volumes proceed independently.
+//! it, and the driver stages it once per node and publishes it once per pod. For each pod and volume, a task runs these
+//! steps and retries failed ones; the pod's worker only polls the result. Calls for the same volume are serialized,
+//! while different volumes proceed independently.
 //!
 //! Mounts outlive the agent. They are recorded on disk, so that the agent can resume after a restart.
 
@@ -69,7 +69,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(122);
 pub struct CsiVolumes {
     node: String,
     paths: Paths,
-    /// Reads and writes with the node's identity.
+    /// The API client, which uses the node's identity.
     writer: Writer,
     clock: Arc<dyn Clock>,
     /// The pods' service account tokens that are passed to drivers.
@@ -82,7 +82,8 @@ pub struct CsiVolumes {
     volumes: Mutex<HashMap<VolumeId, VolumeState>>,
     /// Notified when a volume has been unmounted.
     unmounted: Notify,
-    /// The informer for all CSIDriver objects. Started with the first driver or volume, because most nodes have none.
+    /// The informer for all CSIDriver objects. It only starts when the first driver or volume appears, because most
+    /// nodes have none.
     driver_objects: OnceLock<Arc<Informer>>,
     stats: StatsCache,
     /// Stops all tasks.
@@ -167,12 +168,12 @@ impl CsiVolumes {
         driver.ok_or_else(|| Error::Pod(message()))
     }
 
-    /// Returns the record of a volume. None if no pod uses it any more.
+    /// Returns a volume's record. None if the volume is no longer tracked, because it has been fully unmounted.
     fn record(&self, id: &VolumeId) -> Option<VolumeRecord> {
         self.volumes.lock().get(id).map(|volume| volume.record.clone())
     }
 
-    /// Writes the record of a volume, unless no pod uses it any more.
+    /// Writes a volume's record to disk, unless the volume is no longer tracked.
     async fn save_record(&self, id: &VolumeId, mode: WriteMode) -> Result<()> {
         let _guard = self.lock_record(id).await;
         let Some(record) = self.record(id) else { return Ok(()) };
@@ -180,18 +181,18 @@ impl CsiVolumes {
         run_blocking(move || records.write(&record, mode)).await
     }
 
-    /// Locks the file that holds a volume's record. None if no pod uses the volume any more.
+    /// Locks the file that holds a volume's record. None if the volume is no longer tracked.
     async fn lock_record(&self, id: &VolumeId) -> Option<OwnedMutexGuard<()>> {
         let lock = self.volumes.lock().get(id).map(|volume| volume.record_lock.clone())?;
         Some(lock.lock_owned().await)
     }
 
-    /// Returns the lock for calls that change a volume. None if no pod uses the volume any more.
+    /// Returns the lock for driver calls that change a volume. None if the volume is no longer tracked.
     fn volume_lock(&self, id: &VolumeId) -> Option<Arc<tokio::sync::Mutex<()>>> {
         self.volumes.lock().get(id).map(|volume| volume.lock.clone())
     }
 
-    /// Reports the attachable volumes that are or may be mounted as in use in the Node's status.
+    /// Updates `volumesInUse` in the Node's status to list every attachable volume that is or may be mounted.
     fn report_in_use(&self) {
         let volumes = self.volumes.lock();
         let in_use: BTreeSet<String> =
@@ -212,8 +213,8 @@ fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, Volum
     let mounts = mounts_below(&[&kubelet_dir]);
     let mounts = mounts.inspect_err(|error| tracing::error!(%error, "cannot find the mounts of CSI volumes"));
     let mounts: HashSet<PathBuf> = mounts.unwrap_or_default().into_iter().collect();
-    // Some drivers publish a block device as a device file or a link instead of a mount. That survives a reboot, and
-    // may then refer to a different disk, so such a volume is published again.
+    // Some drivers publish a block device as a device file or a link instead of a mount. Such a file survives a reboot
+    // and may then refer to a different disk, so the volume does not count as mounted and is published again.
     let is_mounted = |record: &VolumeRecord, pod: &str| mounts.contains(&paths.on_machine(&record.target_path(pod)));
     let restore = |record: VolumeRecord| (record.id.clone(), VolumeState::restore(record, is_mounted));
     records.into_iter().map(restore).collect()
@@ -261,13 +262,13 @@ impl VolumeType for CsiVolume {
     }
 }
 
-/// Returns the path of an inline volume.
+/// Sets up an inline volume, and returns its path.
 fn set_up_inline(context: &mut VolumeContext<'_>, volume: &Volume, source: &CSIVolumeSource) -> Result<PathBuf> {
     let request = VolumeRequest::inline(context, volume, source)?;
     set_up(context, request)
 }
 
-/// Returns the path of a PersistentVolume, and expands the volume if its claim's status calls for it.
+/// Sets up a PersistentVolume, and returns its path. Also expands the volume if its claim's status calls for it.
 fn set_up_persistent(
     context: &mut VolumeContext<'_>,
     volume: &Volume,

@@ -38,7 +38,7 @@ fn set_up(source: &EmptyDirVolumeSource, dir: &Path, pod: &Pod, group: Option<u3
         None if medium == "Memory" => ("tmpfs", size_option(source)),
         None => return ownership::create_shared_dir(dir, group),
     };
-    // After a reboot, the directory still exists, but is no longer mounted.
+    // After a reboot, the directory still exists, but nothing is mounted on it.
     std::fs::create_dir_all(dir).map_err(Error::file("create", dir))?;
     let options: Vec<String> = std::iter::once("mode=0777".to_owned()).chain(option).collect();
     if ensure_mounted(dir, fs_type, &options.join(","))? {

@@ -21,21 +21,21 @@ pub(super) fn ensure_mounted(dir: &Path, fs_type: &str, options: &str) -> Result
     Ok(true)
 }
 
-/// Returns true if a file system is mounted on an existing directory.
+/// Returns true if a file system is mounted on `dir`. The directory must exist.
 pub(super) fn is_mounted(dir: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let device = |p: &Path| std::fs::metadata(p).map(|m| m.dev()).ok();
     device(dir) != dir.parent().and_then(device)
 }
 
-/// Runs a step that may block for a long time, because a volume has many files or a file server does not respond. It
-/// runs on a blocking thread, so the rest of the agent continues.
+/// Runs a step that may block for a long time, for example because a volume has many files or a file server does not
+/// respond. It runs on a blocking thread, so it does not stall the rest of the agent.
 pub(super) async fn run_blocking(step: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
     tokio::task::spawn_blocking(step).await.unwrap_or_else(|e| Err(Error::Pod(e.to_string())))
 }
 
-/// Removes a file, or a directory with its contents. Fails if something is mounted on the directory: a mount may
-/// complete late, for example when its server responds again, and the contents would then be the volume's files.
+/// Removes a file, or a directory with its contents. Fails if something is mounted on the directory, so that a volume's
+/// files are not deleted. A mount can appear unexpectedly late, for example when its file server responds again.
 pub(super) fn remove(path: &Path) -> Result<()> {
     match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {

@@ -1,7 +1,8 @@
-//! Exposes the volumes of pods in the kubelet's directory, where backup programs and other node tools look for them.
+//! Exposes pod volumes in the kubelet's directory (`/var/lib/kubelet`), where backup programs and other node tools look
+//! for them.
 //!
-//! Their files are in the agent's own directory or elsewhere on the machine, so they are bind-mounted. CSI drivers
-//! mount their volumes in the kubelet's directory themselves.
+//! The volumes' files are in the agent's own directory or elsewhere on the machine, so they are bind-mounted. CSI
+//! drivers mount their volumes in the kubelet's directory themselves.
 
 use super::files::entries;
 use super::sub_path::{mount_bind, unbind, unmount};
@@ -19,12 +20,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 use std::time::Duration;
 
-/// Only the first failure is logged, because later volumes will have the same problem.
+/// Only the first failure to expose a volume is logged, because later volumes will have the same problem.
 static LOG_ONCE: Once = Once::new();
 
-/// How long a pod waits for a remote volume to be exposed.
+/// How long a pod waits for a remote volume, such as an NFS share, to be exposed.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The mount points of the remote volumes that are being exposed. Each occupies a thread while its server is
+/// The mount points of the remote volumes that are being exposed. Each occupies a thread while its file server is
 /// unresponsive.
 static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
@@ -32,7 +33,7 @@ static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KubeletMountPoint {
     path: PathBuf,
-    /// True if the files are on a server, which may be unresponsive.
+    /// True if the files are on a file server, which may be unresponsive.
     is_remote: bool,
 }
 
@@ -44,8 +45,8 @@ impl KubeletMountPoint {
         Some(Self { path, is_remote: volume_type.is_remote() })
     }
 
-    /// Bind-mounts the volume at this mount point. The pod does not depend on that, so this waits only briefly for a
-    /// remote server.
+    /// Bind-mounts the volume at this mount point. The pod does not need this mount, so the wait for an unresponsive
+    /// file server is short.
     pub(super) async fn expose(self, volume: &Path) {
         if !self.is_remote {
             return self.expose_or_log(volume);
@@ -109,7 +110,7 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
         }
         remove_dir(plugin).ok();
     }
-    // The pod's directories stay if they still contain CSI volumes.
+    // The pod's directories are kept if they still contain CSI volumes.
     volumes.ancestors().take(2).for_each(|dir| drop(remove_dir(dir)));
 }
 
@@ -118,8 +119,8 @@ pub(crate) fn remove_all(paths: &Paths) {
     entries(&paths.pods()).iter().for_each(|pod| remove(paths, &pod_uid(pod)));
 }
 
-/// Removes the volumes of pods that no longer exist. They are left behind when a pod is removed by an older version of
-/// the agent, which did not expose volumes here.
+/// Removes the exposed volumes of pods that no longer exist. They are left behind if a pod is removed by an older
+/// version of the agent, which does not know about exposed volumes.
 pub(crate) fn remove_stale(paths: &Paths) {
     // If the directory belongs to another kubelet, so do the pods in it.
     if is_own(paths.kubelet_dir()) {
@@ -129,7 +130,7 @@ pub(crate) fn remove_stale(paths: &Paths) {
     }
 }
 
-/// Returns the UID of the pod with this directory.
+/// Returns the UID of the pod that a directory belongs to.
 fn pod_uid(pod: &Path) -> String {
     pod.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -177,7 +178,7 @@ mod tests {
         }
         let path = paths.kubelet_volumes("u").join(LOCAL).join("pvc-1");
         let mount_point = KubeletMountPoint { path: path.clone(), is_remote: false };
-        // The agent sets up volumes repeatedly, and a volume may be mounted again.
+        // The agent sets up volumes repeatedly, and a volume may be remounted in between.
         for volume in [&first, &first, &second] {
             mount_point.try_expose(volume).unwrap();
             assert_eq!(std::fs::read_to_string(path.join("file")).unwrap(), volume.to_str().unwrap());
@@ -190,7 +191,8 @@ mod tests {
         assert!(mounts_below(&[dir.path()]).unwrap().is_empty());
     }
 
-    /// After an upgrade of the agent, the volumes of running pods are exposed, and their server may be unreachable.
+    /// An upgraded agent exposes the volumes of pods that are already running, and their file server may be unreachable
+    /// by then.
     #[tokio::test]
     async fn exposing_a_remote_volume_uses_at_most_one_thread() {
         let dir = tempfile::tempdir().unwrap();

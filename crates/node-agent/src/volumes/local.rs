@@ -1,5 +1,5 @@
-//! Local persistent volumes: directories on this node's disk. Volumes of the cluster's own provisioner are below the
-//! node's storage directory, which contains nothing else.
+//! Local persistent volumes: directories on this node's disk. Volumes created by the built-in local-path provisioner
+//! are below the node's storage directory, which contains nothing else.
 
 use super::context::VolumeContext;
 use super::files::run_blocking;
@@ -17,11 +17,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The Node annotation that holds the directory for its volumes.
+/// The Node annotation that holds the path of the node's storage directory.
 pub const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
-/// The prefix of the Node annotations that request the removal of a volume. It is followed by the volume's name.
+/// The prefix of the Node annotations that request the removal of a volume. The volume's name follows the prefix. The
+/// controller sets the value to `delete`, and the node changes it to `done`.
 const RECLAIM_PREFIX: &str = "reclaim.kybern.io/";
-/// The PersistentVolume annotation that holds the name of its node.
+/// The PersistentVolume annotation that names the node on which the volume is stored.
 const NODE_ANNOTATION: &str = "kybern.io/node";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const PROVISIONER: &str = "kybern.io/local-path";
@@ -76,7 +77,8 @@ fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
     is_plain_name.then(|| paths.storage().join(name))
 }
 
-/// Removes the volumes whose removal is requested, and updates the Node's annotations, until the Node informer ends.
+/// Removes the volumes that the Node's annotations request to delete, and marks those requests as done. Runs until the
+/// Node informer stops.
 pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths, node: String) {
     let mut changes = nodes.subscribe();
     while let Some(change) = changes.recv().await {
@@ -95,7 +97,7 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
         for volume in volumes_to_reclaim(&this_node) {
             match remove(&paths, &volume).await {
                 Ok(()) => removed.push(volume),
-                // The next change of the Node triggers a retry. Its status changes every few minutes.
+                // The next change to the Node triggers a retry. Its status changes every few minutes.
                 Err(error) => tracing::warn!(volume, %error, "cannot remove a volume"),
             }
         }
@@ -119,8 +121,8 @@ async fn remove(paths: &Paths, volume: &str) -> Result<()> {
     run_blocking(move || remove_files(&dir)).await
 }
 
-/// Removes the directory of a volume. Mounts that pods have left in it (Bidirectional propagation) contain the files of
-/// other file systems, so they are unmounted first.
+/// Removes a volume's directory. Pods with Bidirectional mount propagation may have left mounts in it. Those are
+/// unmounted first, so that no files on other file systems are deleted.
 fn remove_files(dir: &Path) -> Result<()> {
     unmount_inside(&[dir])?;
     match std::fs::remove_dir_all(dir) {

@@ -1,5 +1,6 @@
-//! The volumes of pods. Each type has its own file, and is listed in `types.rs`. Setting up a volume is idempotent, and
-//! repeating it updates the content. Tearing down unmounts everything below the pod's directory.
+//! Sets up and tears down the volumes of pods. Each volume type has its own file, and is listed in `types.rs`. Setting
+//! up a volume is idempotent, and repeating it updates the content. Tearing down unmounts everything below the pod's
+//! directory.
 
 pub mod atomic;
 mod config_map;
@@ -54,12 +55,12 @@ pub struct MountedVolumes {
     pub refresh_at: Option<Timestamp>,
 }
 
-/// Sets up all volumes of a pod, or updates their content. A failing volume does not prevent the others from being
-/// updated, which matters most for the pod's token.
+/// Sets up all of a pod's volumes, or updates their content. A failing volume does not prevent the others from being
+/// updated, which matters most for the pod's service account token.
 ///
 /// # Errors
-/// When a volume's type is not supported, or an object that it refers to is missing. Returns the first error, or
-/// [`Error::VolumePending`] if there is no other.
+/// When a volume's type is not supported, or an object that it refers to is missing. Returns the first error.
+/// [`Error::VolumePending`] is only returned if there is no other error.
 pub async fn set_up(
     paths: &Paths,
     pod: &Pod,
@@ -113,15 +114,16 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
 
 /// Returns the reason why a pod's volumes can never be set up on this node. None if they can.
 pub fn unsupported(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
-    let is_supported =
-        |field: &str| matches!(field, "name" | "image") || TYPES.iter().any(|kind| kind.pod_fields().contains(&field));
+    let is_supported = |field: &str| {
+        matches!(field, "name" | "image") || TYPES.iter().any(|volume_type| volume_type.pod_fields().contains(&field))
+    };
     pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|v| {
         let reason = if v.image.is_some() && !supports_image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
             let json = serde_json::to_value(v).ok()?;
-            let kind = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
-            format!("no volume plugin matched: this node has none for {kind}")
+            let unsupported_field = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
+            format!("no volume plugin matched: this node has none for {unsupported_field}")
         };
         Some(Error::Volume { volume: v.name.clone(), reason })
     })
@@ -158,7 +160,8 @@ fn remove_volumes(paths: &Paths, uid: &str) -> Result<()> {
     remove_empty(&volumes)
 }
 
-/// Removes the directory of a pod whose volumes are gone. If a mount completed late, this fails and has to be retried.
+/// Removes the directory of a pod whose volumes are gone. If a slow mount has completed since they were unmounted, this
+/// fails and has to be retried.
 fn remove_pod_dir(paths: &Paths, uid: &str) -> Result<()> {
     let dir = paths.pod(uid);
     let mounts = [dir.join("volumes"), paths.sub_paths(uid)];
@@ -175,8 +178,8 @@ mod tests {
     #[test]
     fn unsupported_volumes_are_errors() {
         let prefix = "MountVolume.SetUp failed for volume \"v\" : ";
-        // CVE-2024-10220, CVE-2025-1767: hooks of a git repository ran on the node, or a local repository of another
-        // pod was mounted.
+        // `gitRepo` is unsupported because of CVE-2024-10220 and CVE-2025-1767: a repository's hooks could run on the
+        // node, and another pod's local repository could be mounted.
         let repository = json!({"repository": "https://example.org/a", "directory": "../../x"});
         for (volume, expected) in [
             (json!({"emptyDir": {}}), None),

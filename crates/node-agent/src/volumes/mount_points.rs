@@ -1,4 +1,4 @@
-//! Mount points in a volume, for the volumes that containers mount below it.
+//! Creates the mount points for nested volumes, which containers mount inside another volume.
 
 use super::sub_path;
 use crate::error::Result;
@@ -6,8 +6,8 @@ use crate::pods::spec;
 use k8s_openapi::api::core::v1::{Pod, VolumeMount};
 use std::path::{Component, Path, PathBuf};
 
-/// Creates a directory in the volume `name` for each mount nested below it. The runtime cannot create them, because the
-/// volume is mounted read-only in containers.
+/// Creates a directory in the volume called `name`, whose path is `dir`, for each mount nested below it. The runtime
+/// cannot create these directories, because the volume is mounted read-only in containers.
 ///
 /// # Errors
 /// When a directory cannot be created.
@@ -23,7 +23,7 @@ pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the mount paths below a volume, relative to it.
+/// Returns the paths of the mounts that are nested in the volume called `name`, relative to that volume.
 fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = mounts.iter().map(|m| normalize(&m.mount_path)).collect();
     let volume_paths = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
@@ -31,7 +31,7 @@ fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     nested.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
 }
 
-/// Returns a path in a container, relative to the root, without `.` and `..`.
+/// Resolves `.` and `..` in a container path, and makes it relative to the container's root.
 fn normalize(path: &str) -> PathBuf {
     let mut normal = PathBuf::new();
     for part in Path::new(path).components() {

@@ -1,4 +1,4 @@
-//! NFS volumes, mounted by the system's `mount`, which needs its NFS helper.
+//! NFS volumes. They are mounted with the system's `mount` program, which needs the `mount.nfs` helper.
 
 use super::context::VolumeContext;
 use super::volume_type::{BoundVolume, PodVolume, VolumeType};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-/// The timeout for mounting, which hangs if the server does not respond. Other pods are not blocked by it.
+/// The timeout for `mount`, which hangs if the NFS server does not respond. A hanging mount does not block other pods.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The mount program, which is looked up in `PATH`.
 const MOUNT_PROGRAM: &str = "mount";
@@ -83,7 +83,7 @@ impl NfsMount {
 
 /// Mounts the export on a directory, unless something is mounted there already.
 async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
-    // Accessing the directory itself could block until the server responds.
+    // Check the mount table, because accessing the directory itself could block until the NFS server responds.
     if is_mount_point(dir)? {
         return Ok(());
     }

@@ -12,8 +12,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
-/// The permissions that the group needs for files and directories. The setgid bit on directories makes new files belong
-/// to the group too.
+/// The permissions that the fsGroup needs for files and directories. The setgid bit on directories makes new files
+/// belong to the group too.
 const FILE_MODE: u32 = 0o660;
 const DIRECTORY_MODE: u32 = 0o2770;
 
@@ -47,7 +47,7 @@ pub(super) fn make_writable(dir: &Path, group: Option<u32>) -> Result<()> {
     if group.is_some() {
         chown(dir, None, group).map_err(Error::file("chown", dir))?;
     }
-    // The mode is set after the chown, which clears the setgid bit, and not at creation, where the umask would apply.
+    // Set the mode last: the chown clears the setgid bit, and a mode given at creation would be reduced by the umask.
     let mode = if group.is_some() { 0o2777 } else { 0o777 };
     set_permissions(dir, Permissions::from_mode(mode)).map_err(Error::file("chmod", dir))
 }
@@ -55,7 +55,8 @@ pub(super) fn make_writable(dir: &Path, group: Option<u32>) -> Result<()> {
 /// Applies the pod's fsGroup to the files of a persistent volume, once per pod. Nothing is changed if another pod on
 /// the node uses the volume. `pods` is the directory that contains all pod directories.
 ///
-/// Afterwards, `link` in the pod's directory points to the volume.
+/// Afterwards, `link` in the pod's directory points to the volume. It records that the pod uses the volume and that
+/// this step is done.
 pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, group: Option<FsGroup>) -> Result<()> {
     if link.is_symlink() {
         return Ok(());
@@ -73,7 +74,8 @@ pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, grou
 pub(super) async fn change_group(root: &Path, group: FsGroup) {
     let (root, stop) = (root.to_owned(), CancellationToken::new());
     let _stop = stop.clone().drop_guard();
-    // There may be many files, and a file server may not respond. Neither may block other pods.
+    // Use a blocking thread: there may be many files, or a file server may not respond, and that must not block other
+    // pods.
     let task = tokio::task::spawn_blocking(move || {
         if !(group.on_root_mismatch && belongs_to_group(&root, group.id)) {
             chgrp_recursive(&root, group.id, &stop).unwrap_or_else(|error| log_unchanged(&root, &error));
@@ -83,12 +85,12 @@ pub(super) async fn change_group(root: &Path, group: FsGroup) {
     task.await.ok();
 }
 
-/// Returns true if a directory belongs to the group and has the permissions that it needs.
+/// Returns true if a directory belongs to the group and gives it the permissions in `DIRECTORY_MODE`.
 fn belongs_to_group(dir: &Path, group: u32) -> bool {
     std::fs::metadata(dir).is_ok_and(|m| m.is_dir() && m.gid() == group && m.mode() & DIRECTORY_MODE == DIRECTORY_MODE)
 }
 
-/// Returns true if a pod of the node uses the volume.
+/// Returns true if a pod on this node uses the volume.
 fn is_used(volume: &Path, pods: &Path) -> bool {
     let list_dir = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let links = list_dir(pods.to_path_buf()).flat_map(|pod| list_dir(pod.join("volumes")));
@@ -97,7 +99,7 @@ fn is_used(volume: &Path, pods: &Path) -> bool {
 
 /// Changes the group of a directory tree. The root is changed last, so its group shows that the whole tree is done.
 ///
-/// A running pod may replace any entry with a symbolic link to a file of the host. Each entry is therefore opened
+/// A running pod may replace any entry with a symbolic link to a file on the host. Each entry is therefore opened
 /// without following links, and is then only accessed through its file descriptor.
 fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) -> io::Result<()> {
     let root_dir = File::from(open(root, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?);
@@ -128,7 +130,7 @@ fn open_entry(root: &File, path: &Path) -> io::Result<File> {
     Ok(File::from(openat2(root, path, how)?))
 }
 
-/// Returns the names in an open directory, each appended to `path`. Other types of files have no entries.
+/// Returns the names in an open directory, each appended to `path`. Empty if `file` is not a directory.
 fn entries(file: &File, path: &Path) -> Vec<PathBuf> {
     if !file.metadata().is_ok_and(|meta| meta.is_dir()) {
         return Vec::new();
@@ -136,7 +138,8 @@ fn entries(file: &File, path: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(proc_path(file)).into_iter().flatten().flatten().map(|e| path.join(e.file_name())).collect()
 }
 
-/// Returns a path that always refers to an open file, for the system calls that reject `O_PATH` descriptors.
+/// Returns a path that refers to the open file even if it is moved or replaced, for the system calls that reject
+/// `O_PATH` descriptors.
 fn proc_path(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
@@ -184,7 +187,7 @@ mod tests {
             (gid_and_mode(&volume).0, gid_and_mode(&volume.join("sub")), gid_and_mode(&file)),
             (2000, (2000, 0o2770), (2000, 0o660))
         );
-        assert_eq!(gid_and_mode(&outside), (0, 0o600), "targets of links outside are not changed");
+        assert_eq!(gid_and_mode(&outside), (0, 0o600), "a link's target outside the volume is not changed");
         start_pod("second", 3000, false).await;
         assert_eq!(gid_and_mode(&file).0, 2000, "another pod uses the volume");
 

@@ -1,10 +1,10 @@
-//! The files of a volume, independent of their source.
+//! A volume's payload: the files to write to it, independent of their source.
 
 use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::KeyToPath;
 use std::collections::BTreeMap;
 
-/// A file.
+/// A file to write to a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeFile {
     /// Its content.
@@ -22,16 +22,17 @@ impl VolumeFile {
     }
 }
 
-/// Files by their path relative to the volume.
+/// The files to write to a volume, by their path relative to it.
 pub type Payload = BTreeMap<String, VolumeFile>;
 
-/// The default permissions.
+/// The permissions of a file if neither its item nor its volume specifies any.
 pub const DEFAULT_MODE: i32 = 0o644;
 
-/// Selects files from an object's data: all of it, or the listed items.
+/// Turns the data of a ConfigMap or Secret into files: one for each key, or only those listed in `items`. `kind` is the
+/// object's kind, for error messages.
 ///
 /// # Errors
-/// When the key of an item is missing and not optional, or its path escapes the volume.
+/// When an item's key is missing and `optional` is false, or an item's path escapes the volume.
 pub fn project_keys(
     data: BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
@@ -59,15 +60,16 @@ pub fn project_keys(
     Ok(payload)
 }
 
-/// Returns a path inside the volume without its empty and `.` components.
+/// Validates a path inside a volume, and returns it without its empty and `.` components.
 ///
 /// # Errors
-/// When the path is absolute or empty, has a `..` component, or starts with `..` like the volume's internal names.
+/// When the path is absolute or empty, has a `..` component, or starts with `..`, which is reserved for internal names
+/// such as `..data`.
 pub fn clean_relative_path(path: &str) -> Result<String> {
     let components: Vec<&str> = path.split('/').filter(|component| !matches!(*component, "" | ".")).collect();
     let has_valid_start = !path.starts_with('/') && components.first().is_some_and(|first| !first.starts_with(".."));
     if !has_valid_start || components.contains(&"..") {
-        return Err(Error::Pod(format!("invalid path {path:?}: must be relative and without \"..\"")));
+        return Err(Error::Pod(format!("invalid path {path:?}: must be relative and must not contain \"..\"")));
     }
     Ok(components.join("/"))
 }

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::Volume;
 use kybern_api::csi_migration;
 use std::path::PathBuf;
 
-/// The volume types that refer to a PersistentVolume, which in turn has its own type.
+/// The `persistentVolumeClaim` and `ephemeral` volume types. They refer to a PersistentVolume, which in turn has its
+/// own type.
 pub(super) struct ClaimVolume;
 
 #[async_trait::async_trait]
@@ -45,7 +46,7 @@ fn is_claim_read_only(volume: &Volume) -> bool {
     volume.persistent_volume_claim.as_ref().is_some_and(|c| c.read_only == Some(true))
 }
 
-/// Sets up the volume of a pod's claim on this node.
+/// Sets up the PersistentVolume that a pod's claim is bound to, and returns its path on this node.
 async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, claim: ClaimRef<'_>) -> Result<PathBuf> {
     let volume = context.lookup.bound_volume(context.pod, claim).await?;
     let volume = csi_migration::translate(&volume).map_err(Error::Pod)?.unwrap_or(volume);

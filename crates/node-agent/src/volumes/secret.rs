@@ -1,4 +1,4 @@
-//! secret volumes, which are in memory.
+//! secret volumes, which are kept in memory.
 
 use super::content::write_files;
 use super::context::VolumeContext;

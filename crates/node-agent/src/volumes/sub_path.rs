@@ -1,8 +1,8 @@
 //! subPath: mounts a file or directory from inside a volume. The path must not escape the volume.
 //!
 //! A running container may change the volume while another container is being created, so a path could change between
-//! being checked and being used. The subpath is therefore opened without ever leaving the volume, and the open file is
-//! bind-mounted to a path that the agent controls.
+//! being checked and being used. The subpath is therefore opened in a way that cannot leave the volume, and the open
+//! file is bind-mounted to a path that the agent controls.
 
 use crate::error::{Error, Result};
 use nix::errno::Errno;
@@ -25,7 +25,7 @@ pub fn bind(volume: &Path, sub_path: &str, mount_point: &Path) -> Result<()> {
     };
     let path = Path::new(sub_path);
     if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Pod(format!("subPath {sub_path:?} must be relative and without \"..\"")));
+        return Err(Error::Pod(format!("subPath {sub_path:?} must be relative and must not contain \"..\"")));
     }
     let fd = open_or_create_beneath(volume, path).map_err(open_error)?;
     unbind(mount_point).map_err(Error::file("clear", mount_point))?;
@@ -33,7 +33,7 @@ pub fn bind(volume: &Path, sub_path: &str, mount_point: &Path) -> Result<()> {
     mount_bind(Path::new(&format!("/proc/self/fd/{}", fd.as_raw_fd())), mount_point)
 }
 
-/// Bind-mounts a file or directory on an existing one.
+/// Bind-mounts a file or directory on `mount_point`, which must already exist.
 ///
 /// # Errors
 /// When it cannot be mounted.
@@ -45,7 +45,7 @@ pub(super) fn mount_bind(source: &Path, mount_point: &Path) -> Result<()> {
         .map_err(|e| Error::file("bind", mount_point)(e.into()))
 }
 
-/// Creates a directory in a volume unless the path already exists. Links cannot escape the volume.
+/// Creates a directory in a volume unless the path already exists. Links that lead out of the volume are not followed.
 ///
 /// # Errors
 /// When it cannot be created.
@@ -95,7 +95,7 @@ fn open_or_create_beneath(volume: &Path, sub_path: &Path) -> nix::Result<OwnedFd
         Err(Errno::ENOENT) => {}
         found => return found,
     }
-    // A new directory has the permissions of the volume, so the same users can write to it.
+    // A new directory gets the same permissions as the volume's root, so the same users can write to it.
     let mode = Mode::from_bits_truncate(fstat(&root)?.st_mode);
     let mut current = PathBuf::from(".");
     for component in sub_path {
@@ -111,7 +111,7 @@ fn open_or_create_beneath(volume: &Path, sub_path: &Path) -> nix::Result<OwnedFd
     openat_beneath(&root, sub_path, OFlag::O_PATH)
 }
 
-/// Opens a path below a directory. Neither links nor `..` can escape it.
+/// Opens a path below the directory `root`. Neither links nor `..` can lead out of that directory.
 fn openat_beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let inside = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     openat2(root, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(inside))
@@ -138,7 +138,7 @@ pub(super) fn unmount(mount_point: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts a bind mount and removes its mount point, if they exist. Neither call affects the mounted files.
+/// Unmounts a bind mount and removes its mount point, if they exist. Neither step affects the mounted files.
 pub(super) fn unbind(mount_point: &Path) -> io::Result<()> {
     unmount(mount_point)?;
     match remove_dir(mount_point) {
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&mount_point).unwrap(), "value");
         bind(&volume, "a/b", &mount_point).unwrap();
         std::fs::write(mount_point.join("f"), "written").unwrap();
-        // A later change of the path does not affect the container.
+        // Replacing the subpath later does not affect the container.
         std::fs::rename(volume.join("a"), volume.join("old")).unwrap();
         symlink("/etc", volume.join("a")).unwrap();
         assert_eq!(std::fs::read_to_string(mount_point.join("f")).unwrap(), "written");

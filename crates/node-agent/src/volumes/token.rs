@@ -1,4 +1,4 @@
-//! Service account tokens of pods, requested on demand and renewed before they expire.
+//! Service account tokens for pods, requested on demand and renewed before they expire.
 
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
@@ -22,7 +22,7 @@ const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(30);
 /// The default lifetime of a token in seconds.
 const DEFAULT_EXPIRATION_SECONDS: i64 = 3600;
 
-/// A token.
+/// A service account token.
 #[derive(Debug, Clone)]
 pub struct Token {
     /// The JWT.
@@ -65,11 +65,11 @@ impl TokenManager {
         Self { writer, tokens: Mutex::default() }
     }
 
-    /// Returns the token for a projection. If it cannot be renewed, the `last_token` one stays in use, so that containers
-    /// can restart while no server can be reached.
+    /// Returns the token for a projection. `last_token` is the token that the pod currently has. It stays in use if it
+    /// cannot be renewed, so that containers can restart while no server can be reached.
     ///
     /// # Errors
-    /// When there is no last token and the request for a new one fails.
+    /// When `last_token` is None and the request for a new token fails.
     pub async fn get(
         &self,
         pod: &Pod,

@@ -5,7 +5,8 @@ use super::{
     config_map, csi, downward_api, empty_dir, host_path, local, nfs, persistent_volume_claim, projected, secret,
 };
 
-/// The types of volumes that the agent sets up. The container runtime mounts `image` volumes.
+/// The volume types that the agent sets up. `image` is not among them, because the container runtime mounts those
+/// volumes.
 pub(super) static TYPES: &[&dyn VolumeType] = &[
     &config_map::ConfigMapVolume,
     &csi::CsiVolume,

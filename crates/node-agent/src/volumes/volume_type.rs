@@ -11,20 +11,22 @@ use std::path::{Path, PathBuf};
 /// A type of volume. Setting it up is idempotent, and repeating it updates the volume's content.
 #[async_trait::async_trait]
 pub(super) trait VolumeType: Sync {
-    /// Returns the fields of a pod's volume that select this type. A pod whose volume matches no type stays pending.
+    /// Returns the fields in a pod's `volumes` entry that select this type, such as `configMap`. A pod whose volume
+    /// matches no type stays pending.
     fn pod_fields(&self) -> &'static [&'static str];
 
     /// Returns the kubelet's directory name for this volume plugin, under which the agent exposes the volumes to node
     /// tools. None if they are not exposed.
     fn plugin_dir(&self) -> Option<&'static str>;
 
-    /// Returns true if the files are on a server, which may be unresponsive.
+    /// Returns true if the files are on a file server, which may be unresponsive.
     fn is_remote(&self) -> bool {
         false
     }
 
-    /// Returns true if a volume has this type and is read-only for containers, regardless of their mounts. This must be
-    /// true for volumes whose files and links the agent writes, because it trusts them (CVE-2017-1002102).
+    /// Returns true if a volume has this type and is read-only for containers, regardless of their `volumeMounts`. This
+    /// must be true for volumes whose files and links the agent writes, because the agent trusts that containers cannot
+    /// change them (CVE-2017-1002102).
     fn is_read_only(&self, _volume: &Volume) -> bool {
         false
     }
@@ -34,8 +36,8 @@ pub(super) trait VolumeType: Sync {
         Ok(None)
     }
 
-    /// Sets up the PersistentVolume of a pod's volume, and returns its path on the node. None if the PersistentVolume
-    /// is not of this type.
+    /// Sets up the PersistentVolume behind a pod's volume, and returns its path on the node. None if the
+    /// PersistentVolume is not of this type.
     async fn set_up_persistent(
         &self,
         _context: &mut VolumeContext<'_>,
@@ -46,7 +48,7 @@ pub(super) trait VolumeType: Sync {
     }
 }
 
-/// A volume of a pod.
+/// One of a pod's volumes, and the place where it is set up.
 pub(super) struct PodVolume<'a> {
     pub(super) paths: &'a Paths,
     /// The pod's UID.
@@ -56,7 +58,7 @@ pub(super) struct PodVolume<'a> {
     pub(super) dir: &'a Path,
 }
 
-/// The PersistentVolume to which the claim of a pod's volume is bound.
+/// The PersistentVolume that a pod's claim is bound to.
 pub(super) struct BoundVolume<'a> {
     pub(super) claim: ClaimRef<'a>,
     pub(super) volume: &'a PersistentVolume,

@@ -70,7 +70,7 @@ fn a_pod_deleted_during_startup_starts_no_containers() {
         api.delete_pod("default", "p", 30);
         let has_deletion = || node.pods.list().iter().all(|p| p.object.metadata.deletion_timestamp.is_some());
         wait_until("the agent sees the deletion", has_deletion).await;
-        // The worker's own copy is updated after the informer's.
+        // The pod's worker has its own copy of the pod, which is updated after the informer's.
         tokio::time::sleep(Duration::from_millis(50)).await;
         permits.add_permits(1);
         api.wait_until("pods", "default", "p", Value::is_null).await;
@@ -206,7 +206,7 @@ fn containers_survive_an_unavailable_runtime() {
         let before = api.get("pods", "default", "p").expect("the pod")["status"]["containerStatuses"].clone();
         let creations = || fake.state.lock().calls.iter().filter(|c| c.starts_with("CreateContainer")).count();
 
-        // The probes run several times meanwhile.
+        // The runtime becomes unavailable for long enough that the probes run several times.
         fake.state.lock().is_unavailable = true;
         api.put("pods", simple_pod("late"));
         api.delete_pod("default", "deleted", 0);
@@ -277,7 +277,7 @@ fn containers_survive_failures_of_containerd() {
     });
 }
 
-/// In this case, containerd does not remove the sandbox and returns "not found".
+/// If a container is missing, containerd fails to remove its sandbox and returns "not found".
 #[test]
 fn a_pod_is_deleted_even_if_the_runtime_has_lost_a_container() {
     on_a_node("lost", |paths, cgroup| async move {

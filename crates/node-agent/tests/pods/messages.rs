@@ -1,4 +1,4 @@
-//! Termination messages on a real containerd.
+//! Tests termination messages on a real containerd.
 
 use super::*;
 

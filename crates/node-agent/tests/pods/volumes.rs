@@ -44,7 +44,7 @@ fn config_map_volumes_are_read_only_and_updated_independently() {
         wait_for_content("11").await;
         put("outer", json!({ "a": "2" }));
         wait_for_content("21").await;
-        // The first volume now fails, because its key is missing.
+        // Updating the outer volume now fails, because its key is missing. The inner volume is still updated.
         put("outer", json!({}));
         put("inner", json!({ "b": "2" }));
         wait_for_content("22").await;

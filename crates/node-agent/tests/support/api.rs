@@ -1,5 +1,5 @@
-//! An in-memory API with objects, merge patches and watches. It does not distinguish kinds. As in the real API, a pod's
-//! deletion waits for the node.
+//! An in-memory API with objects, merge patches and watches. It treats all kinds alike. As in the real API, a deleted
+//! pod only disappears once the node has confirmed the deletion.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -37,7 +37,7 @@ impl FakeApi {
     pub fn new() -> Self {
         Self { state: Arc::default(), changed: watch::Sender::new(0), next_patch_hook: Arc::default() }
     }
-    /// Creates or replaces an object, by its metadata.name and metadata.namespace.
+    /// Creates an object, or replaces the one with the same name and namespace.
     pub fn put(&self, plural: &str, mut object: Value) {
         let key = key(plural, &object);
         let mut state = self.state.lock();
@@ -55,7 +55,8 @@ impl FakeApi {
     pub fn get(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         self.state.lock().objects.get(&(plural.into(), namespace.into(), name.into())).cloned()
     }
-    /// Changes the next patched object right before the patch, as another client would.
+    /// When the next patch arrives, first applies `change` to its object, as if another client had written it just
+    /// before.
     pub fn before_next_patch(&self, change: impl FnOnce(&mut Value) + Send + 'static) {
         *self.next_patch_hook.lock() = Some(Box::new(change));
     }
@@ -66,7 +67,7 @@ impl FakeApi {
         pod["metadata"]["deletionGracePeriodSeconds"] = grace.into();
         self.put("pods", pod);
     }
-    /// Waits for an event with this reason about an object with this name, and returns its message.
+    /// Waits for an event that has this reason and concerns the object called `name`, and returns its message.
     pub async fn wait_for_event(&self, name: &str, reason: &str) -> String {
         let mut changes = self.changed.subscribe();
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(30);

@@ -14,7 +14,8 @@ use std::path::Path;
 /// The test image.
 pub const BUSYBOX: &str = "test.local/busybox:1";
 
-/// Runs `test` with a new node, then tears the node down and checks that nothing of it is left.
+/// Runs `test` with a new node's paths and cgroup root, then tears the node down and checks that it left nothing
+/// behind.
 ///
 /// The test has its own thread, because a network namespace belongs to a thread.
 pub fn on_a_node<F, T>(name: &str, test: T)
@@ -79,7 +80,7 @@ pub async fn import_busybox(containerd: &Containerd, dir: &Path) {
     assert_eq!(names, [BUSYBOX]);
 }
 
-/// Returns a `docker save` archive with this name that only contains busybox.
+/// Returns an archive in `docker save` format. Its image is called `name` and only contains busybox.
 pub fn busybox_archive(name: &str) -> Vec<u8> {
     let busybox = std::fs::read("/bin/busybox").expect("busybox-static is installed");
     let rootfs = build_layer(&[

@@ -1,8 +1,8 @@
 //! Ethernet frames that announce which machine has an address: gratuitous ARP (RFC 5227) and unsolicited neighbour
 //! advertisements (RFC 4861).
 //!
-//! Nodes also use these frames as heartbeats, because any network on which an address can move between machines has to
-//! let them through, whatever else it filters.
+//! Nodes also use these frames as heartbeats. Whatever else a network filters, it has to let these frames through, or
+//! addresses could not move between machines.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -58,7 +58,7 @@ impl GratuitousArp {
     }
 }
 
-/// Returns the broadcast frame that announces `address` at `mac`.
+/// Returns the frame that tells all machines on the link that `address` is at `mac`.
 pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => GratuitousArp { address, mac, operation: ArpOperation::Request }.encode(),

@@ -1,10 +1,10 @@
-//! Announces the load balancer addresses that were allocated from pools. One node at a time answers ARP requests for
-//! each address; see the `ownership` module.
+//! Announces the load balancer addresses that were allocated from pools. One node at a time, the owner, answers ARP
+//! requests for each address; see the `ownership` module.
 //!
 //! The nodes choose the owner among themselves. Each sends a heartbeat twice a second on the link that also carries the
 //! ARP requests for the addresses. After two seconds without a heartbeat, a node's addresses move to the next node. No
-//! server is involved, so this also works if the cluster's only server fails together with the node. An address may
-//! briefly have two owners, which is harmless, but it must never be left without an owner.
+//! server is involved, so failover also works if the cluster's only server fails together with the owner. An address
+//! may briefly have two owners, which is harmless, but it must never be left without an owner.
 
 mod frame;
 mod ownership;
@@ -31,8 +31,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// A node is considered lost after this time without a heartbeat. A new node listens for this long before it takes an
 /// address.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node that reaches no server for this long reports itself as disconnected. Failover from one server to another
-/// takes less time.
+/// A node that cannot reach any server for this long reports itself as disconnected. Failover from one server to
+/// another takes less time.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before announcing is retried after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub(crate) struct Announcer {
     api: Arc<dyn ClusterConnection>,
     slices: Arc<Informer>,
     cluster: ClusterState,
-    /// Changes of Services, nodes and EndpointSlices.
+    /// Changes to Services, nodes and EndpointSlices.
     deltas: [UnboundedReceiver<Delta>; 3],
 }
 
@@ -164,8 +164,8 @@ impl Announcer {
                     if addresses.is_empty() {
                         return Ok(());
                     }
-                    // Send no heartbeats until this node is ready to take addresses, because the other nodes would then
-                    // leave addresses to it.
+                    // Send no heartbeats until this node is ready to take addresses. Otherwise the other nodes would
+                    // give up addresses that this node does not answer for yet.
                     if has_listened_long_enough || !already_assigned.is_empty() {
                         self.send_heartbeat(&virtual_ips, own_connectivity)?;
                     }
@@ -174,7 +174,7 @@ impl Announcer {
         }
     }
 
-    /// Sends a heartbeat, whose ARP operation tells the other nodes whether this node reaches a server.
+    /// Sends a heartbeat, whose ARP operation tells the other nodes whether this node can reach a server.
     fn send_heartbeat(&self, virtual_ips: &VirtualIps, connectivity: Connectivity) -> io::Result<()> {
         let operation =
             if connectivity == Connectivity::Connected { ArpOperation::Request } else { ArpOperation::Reply };
@@ -196,7 +196,8 @@ fn handle_arp(
     }
     let announced_ip = IpAddr::from(arp.address);
     let must_reannounce = if addresses.iter().any(|a| a.ip == announced_ip) {
-        // If two nodes have the address, the one that keeps it must announce it last.
+        // If two nodes have the address, the one that keeps it must announce it last, because other machines follow the
+        // latest announcement.
         virtual_ips.contains(announced_ip)
     } else {
         // A node whose heartbeats were missing may also have missed ours, and may have taken over this node's

@@ -26,7 +26,7 @@ pub(super) struct ClusterState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Service {
     addresses: Vec<IpAddr>,
-    /// True if only nodes with ready endpoints may serve it (`externalTrafficPolicy: Local`).
+    /// True if only nodes with ready endpoints may serve the Service (`externalTrafficPolicy: Local`).
     local: bool,
 }
 
@@ -48,12 +48,12 @@ pub(super) struct AnnouncedAddress {
 pub(super) enum Connectivity {
     /// The node is connected to a server.
     Connected,
-    /// The node has lost all servers and uses the last known state.
+    /// The node cannot reach any server, and uses the last known cluster state.
     Disconnected,
 }
 
 impl ClusterState {
-    /// Applies a change of a Service.
+    /// Applies a change to a Service.
     pub(super) fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
         let view = (event != EventType::Deleted).then(|| object.deserialize::<ServiceView>()).transpose()?;
@@ -62,7 +62,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Applies a change of a node.
+    /// Applies a change to a node.
     pub(super) fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let name = object.metadata.name.to_string();
         let gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
@@ -72,7 +72,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Applies a change of an EndpointSlice. It matters only for Services with `externalTrafficPolicy: Local`.
+    /// Applies a change to an EndpointSlice. It matters only for Services with `externalTrafficPolicy: Local`.
     pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
         let service =
             object.metadata.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", object.metadata.namespace));
@@ -108,8 +108,8 @@ impl ClusterState {
         nodes.into_iter().map(|(ip, names)| self.rank_nodes(ip, names)).collect()
     }
 
-    /// Sorts ready nodes first, then by a hash of address and node. This spreads the addresses over the nodes, and when
-    /// a node joins or leaves, only that node's addresses move.
+    /// Ranks the nodes for an address: ready nodes first, then by a hash of the address and the node's name. This
+    /// spreads the addresses over the nodes, and when a node joins or leaves, only that node's addresses move.
     fn rank_nodes(&self, ip: IpAddr, names: BTreeSet<&str>) -> AnnouncedAddress {
         let mut nodes: Vec<(bool, Vec<u8>, Node)> = Vec::new();
         for name in names {
@@ -132,7 +132,7 @@ impl AnnouncedAddress {
     }
 }
 
-/// Returns the names of the nodes with a ready endpoint.
+/// Returns the names of the nodes with a ready endpoint for a Service, given as `namespace/name`.
 fn nodes_with_ready_endpoints(service: &str, slices: &Store) -> BTreeSet<String> {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
     let service_slices =
@@ -264,7 +264,7 @@ mod tests {
         store
     }
 
-    /// Returns the owners of all addresses while these nodes are alive.
+    /// Returns the owner of each address. `alive` holds the last octet of each live node's IP address.
     fn owners(addresses: &[AnnouncedAddress], alive: &[u8]) -> Vec<Option<Ipv4Addr>> {
         let connectivity_of = |a: Ipv4Addr| alive.contains(&a.octets()[3]).then_some(Connectivity::Connected);
         addresses.iter().map(|a| a.owner(connectivity_of)).collect()

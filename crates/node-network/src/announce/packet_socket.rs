@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// ARP's protocol number in network byte order.
 const ARP: i32 = 0x0806_u16.to_be() as i32;
 
-/// Sends frames to a link.
+/// Sends frames on a link.
 #[derive(Debug)]
 pub(crate) struct PacketSender(Socket);
 
@@ -52,12 +52,12 @@ impl PacketSender {
 }
 
 impl ArpReceiver {
-    #[expect(deprecated, reason = "its replacement is unsafe because descriptors may change; this one is owned")]
+    #[expect(deprecated, reason = "AsyncFd::new is sound for an owned descriptor, and its replacement is unsafe")]
     pub(crate) fn open(link: &Link) -> io::Result<Self> {
         Ok(Self(AsyncFd::new(PacketSocket(open_socket(link, ARP)?))?))
     }
 
-    /// Waits for the next announcement. Safe to cancel: nothing is lost.
+    /// Waits for the next announcement. Cancelling the future loses no announcements.
     pub(crate) async fn recv(&self) -> io::Result<GratuitousArp> {
         let mut frame = [0; 64];
         loop {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 const NODES: [&str; 3] = ["a", "b", "c"];
 const ADDRESS: &str = "10.9.0.100";
 
-/// The connection of a node that reaches no server.
+/// The cluster connection for a node that cannot reach any server.
 #[derive(Debug)]
 struct Disconnected;
 
@@ -121,8 +121,8 @@ fn holders(network: &TestNetwork) -> Vec<&'static str> {
     NODES.iter().filter(has_address).copied().collect()
 }
 
-/// Waits until exactly one node has had the address for longer than the nodes need to detect each other. At first, each
-/// node assumes that it is alone.
+/// Waits until exactly one node has had the address for longer than the nodes need to detect each other. A shorter wait
+/// could give the wrong node, because at first each node assumes that it is alone.
 fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
     let (deadline, mut last_change) = (Instant::now() + Duration::from_secs(30), (holders(network), Instant::now()));
     loop {
@@ -166,7 +166,7 @@ fn address_has_one_owner_and_fails_over_to_the_next_node() {
     network.run_ip("switch", &format!("link set to-{first} master bridge0"));
     wait_for_owner(&network, first);
     assert_eq!(answering_node(&network, &second), first);
-    // The agent stops, but its kernel keeps the address for a while.
+    // The owner's agent stops, but the kernel keeps the address for a while.
     let (stop, thread) = running.remove(first).unwrap();
     stop.cancel();
     thread.join().unwrap().unwrap();

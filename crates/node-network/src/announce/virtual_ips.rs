@@ -1,5 +1,5 @@
-//! Virtual IPs: additional addresses of this machine. The kernel answers ARP requests for them, and removes them soon
-//! after the last call to [`VirtualIps::set_addresses`].
+//! Virtual IPs: additional addresses on this machine. The kernel answers ARP requests for them. They expire unless
+//! [`VirtualIps::set_addresses`] keeps refreshing them.
 
 use super::frame::announcement_frame;
 use super::packet_socket::PacketSender;
@@ -18,7 +18,7 @@ const VALID_LIFETIME: u32 = 3;
 /// A new address is announced on this many consecutive refreshes, because frames can get lost before switches and
 /// neighbours have learned the address.
 const INITIAL_ANNOUNCEMENTS: u32 = 6;
-/// After the initial announcements, an address is announced once in this many refreshes.
+/// After the initial announcements, this many refreshes pass between two announcements of an address.
 const ANNOUNCEMENT_PERIOD: u32 = 10;
 
 /// The additional addresses on the link that has the machine's own address.
@@ -43,7 +43,7 @@ impl VirtualIps {
         Ok(Self { links, link, sender, refreshes: BTreeMap::new() })
     }
 
-    /// Adds or refreshes these addresses, and removes all others that were added before.
+    /// Adds or refreshes the `desired` addresses, and removes all others that earlier calls added.
     ///
     /// # Errors
     /// Returns the first error. The other addresses are still processed.
@@ -72,7 +72,7 @@ impl VirtualIps {
         if is_due { self.sender.send(&announcement_frame(address, self.link.mac)) } else { Ok(()) }
     }
 
-    /// Announces all addresses again, because another machine may have announced them.
+    /// Restarts the initial announcements for all addresses, because another machine may have announced them.
     pub(super) fn reannounce(&mut self) {
         self.refreshes.values_mut().for_each(|count| *count = 1);
     }

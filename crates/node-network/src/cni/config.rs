@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 /// The bridge that connects a node's pods.
 pub const BRIDGE: &str = "kybern0";
 
-/// The prefix of the host ends of pods' veth pairs.
+/// The name prefix for the host end of each pod's veth pair.
 pub const HOST_LINK_PREFIX: &str = "ky";
 
-/// Returns the name of the host end of an attachment's veth pair. It is derived from `owner` (the container ID and
-/// interface name), so that DEL can find the link.
+/// Returns the name of the host end of a pod's veth pair. It is derived from `owner` (the container ID and interface
+/// name), so that the CNI command DEL can find the link.
 pub(super) fn host_link(owner: &str) -> String {
     format!("{HOST_LINK_PREFIX}{}", hex::encode(&Sha256::digest(owner.as_bytes())[..5]))
 }
@@ -36,10 +36,11 @@ pub struct NetConf {
     /// The plugin's type: `kybern`.
     #[serde(rename = "type")]
     pub plugin: String,
-    /// The node's podCIDR. The bridge has its first address.
+    /// The node's podCIDR. Its first address is assigned to the bridge.
     #[serde(rename = "podCIDR", default = "unset_cidr")]
     pub pod_cidr: Ipv4Net,
-    /// The node's IPv6 podCIDR in a dual-stack cluster. Both addresses of a pod have the same offset.
+    /// The node's IPv6 podCIDR in a dual-stack cluster. A pod's IPv4 and IPv6 addresses have the same offset in their
+    /// podCIDRs.
     #[serde(rename = "podCIDR6", default, skip_serializing_if = "Option::is_none")]
     pub pod_cidr6: Option<Ipv6Net>,
     /// The MTU of pod links in bytes. 0 means 1500.
@@ -61,9 +62,9 @@ pub struct RuntimeConfig {
     pub bandwidth: Bandwidth,
 }
 
-/// Limits in bits per second. 0 means unlimited. The burst sizes that runtimes also send are ignored: they are half a
-/// gigabyte, which would leave most connections unlimited. The field names start with a lower-case letter in the CNI
-/// conventions, but containerd capitalises them.
+/// A pod's bandwidth limits in bits per second. 0 means unlimited. Runtimes also send burst sizes, but those are
+/// ignored: at half a gigabyte, they would leave most connections unlimited. The aliases exist because the CNI
+/// conventions start field names with a lower-case letter, but containerd capitalises them.
 #[derive(Debug, Clone, Copy, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Bandwidth {
@@ -98,7 +99,7 @@ impl NetConf {
         let with_prefix_len = |(range, address): (IpNet, IpAddr)| IpNet::new(address, range.prefix_len()).ok();
         ranges.zip([Some(v4), v6].into_iter().flatten()).filter_map(with_prefix_len)
     }
-    /// Returns the bridge's address, which is the first one of the podCIDR and every pod's gateway.
+    /// Returns the bridge's address, which is the first one in the podCIDR and is every pod's gateway.
     pub fn gateway(&self) -> Ipv4Addr {
         self.pod_cidr.hosts().next().unwrap_or_else(|| self.pod_cidr.network())
     }
@@ -109,8 +110,8 @@ impl NetConf {
 }
 
 /// The plugin that containerd calls for the loopback link of each sandbox. It is a script that only prints a result:
-/// the main plugin has already set the link up, and starting this program a second time would take longer than the rest
-/// of the pod's network setup. An address's `version` field is for CNI before 1.0.0; later versions ignore it.
+/// the main plugin has already brought the link up, and starting the Kybern binary a second time would take longer than
+/// the rest of the pod's network setup. An address's `version` field is for CNI before 1.0.0; later versions ignore it.
 const LOOPBACK_PLUGIN: &[u8] = br#"#!/bin/sh
 case $CNI_COMMAND in
 ADD) echo '{"interfaces":[{"name":"lo","sandbox":"'"$CNI_NETNS"'"}],"ips":[{"version":"4","interface":0,"address":"127.0.0.1/8"}]}' ;;
@@ -130,7 +131,7 @@ pub struct PluginDirs {
     pub conf_dir: PathBuf,
 }
 
-/// Installs a symlink to this program as the plugin, and writes the network configuration atomically.
+/// Installs the plugin as a symlink to `program`, the Kybern binary, and writes the network configuration atomically.
 ///
 /// # Errors
 /// When a directory or file cannot be written.
@@ -153,7 +154,7 @@ pub fn install(dirs: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<
 /// Replaces a file atomically, so that a partly written file is never read or executed.
 fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let partial = path.with_extension("partial");
-    // The file may be a link to this program.
+    // Remove any leftover first. It may be a link to the Kybern binary, which the write would overwrite.
     let _ = std::fs::remove_file(&partial);
     std::fs::write(&partial, content)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(mode))?;

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 
 /// The directories in which runtimes look for network configurations and for plugins by default.
 const DEFAULT_DIRS: [&str; 2] = ["/etc/cni/net.d", "/opt/cni/bin"];
-/// Runtimes use the first configuration in alphabetical order.
+/// The name of the installed configuration. It starts with `00`, because runtimes use the first configuration in
+/// alphabetical order.
 const CONFIG_FILE: &str = "00-kybern.conflist";
 
 /// Whenever the pod network becomes ready, copies its plugins and configuration from the agent's directories to the
@@ -29,7 +30,8 @@ pub async fn publish_network(agent_dirs: PluginDirs, mut ready: watch::Receiver<
     }
 }
 
-/// Removes the files that the agent installed in the default directories. Plugins of other programs are kept.
+/// Removes the files that the agent installed in the default directories. Plugins that other programs installed are
+/// kept.
 ///
 /// # Errors
 /// Fails if a file cannot be removed.
@@ -72,7 +74,7 @@ fn copy_network_config(from: &PluginDirs, to: &PluginDirs) -> io::Result<()> {
     for entry in list_dir(&from.bin_dir)? {
         let target = to.bin_dir.join(entry.file_name().unwrap_or_default());
         match std::fs::read_link(&entry) {
-            // Kybern's own plugin is a link to this program, whose path may have changed.
+            // Kybern's own plugin is a link to the Kybern binary, whose path may have changed.
             Ok(program) => write_atomically(&target, |partial| symlink(&program, partial))?,
             // Existing plugins with the same names are kept.
             Err(_) if target.exists() => {}

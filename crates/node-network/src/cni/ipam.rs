@@ -1,6 +1,6 @@
-//! Host-local address management. Each address in use has a file that names its owner and pod; a lock protects these
-//! files, and they survive restarts. Allocation continues after the last allocated address, so a released address is
-//! not reused immediately.
+//! Host-local IP address management. Each address in use has a file that names its owner (a container ID and an
+//! interface name) and its pod. A lock protects these files, and they survive restarts. Allocation continues after the
+//! last allocated address, so a released address is not reused immediately.
 
 use super::config::host_link;
 use ipnet::Ipv4Net;
@@ -13,10 +13,11 @@ use std::path::{Path, PathBuf};
 
 const LAST_ADDRESS_FILE: &str = "last";
 
-/// The pod name for connectivity checks from the node itself, to which no policy applies. No pod can have this name.
+/// The pod name under which the node's own connectivity checks get an address. No network policy applies to them. No
+/// real pod can have this name.
 pub const NODE_PSEUDO_POD: &str = "the node";
 
-/// The addresses of one network, locked against other processes until it is dropped.
+/// The address allocations for one network. The store is locked against other processes until it is dropped.
 #[derive(Debug)]
 pub struct AddressStore {
     dir: PathBuf,
@@ -57,7 +58,7 @@ impl AddressStore {
         for candidate in candidates.map(Ipv4Addr::from) {
             match write_allocation(&self.dir, candidate, owner, pod) {
                 Ok(()) => {
-                    // Without this file, the next search begins at the first address.
+                    // Errors are ignored: without this file, the next search just begins at the first address.
                     let _ = std::fs::write(self.dir.join(LAST_ADDRESS_FILE), candidate.to_string());
                     return Ok(candidate);
                 }
@@ -96,12 +97,12 @@ impl AddressStore {
     }
 }
 
-/// Returns the directory of the address files below `dir`.
+/// Returns the subdirectory of `dir` that holds the address files.
 pub fn store_dir(dir: &Path) -> PathBuf {
     dir.join("addresses")
 }
 
-/// The owner of an address.
+/// The container and pod that an address is allocated to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Allocation {
     /// The container ID and the interface name. Empty if the address file is empty.

@@ -1,5 +1,5 @@
-//! The CNI plugin: this binary, called by the container runtime for each sandbox. It connects the sandbox to a bridge
-//! with a veth pair and an address from the node's podCIDR. It supports CNI up to 1.1.0.
+//! The CNI plugin: the Kybern binary itself, which the container runtime calls for each sandbox. It connects the
+//! sandbox to a bridge with a veth pair, and gives it an address from the node's podCIDR. It supports CNI up to 1.1.0.
 
 mod config;
 mod external;

@@ -45,7 +45,7 @@ impl From<io::Error> for CniError {
     }
 }
 
-/// The environment variables of the commands that act on one container.
+/// The arguments for the commands that act on one container. They come from environment variables.
 #[derive(Debug)]
 struct CmdArgs {
     container: String,
@@ -117,7 +117,7 @@ pub fn run(command: &str) -> u8 {
     u8::from(failed)
 }
 
-/// Returns the requested version if it is supported, else the newest.
+/// Returns the CNI version that the configuration requests if it is supported, and otherwise the newest supported one.
 fn version(conf_json: &str) -> &'static str {
     let conf: Value = serde_json::from_str(conf_json).unwrap_or_default();
     let requested = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
@@ -145,7 +145,7 @@ fn dispatch(command: &str, conf_json: &str, env_var: impl Fn(&str) -> String) ->
     }
 }
 
-/// The attachments that are still in use.
+/// The input to GC: the attachments (pairs of container and interface) that are still in use.
 #[derive(Deserialize)]
 struct GcArgs {
     #[serde(rename = "cni.dev/valid-attachments")]
@@ -250,7 +250,7 @@ fn add_result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -
         conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();
     let ip = |(cidr, gateway): &(IpNet, IpNet)| {
         let mut ip = json!({ "interface": 2, "address": cidr, "gateway": gateway.addr() });
-        // The field was removed in 1.0.0.
+        // The `version` field was removed in CNI 1.0.0.
         if conf.cni_version.starts_with("0.") {
             ip["version"] = if cidr.addr().is_ipv4() { "4" } else { "6" }.into();
         }
@@ -282,7 +282,7 @@ fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox: &Path, address: Ipv4Addr)
     setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, sandbox, address)
 }
 
-/// Runs [`setup_veth`] in the namespace `node`.
+/// Runs [`setup_veth`] with `node` as the node's network namespace.
 fn setup_veth_in(
     node: &Path,
     conf: &NetConf,
@@ -326,8 +326,8 @@ pub async fn ensure_bridge(links: &Links, conf: &NetConf) -> io::Result<()> {
     if links.find(BRIDGE).await?.is_none() {
         links.add_bridge(BRIDGE).await?;
     }
-    // With `route_localnet`, a pod's host port is reachable at the node's loopback address. The proxy's rules block
-    // this for other machines.
+    // With `route_localnet`, a pod's host port is reachable at the node's loopback address. The service proxy's
+    // firewall rules keep other machines from using this route.
     let sysctl = format!("/proc/sys/net/ipv4/conf/{BRIDGE}/route_localnet");
     if let Err(e) = std::fs::write(&sysctl, "1") {
         tracing::warn!("host ports are not reachable at 127.0.0.1: cannot write {sysctl}: {e}");

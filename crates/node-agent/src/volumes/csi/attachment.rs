@@ -20,7 +20,7 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The maximum delay between retries.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The volumes in a node's status.
+/// The volume lists in the Node's status, as last seen in the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct StoredVolumes {
     /// The revision of the Node object. 0 until it is known.
@@ -32,8 +32,8 @@ struct StoredVolumes {
 }
 
 impl StoredVolumes {
-    /// Returns true if a volume is attached and will stay attached, because it is in use in both the stored and the
-    /// pending list.
+    /// Returns true if a volume is attached and will stay attached: it must be listed in `attached`, in `in_use`, and
+    /// in `pending_in_use` if a write is in flight.
     fn is_attached(&self, volume: &str) -> bool {
         [Some(&self.in_use), Some(&self.attached), self.pending_in_use.as_ref()]
             .into_iter()
@@ -65,14 +65,14 @@ struct AttachedView {
 pub(super) struct Attachments {
     node: String,
     writer: Writer,
-    /// The volumes to report.
+    /// The volumes to report as in use.
     in_use: watch::Sender<BTreeSet<String>>,
-    /// The volumes in the node's status.
+    /// The volumes that the Node's status currently lists.
     stored: watch::Sender<StoredVolumes>,
 }
 
 impl Attachments {
-    /// Creates the reporter for a node.
+    /// Creates the tracker for the node called `node`.
     pub(super) fn new(node: &str, writer: Writer) -> Self {
         Self { node: node.into(), writer, in_use: watch::Sender::default(), stored: watch::Sender::default() }
     }
@@ -116,8 +116,8 @@ impl Attachments {
         }
     }
 
-    /// Returns true if the stored status is known and either lists different volumes as in use or has an unconfirmed
-    /// write.
+    /// Returns true if `volumes` has to be written to the Node's status: the status lists different volumes as in use,
+    /// or an earlier write is unconfirmed. False until the status has been read.
     fn must_report(&self, volumes: &BTreeSet<String>) -> bool {
         let stored = self.stored.borrow();
         stored.revision > 0 && (stored.in_use != *volumes || stored.pending_in_use.is_some())
@@ -145,8 +145,8 @@ impl Attachments {
         }
     }
 
-    /// Records the volumes, unless a later revision is already known. This clears the pending list: `run` retries a
-    /// write until it succeeds before it handles anything else.
+    /// Records the Node's volume lists, unless a later revision is already known. It is safe to clear `pending_in_use`
+    /// here, because `run` retries a write until it succeeds before it handles anything else.
     fn store(&self, view: NodeView, revision: u64) {
         let StatusView { volumes_in_use, volumes_attached } = view.status;
         let attached = volumes_attached.into_iter().flatten().map(|v| v.name).collect();

@@ -14,14 +14,14 @@ use std::time::Duration;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// The time limit for mounting and unmounting, as in the kubelet.
+/// The timeout for mounting and unmounting, as in the kubelet.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for calls that only query information.
 const INFO_TIMEOUT: Duration = Duration::from_secs(15);
-/// The timeout for `NodeGetVolumeStats`. It is short, because clients of the node's statistics wait for it.
+/// The timeout for `NodeGetVolumeStats`. It is short, because requests for the node's statistics wait for this call.
 const STATS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The client of a driver. Clones share a connection.
+/// The gRPC client for a CSI driver. Clones share a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Driver {
     /// The driver's name.
@@ -31,7 +31,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Connects to the driver of a plugin.
+    /// Connects to the driver that has registered as `plugin`.
     ///
     /// # Errors
     /// When the driver does not respond, or its name differs from the one in its registration.
@@ -62,7 +62,7 @@ impl Driver {
         !volume.ephemeral && self.has(Capability::StageUnstageVolume)
     }
 
-    /// Returns the directory in which the driver stages a volume. Empty if it does not.
+    /// Returns the directory in which the driver stages a volume. Empty if it does not stage the volume.
     pub(super) fn staging_path(&self, volume: &VolumeRecord) -> String {
         if self.stages(volume) { volume.staging_path().display().to_string() } else { String::new() }
     }

@@ -1,5 +1,5 @@
 //! Expands the file systems of volumes. The control plane expands the volume first, and then requests the node
-//! expansion through the claim's status. The node reports the new capacity there too.
+//! expansion through the claim's status. The node reports the new capacity in that status too.
 //!
 //! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
@@ -28,7 +28,7 @@ const RESIZE_CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", NODE_RESIZE_ERROR];
 /// The claim condition that holds the driver's error.
 const NODE_RESIZE_ERROR: &str = "NodeResizeError";
-/// The state of an expansion that the node does not retry. The control plane may start a new one.
+/// The state of a failed expansion that the node does not retry. The control plane may start a new expansion.
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 /// The annotation on a claim whose last expansion did not require a `NodeExpandVolume` call.
 const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-required";
@@ -76,8 +76,8 @@ impl CsiVolumes {
             || awaits_node_expansion(claim)
     }
 
-    /// Returns the file system's size on this node and the size in the claim's status. The local size starts out as the
-    /// reported one.
+    /// Returns the file system's size on this node and the size in the claim's status, in bytes. The local size starts
+    /// out as the reported one, and can only differ for a ReadWriteMany volume.
     fn local_and_reported_size(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
         let reported = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
         let mut volumes = self.volumes.lock();
@@ -138,7 +138,7 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Reports the outcome of an expansion that was done while mounting.
+    /// Reports the outcome of an expansion that was attempted while mounting the volume.
     ///
     /// # Errors
     /// When the pod has to wait for another attempt.
@@ -181,14 +181,15 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Reports the driver's final error in the claim's status.
+    /// Reports the driver's error in the claim's status, unless the call may still be running or another node has
+    /// completed the expansion.
     async fn report_failure(&self, expansion: &Expansion, error: &Error) {
         if expansion.is_reported || is_uncertain(error) {
             return;
         }
         let Some(status) = failure_status(&expansion.claim, error, self.clock.now()) else { return };
         if let Err(error) = self.patch_status(&expansion.claim, status).await {
-            // The next attempt reports it.
+            // The next expansion attempt reports the failure.
             tracing::debug!(%error, "cannot report a failed volume expansion");
         }
     }

@@ -1,4 +1,4 @@
-//! Removes the mounts that a driver makes after its call has timed out and the pod is gone.
+//! Removes late mounts: those that a driver makes after its call has timed out and the pod is gone.
 //!
 //! A driver should reject an unmount while it is still mounting the volume, but not all drivers do.
 
@@ -41,14 +41,15 @@ impl CsiVolumes {
         }
     }
 
-    /// Adds a removed pod back to its volume if a mount has appeared. Returns true if the volume has to be unmounted.
+    /// Adds a removed pod back to the volume's state if a mount has appeared, so that the normal unmount code finds it.
+    /// Returns true if the volume has to be unmounted.
     fn adopt_late_mount(&self, record: &VolumeRecord, uid: &str) -> bool {
         let is_mounted = |path: PathBuf| is_mount_point(&self.paths.on_machine(&path)).unwrap_or_default();
         let (is_published, is_staged) = (is_mounted(record.target_path(uid)), is_mounted(record.staging_path()));
         let mut volumes = self.volumes.lock();
         let is_leftover = match volumes.get(&record.id) {
-            // A tracked volume gets unstaged anyway. The pod may be mounted again, because a static pod that reappears
-            // keeps its UID.
+            // A tracked volume gets unstaged anyway, so only the pod's mount matters. That mount may be in use again,
+            // because a static pod that reappears keeps its UID.
             Some(volume) => volume.mounts.get(uid).map_or(is_published, |mount| mount.cancel.is_cancelled()),
             None => is_published || is_staged,
         };

@@ -38,17 +38,17 @@ pub(super) struct ReadyVolume {
     pub(super) refresh_at: Option<Timestamp>,
 }
 
-/// Everything that the driver calls need in addition to the request. It is all read before the volume is locked, so an
-/// unmount never has to wait for the API.
+/// Everything that the driver calls need in addition to the `VolumeRequest`. It is all read before the volume is
+/// locked, so an unmount never has to wait for the API.
 struct MountContext {
     driver: Driver,
     /// The spec of the CSIDriver object.
     spec: CSIDriverSpec,
     /// The UID of the VolumeAttachment. Empty if there is none.
-    attachment: String,
+    attachment_uid: String,
     /// The metadata that the driver returned when it attached the volume.
     publish_context: HashMap<String, String>,
-    /// The content of the Secret for staging. An error only matters if the volume is not staged yet.
+    /// The content of the Secret for staging. Failing to read it only matters if the volume is not staged yet.
     stage_secrets: StepResult<HashMap<String, String>>,
     parameters: Parameters,
     expansion: Option<Expansion>,
@@ -56,7 +56,7 @@ struct MountContext {
 
 impl CsiVolumes {
     /// Returns the path of a mounted volume. If it is not mounted yet, starts a task that mounts it and notifies the
-    /// pod.
+    /// pod's worker.
     ///
     /// # Errors
     /// Returns [`Error::VolumePending`] during the first attempt, and after that the error of the latest attempt.
@@ -166,7 +166,7 @@ impl CsiVolumes {
         let spec = self.driver_spec(&driver.name).await.map_err(publish_error)?;
         request.check_lifecycle_mode(spec.as_ref()).map_err(publish_error)?;
         let spec = spec.unwrap_or_default();
-        let (attachment, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
+        let (attachment_uid, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
             (String::new(), HashMap::new())
         } else {
             self.wait_for_attachment(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
@@ -174,7 +174,7 @@ impl CsiVolumes {
         let stage_secrets = self.secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
         let expansion = self.pending_expansion(request, &driver).await;
         Ok(MountContext {
-            attachment,
+            attachment_uid,
             publish_context,
             stage_secrets: stage_secrets.map_err(|e| request.step_error(Step::Stage, &e)),
             parameters: self.publish_parameters(request, &spec).await.map_err(publish_error)?,
@@ -217,13 +217,13 @@ impl CsiVolumes {
         Ok((attachment.metadata.uid.unwrap_or_default(), status.attachment_metadata.into_iter().flatten().collect()))
     }
 
-    /// Unstages a volume that was force-detached while it was staged. That mount belongs to a device that is gone, and
-    /// its cache is missing whatever other nodes have written since.
+    /// Unstages a volume that was force-detached while it was staged. The staging mount belongs to a device that is
+    /// gone, and its page cache is missing whatever other nodes have written since.
     async fn unstage_if_detached(&self, request: &VolumeRequest, context: &MountContext) -> Result<()> {
         let record = {
             let volumes = self.volumes.lock();
             let Some(volume) = volumes.get(&request.id) else { return Ok(()) };
-            let (old, new) = (&volume.record.attachment, &context.attachment);
+            let (old, new) = (&volume.record.attachment, &context.attachment_uid);
             let is_replaced = !old.is_empty() && !new.is_empty() && old != new;
             if !is_replaced || volume.staging == Staging::None || !context.driver.stages(&volume.record) {
                 return Ok(());
@@ -246,9 +246,9 @@ impl CsiVolumes {
         let stage_error = |e: Error| request.step_error(Step::Stage, &e);
         self.unstage_if_detached(request, context).await.map_err(stage_error)?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
-            volume.record.attachment.clone_from(&context.attachment);
+            volume.record.attachment.clone_from(&context.attachment_uid);
         }
-        // Sync the record first, so that a restarted agent finds everything that may be mounted.
+        // Sync the record to disk first, so that a restarted agent finds everything that may be mounted.
         self.save_record(&request.id, WriteMode::AppendAndSync).await.map_err(stage_error)?;
         let Some(record) = self.record(&request.id) else { return Ok(()) };
         let is_staged = self.volumes.lock().get(&request.id).is_some_and(|v| v.staging == Staging::Done);
@@ -287,7 +287,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Mounts the volume for the pod, or updates its content.
+    /// Mounts the volume for the pod. If it is already mounted, the driver updates its content.
     async fn publish(&self, request: &VolumeRequest, context: &MountContext) -> Result<()> {
         let (uid, driver) = (request.pod_uid(), &context.driver);
         let Some(record) = self.record(&request.id) else { return Ok(()) };
@@ -374,7 +374,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Returns the pod that uses a volume.
+    /// Returns the pod that made the request. None if it no longer uses the volume.
     pub(super) fn user(&self, request: &VolumeRequest) -> Option<VolumeUser> {
         self.volumes.lock().get(&request.id)?.mounts.get(request.pod_uid())?.user.clone()
     }

@@ -1,5 +1,5 @@
-//! Keeps the drivers in the node's CSINode object up to date, and their topology labels and node IDs in the Node
-//! object.
+//! Publishes the node's CSI drivers in the API: their entries in the CSINode object, and their topology labels and node
+//! IDs in the Node object.
 
 use crate::error::{Error, Result};
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, VolumeNodeResources};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 /// The Node annotation that maps each driver to its ID for the node, as JSON.
 const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
-/// The time limit for reading the node's labels.
+/// The timeout for reading the node's labels.
 const TOPOLOGY_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a failed write is first retried. It doubles after each failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
@@ -38,7 +38,7 @@ impl DriverInfo {
     /// When the driver has no ID for the node.
     pub(super) fn new(name: &str, info: pb::NodeGetInfoResponse) -> Result<Self> {
         if info.node_id.is_empty() {
-            return Err(Error::Pod(format!("the CSI driver {name} has no id for this node")));
+            return Err(Error::Pod(format!("the CSI driver {name} has no ID for this node")));
         }
         let topology: BTreeMap<String, String> =
             info.accessible_topology.map(|t| t.segments.into_iter().collect()).unwrap_or_default();
@@ -54,7 +54,7 @@ impl DriverInfo {
     }
 }
 
-/// Writes the drivers of a node to the API.
+/// Writes the information about a node's drivers to its CSINode and Node objects.
 pub(super) struct NodeInfo {
     node: String,
     writer: Writer,
@@ -69,14 +69,14 @@ impl NodeInfo {
         Self { node: node.into(), writer, changes: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Adds, changes or removes a driver.
+    /// Adds or changes a driver, or removes it if `info` is None. `run` writes the change to the API.
     pub(super) fn change(&self, name: &str, info: Option<DriverInfo>) {
         self.changes.lock().insert(name.to_owned(), info);
         self.changed.notify_one();
     }
 
-    /// Checks that a driver's topology does not conflict with the node's labels. Passes if no server responds, because
-    /// pods with mounted volumes still need their drivers in that case.
+    /// Checks that a driver's topology does not conflict with the node's labels. The check passes if no server
+    /// responds, because pods with mounted volumes still need their drivers in that case.
     pub(super) async fn check_topology(&self, info: &DriverInfo) -> Result<()> {
         if info.topology.is_empty() {
             return Ok(());
@@ -133,7 +133,7 @@ impl NodeInfo {
     async fn ensure_csi_node(&self, node: &Informer) {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.write(&BTreeMap::new(), node).await {
-            tracing::warn!(%error, "cannot create the CSINode of this node; retrying");
+            tracing::warn!(%error, "cannot create this node's CSINode; retrying");
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
@@ -229,7 +229,8 @@ fn csi_nodes() -> Resource {
     Resource::new("storage.k8s.io", "v1", "csinodes")
 }
 
-/// Returns the stored entries that don't have to be removed first, and the full list after the changes.
+/// Applies the changes to the stored entries. Returns two lists: the stored entries that can stay because they are
+/// unchanged or can be updated in place, and all entries after the changes.
 fn merge(
     stored: &[CSINodeDriver],
     changes: &BTreeMap<String, Option<DriverInfo>>,
@@ -326,7 +327,7 @@ mod tests {
         node_info.change("e", Some(info("e", "id-2", 0, "")));
         let (object, labels, annotations) = stored().await;
         assert_eq!(object["spec"]["drivers"], json!([{ "name": "e", "nodeID": "id-2" }]));
-        assert_eq!(labels["example.com/zone"], "z1", "labels stay");
+        assert_eq!(labels["example.com/zone"], "z1", "labels are kept");
         assert_eq!(annotations[NODE_ID_ANNOTATION], r#"{"e":"id-2"}"#);
     }
 }

@@ -1,4 +1,4 @@
-//! The call parameters that come from the API: Secrets, pod information and service account tokens.
+//! The parameters for driver calls that come from the API: Secrets, pod information and service account tokens.
 
 use super::CsiVolumes;
 use super::request::VolumeRequest;
@@ -37,8 +37,8 @@ impl CsiVolumes {
         Ok(parameters)
     }
 
-    /// Returns the content of a Secret, or an empty map if there is no reference. `field` is the name of the
-    /// reference's field, for error messages.
+    /// Returns the content of a Secret, or an empty map if there is no reference. `field` names the field that holds
+    /// the reference, for error messages.
     pub(super) async fn secret(
         &self,
         field: &str,

@@ -1,8 +1,8 @@
 //! Records of the volumes that drivers have mounted, and the paths at which drivers and tools expect them.
 //!
 //! A record is written before the driver is called, and removed after everything has been unmounted, so a restarted
-//! agent finds every mount. Records survive a power failure, because drivers have more than mounts to undo: sessions,
-//! locks, and the files of inline volumes.
+//! agent finds every mount. Records must survive a power failure: the mounts are gone afterwards, but drivers still
+//! have to clean up sessions, locks, and the files of inline volumes.
 
 use crate::config::{KUBELET_DIR, Paths};
 use crate::error::{Error, Result};
@@ -23,7 +23,7 @@ const DATA_FILE: &str = "vol_data.json";
 /// The size in bytes above which a record's file is rewritten instead of appended to.
 const MAX_FILE_SIZE: u64 = 64 * 1024;
 
-/// A volume of a driver.
+/// Identifies a CSI volume by its driver and handle.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct VolumeId {
     /// The driver's name.
@@ -37,7 +37,7 @@ impl VolumeId {
     pub(super) fn unique_name(&self) -> String {
         format!("kubernetes.io/csi/{}^{}", self.driver, self.handle)
     }
-    /// Returns the name of the VolumeAttachment to a node.
+    /// Returns the name of the VolumeAttachment that attaches the volume to `node`.
     pub(super) fn attachment_name(&self, node: &str) -> String {
         format!("csi-{}", sha256_hex(&[&self.handle, &self.driver, node]))
     }
@@ -50,7 +50,7 @@ pub(super) fn sha256_hex(parts: &[&str]) -> String {
     hex::encode(hash.finalize())
 }
 
-/// The mount of a volume for a pod.
+/// The record of one pod's mount of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PodRecord {
     /// The name of the PersistentVolume, or of the volume in the pod.
@@ -59,12 +59,12 @@ pub(super) struct PodRecord {
     pub(super) ready: bool,
 }
 
-/// A volume that may be mounted.
+/// The on-disk record of a volume that may be mounted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VolumeRecord {
     /// The volume.
     pub(super) id: VolumeId,
-    /// The name of the PersistentVolume with which it was first mounted.
+    /// The name of the PersistentVolume through which the volume was first mounted.
     pub(super) name: String,
     /// True for a raw block device.
     pub(super) block: bool,
@@ -114,7 +114,7 @@ impl VolumeRecord {
         pod_dir(pod_uid).join("volumeDevices/kubernetes.io~csi").join(name)
     }
 
-    /// Returns the directory that holds `vol_data.json` for a pod's mount.
+    /// Returns the directory that holds `vol_data.json` for a pod's mount. For a block volume, all pods share it.
     fn pod_data_dir(&self, pod_uid: &str) -> PathBuf {
         if self.block {
             return plugin_dir().join("volumeDevices").join(&self.name).join("data");
@@ -133,7 +133,8 @@ impl VolumeRecord {
         write_data_file(paths, dir.parent().unwrap_or(&dir), &data)
     }
 
-    /// Creates the parent directory of the volume's path for a pod. The driver creates the path itself.
+    /// Creates the parent directory of a pod's target path, and writes `vol_data.json`. The driver creates the target
+    /// path itself.
     pub(super) fn create_target_dir(&self, paths: &Paths, node: &str, pod_uid: &str) -> Result<()> {
         let target = self.target_path(pod_uid);
         create_dir(paths, target.parent().unwrap_or(&target))?;
@@ -160,8 +161,8 @@ impl VolumeRecord {
         }
     }
 
-    /// Removes the paths of a volume that the driver has unpublished for a pod. Only empty directories are removed, so
-    /// no file of the volume can be lost. May block.
+    /// Removes a pod's directories and links after the driver has unpublished the volume. Only empty directories are
+    /// removed, so no file in the volume can be lost. May block.
     pub(super) fn remove_target(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
         let (target, pod_dir) = (self.target_path(pod_uid), pod_dir(pod_uid));
         unmount_unused(&paths.on_machine(&target))?;
@@ -218,7 +219,8 @@ fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
 /// How a record is written.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WriteMode {
-    /// Replaces all versions. After a power failure, the file has either the new version or the old ones.
+    /// Replaces all earlier versions of the record. After a power failure, the file has either the new version or the
+    /// old ones.
     Replace,
     /// Appends a version, which may be lost in a power failure.
     Append,
@@ -226,15 +228,16 @@ pub(super) enum WriteMode {
     AppendAndSync,
 }
 
-/// The records of a node, with one file per volume. Each line is a version of the record, and the last complete line
-/// wins. Appending cannot damage earlier versions, so only the version written before a driver call has to be synced.
+/// Stores a node's volume records, with one file per volume. Each line is a version of the record, and the last
+/// complete line wins. Appending cannot damage earlier versions, so only the version written before a driver call has
+/// to be synced.
 #[derive(Debug, Clone)]
 pub(super) struct RecordStore {
     dir: PathBuf,
 }
 
 impl RecordStore {
-    /// Creates a store for a node's files.
+    /// Creates a store in the node's directory for CSI records.
     pub(super) fn new(paths: &Paths) -> Self {
         Self { dir: paths.csi_volumes() }
     }
@@ -246,7 +249,7 @@ impl RecordStore {
         let records = json_files.filter_map(|file| {
             let text = std::fs::read(&file).map_err(|e| e.to_string());
             if text.as_deref().is_ok_and(private_file::is_lost) {
-                // The contents were lost in a power failure, so nothing is mounted.
+                // The contents were lost in a power failure, which also removed all mounts.
                 std::fs::remove_file(&file).ok();
                 return None;
             }
@@ -259,7 +262,7 @@ impl RecordStore {
         records.collect()
     }
 
-    /// Writes a record. Blocks.
+    /// Writes a record, using blocking I/O.
     pub(super) fn write(&self, record: &VolumeRecord, mode: WriteMode) -> Result<()> {
         match mode {
             WriteMode::Replace => self.save(record),
@@ -303,7 +306,7 @@ impl RecordStore {
     }
 }
 
-/// Encodes a version of a record. It starts with a line break, because the previous line may be incomplete.
+/// Encodes a version of a record. The text starts with a line break, because the previous line may be incomplete.
 fn encode(record: &VolumeRecord) -> Result<String> {
     let text =
         serde_json::to_string(record).map_err(|source| Error::Decode { target: "record of a volume", source })?;

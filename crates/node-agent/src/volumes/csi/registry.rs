@@ -1,4 +1,4 @@
-//! The registration of drivers.
+//! Registers and deregisters CSI drivers.
 
 use super::CsiVolumes;
 use super::driver::Driver;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The shortest interval between `NodeGetInfo` calls. The API has the same minimum.
+/// The shortest interval between `NodeGetInfo` calls. The API enforces the same minimum for
+/// `nodeAllocatableUpdatePeriodSeconds`.
 const MIN_PERIOD_SECONDS: u64 = 10;
 
 /// A registered driver.
@@ -77,8 +78,8 @@ fn check_versions(plugin: &Plugin) -> Result<()> {
     Err(Error::Pod(format!("CSI driver {name} failed. None of the versions specified {versions:?} are supported")))
 }
 
-/// Refreshes a driver's volume limit at the `nodeAllocatableUpdatePeriodSeconds` of its CSIDriver object. Stays idle
-/// while that field is not set.
+/// Periodically refreshes a driver's volume limit, at the interval that its CSIDriver object sets in
+/// `nodeAllocatableUpdatePeriodSeconds`. Stays idle while that field is not set.
 async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: DriverInfo) {
     let cancel = volumes.cancel.clone();
     let refresh = async {
@@ -92,7 +93,7 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
                     current = info;
                 }
                 Ok(_) => {}
-                Err(error) => tracing::debug!(driver = driver.name, %error, "cannot refresh the limits of a driver"),
+                Err(error) => tracing::debug!(driver = driver.name, %error, "cannot refresh a driver's volume limit"),
             }
         }
     };

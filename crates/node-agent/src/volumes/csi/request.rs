@@ -1,4 +1,4 @@
-//! A pod's request for a volume, as its spec and the PersistentVolume describe it.
+//! A pod's request for a volume, built from the pod's spec and the PersistentVolume.
 
 use super::driver::Driver;
 use super::record::{VolumeId, sha256_hex};
@@ -24,7 +24,7 @@ use std::str::FromStr;
 pub(super) enum Step {
     /// The control plane attaches the volume to the node.
     Attach,
-    /// The driver mounts the volume for all pods of the node.
+    /// The driver mounts the volume once, for all pods on the node.
     Stage,
     /// The driver mounts the volume for one pod.
     Publish,
@@ -80,7 +80,7 @@ pub(super) struct VolumeRequest {
     pub(super) expand_secret: Option<SecretReference>,
     /// The pod's fsGroup.
     pub(super) fs_group: Option<FsGroup>,
-    /// The pod, with the fields that drivers and token requests need.
+    /// The pod, reduced to the fields that drivers and token requests need.
     pub(super) pod: Pod,
     fs_type: String,
     mount_options: Vec<String>,
@@ -116,7 +116,7 @@ impl VolumeRequest {
         })
     }
 
-    /// Returns the request for a PersistentVolume that a claim of the pod is bound to.
+    /// Returns the request for the PersistentVolume that is bound to one of the pod's claims.
     pub(super) fn persistent(
         context: &VolumeContext<'_>,
         volume: &Volume,
@@ -167,7 +167,7 @@ impl VolumeRequest {
         self.access_modes.iter().any(|mode| mode == "ReadWriteMany")
     }
 
-    /// Returns the error for a failed step, which names the driver.
+    /// Returns the error for a failed step. Its message names the driver.
     pub(super) fn step_error(&self, step: Step, cause: &Error) -> StepError {
         let step = match (step, self.block) {
             (Step::Attach, false) => "MountVolume.WaitForAttach",
@@ -224,8 +224,9 @@ impl VolumeRequest {
         }
     }
 
-    /// Returns the fsGroup that the agent applies to the volume's files, according to the driver's fsGroupPolicy. A
-    /// driver with the `VOLUME_MOUNT_GROUP` capability applies it itself.
+    /// Returns the fsGroup that the agent should apply to the volume's files, according to the driver's
+    /// `fsGroupPolicy`. The caller ignores it if the driver has the `VOLUME_MOUNT_GROUP` capability, because such a
+    /// driver applies the group itself.
     pub(super) fn group_to_apply(&self, policy: Option<&str>) -> Option<FsGroup> {
         let group = self.fs_group.filter(|_| !self.block && !self.read_only);
         let is_for_one_node = self.access_modes.iter().any(|m| m.starts_with("ReadWriteOnce"));
@@ -240,7 +241,7 @@ impl VolumeRequest {
 /// Checks that a driver's name is safe to use as a path component.
 fn check_driver_name(name: &str) -> Result<()> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
-        return Err(Error::Pod(format!("invalid name of a CSI driver: {name:?}")));
+        return Err(Error::Pod(format!("invalid CSI driver name: {name:?}")));
     }
     Ok(())
 }
@@ -272,7 +273,7 @@ fn pod_summary(pod: &Pod) -> Pod {
     }
 }
 
-/// Returns the `storage` quantity of a resource list in bytes.
+/// Returns the `storage` quantity in a resource list, in bytes.
 pub(super) fn storage_bytes(
     resources: Option<&BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>>,
 ) -> Option<i64> {

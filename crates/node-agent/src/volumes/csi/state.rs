@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// A pod that uses CSI volumes, with the handles to notify it and record its events.
+/// A pod that uses CSI volumes, with the handles to notify its worker and record its events.
 #[derive(Debug, Clone)]
 pub struct VolumeUser {
     /// Notified when an attempt to mount a volume has succeeded or failed.
@@ -26,13 +26,13 @@ pub struct VolumeUser {
 pub(super) enum MountStatus {
     /// No task is mounting the volume. After a restart of the agent, it may be partially mounted.
     Idle,
-    /// A task is mounting the volume. Contains the error of its last attempt.
+    /// A task is mounting the volume. Holds the error from its last attempt, if one has failed.
     Mounting(Option<StepError>),
     /// The pod's containers can use the volume.
     Ready,
 }
 
-/// A volume as one pod uses it.
+/// One pod's mount of a volume.
 pub(super) struct PodMount {
     pub(super) status: MountStatus,
     /// True if the driver may have published the volume for the pod.
@@ -52,7 +52,7 @@ pub(super) struct PodMount {
     pub(super) is_republishing: bool,
     /// True while the file system is being expanded.
     pub(super) is_expanding: bool,
-    /// The last reported problem of the volume.
+    /// The message of the abnormal volume condition that the driver last reported. None if the volume is healthy.
     pub(super) problem: Option<String>,
 }
 
@@ -78,7 +78,7 @@ impl PodMount {
         matches!(self.status, MountStatus::Ready)
     }
 
-    /// Notifies the pod of a changed state.
+    /// Notifies the pod's worker that the mount's status has changed.
     pub(super) fn notify_user(&self) {
         if let Some(user) = &self.user {
             user.notify.notify_one();
@@ -105,7 +105,7 @@ pub(super) struct VolumeState {
     pub(super) record_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) record: VolumeRecord,
     pub(super) staging: Staging,
-    /// The size in bytes that the file system has on this node. Only known for ReadWriteMany volumes.
+    /// The file system's size on this node, in bytes. Only tracked for ReadWriteMany volumes.
     pub(super) size: Option<i64>,
     /// True while a task is unstaging the volume.
     pub(super) is_unstaging: bool,
@@ -157,7 +157,8 @@ impl VolumeState {
         Self::with_record(record, Staging::Unknown, mounts)
     }
 
-    /// Adds back a removed pod for which the volume has to be unmounted again. `name` is the name in its [`PodRecord`].
+    /// Adds back a removed pod for which the volume has to be unmounted again. `name` is the volume name from the pod's
+    /// [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
         self.record.pods.insert(uid.to_owned(), PodRecord { name: name.to_owned(), ready: false });
         self.mounts.entry(uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, true)).cancel.cancel();
@@ -183,7 +184,7 @@ impl VolumeState {
         self.record.pods.entry(pod.to_owned()).or_insert_with(new_record);
         let mount = self.mounts.entry(pod.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, false));
         if mount.cancel.is_cancelled() {
-            // A static pod keeps its UID when it reappears.
+            // The pod was being removed, but is back: a static pod keeps its UID when it reappears.
             *mount = PodMount::new(MountStatus::Idle, true);
         }
         if mount.user.is_none() {

@@ -21,17 +21,17 @@ use tokio::time::Instant;
 /// How long the drivers' responses are cached, as in the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-/// The total, the available and the used amount.
+/// The total, available and used amounts, in that order.
 type Amounts = [i64; 3];
 
-/// The fields of a volume in the kubelet's summary, in the order of [`Amounts`].
+/// The names of a volume's fields in the kubelet's `/stats/summary`, in the order of [`Amounts`].
 const BYTES_FIELDS: [&str; 3] = ["capacityBytes", "availableBytes", "usedBytes"];
 const INODES_FIELDS: [&str; 3] = ["inodes", "inodesFree", "inodesUsed"];
 
-/// A metric's name, its description and its value for a volume.
+/// A metric's name, its description, and a function that returns its value for a volume.
 type Metric = (&'static str, &'static str, fn(&VolumeUsage) -> Option<i64>);
 
-/// The kubelet's metrics about the volumes of claims.
+/// The kubelet's metrics for volumes that are backed by a PersistentVolumeClaim.
 const METRICS: [Metric; 7] = [
     ("capacity_bytes", "Capacity in bytes of the volume", |v| Some(v.bytes?[0])),
     ("available_bytes", "Number of available bytes in the volume", |v| Some(v.bytes?[1])),
@@ -58,7 +58,7 @@ struct VolumeUsage {
     time: Timestamp,
     bytes: Option<Amounts>,
     inodes: Option<Amounts>,
-    /// None if the driver does not check the volume.
+    /// None if the driver does not check the volume's health.
     is_abnormal: Option<bool>,
 }
 
@@ -73,7 +73,7 @@ struct UsageQuery {
 }
 
 impl CsiVolumes {
-    /// Adds the volumes to the pods in the kubelet's `/stats/summary`.
+    /// Adds the usage of each pod's volumes to the kubelet's `/stats/summary`.
     pub async fn add_to_summary(&self, summary: &mut Value) {
         let volumes = self.usage().await;
         for pod in summary["pods"].as_array_mut().into_iter().flatten() {
@@ -85,7 +85,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Returns the kubelet's metrics about the volumes of claims as OpenMetrics text, without the closing `# EOF`.
+    /// Returns the `kubelet_volume_stats_*` metrics as OpenMetrics text, without the closing `# EOF`.
     pub async fn metrics(&self) -> String {
         metrics(&self.usage().await)
     }
@@ -181,7 +181,7 @@ impl VolumeUsage {
 }
 
 fn metrics(volumes: &[VolumeUsage]) -> String {
-    // Several pods may use a claim.
+    // Several pods may use the same claim, but it must appear only once in each metric.
     let claims: BTreeMap<(&str, &str), &VolumeUsage> =
         volumes.iter().filter_map(|v| Some(((v.namespace.as_str(), v.claim.as_deref()?), v))).collect();
     let mut text = String::new();

@@ -161,7 +161,8 @@ impl TestNode {
         self.writer.patch(path, MERGE_PATCH, &patch).await.unwrap();
     }
 
-    /// Creates a claim, and a volume of the same name and handle that is bound to it.
+    /// Creates a claim and a PersistentVolume that is bound to it. Both are called `name`, which is also the volume
+    /// handle. The PersistentVolume has the given capacity, while the claim always reports 1Gi.
     async fn create_claim(&self, name: &str, capacity: &str) {
         let status = json!({ "phase": "Bound", "capacity": { "storage": "1Gi" } });
         let claim = json!({ "metadata": { "name": name }, "spec": { "volumeName": name }, "status": status });
@@ -205,7 +206,7 @@ impl TestNode {
         self.set_up_until(pod, Result::is_ok).await.unwrap()
     }
 
-    /// Returns the first error about a pod's volume.
+    /// Tries to mount a pod's volume, and returns the first error.
     async fn mount_error(&self, pod: &Pod) -> String {
         let is_error = |result: &Result<PathBuf>| result.as_ref().is_err_and(|e| !e.is_pending());
         self.set_up_until(pod, is_error).await.unwrap_err().to_string()
@@ -223,7 +224,7 @@ impl TestNode {
         tokio::time::timeout(Duration::from_secs(30), reached).await.unwrap();
     }
 
-    /// Attaches a volume once the node reports it, as the control plane does.
+    /// Attaches a volume once the node reports it as in use, as the control plane does.
     async fn attach(&self, handle: &str) {
         let id = VolumeId { driver: DRIVER.into(), handle: handle.into() };
         let name = json!(id.unique_name());
@@ -254,7 +255,7 @@ fn resource(plural: &str) -> Resource {
     Resource::new(if is_core { "" } else { "storage.k8s.io" }, "v1", plural)
 }
 
-/// Returns a pod with a volume `data`.
+/// Returns a pod with one volume, called `data`.
 fn pod(uid: &str, source: Value) -> Pod {
     let mut volume = source;
     volume["name"] = "data".into();
@@ -400,7 +401,7 @@ async fn a_shutdown_waits_until_volumes_are_unmounted() {
     node.assert_nothing_left();
 }
 
-/// If it were not staged again, the pod would get the empty staging directory instead of the volume.
+/// If the volume were not staged again, the pod would get the empty staging directory instead.
 #[tokio::test]
 async fn a_volume_is_staged_again_after_it_could_not_be_unstaged() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;

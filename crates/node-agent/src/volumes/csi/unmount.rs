@@ -1,4 +1,5 @@
-//! Unmounts volumes: unpublish for each pod, and unstage after the last one. Nothing here waits for the API.
+//! Unmounts volumes. A volume is unpublished for each pod, and unstaged after its last pod. Nothing here waits for the
+//! API.
 
 use super::record::{VolumeId, WriteMode};
 use super::request::StepError;
@@ -25,8 +26,8 @@ impl CsiVolumes {
     pub async fn unmount_pod(self: &Arc<Self>, uid: &str) -> Result<()> {
         let volumes = self.cancel_mounts(uid);
         if !volumes.is_empty() {
-            // Remove the subpath mounts first. They keep the file systems in use, so the latest data would not be
-            // flushed before the detach.
+            // Remove the subpath mounts first. They keep the file systems in use, so the latest writes would otherwise
+            // not be flushed before the volume is detached.
             sub_path::remove_binds(&self.paths.sub_paths(uid))?;
         }
         let results = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;
@@ -34,7 +35,8 @@ impl CsiVolumes {
         results.into_iter().collect()
     }
 
-    /// Waits until the volumes that these pods currently use have been unmounted. Volumes of other pods stay mounted.
+    /// Waits until the volumes that these pods currently use have been unmounted. For a volume that other pods also
+    /// use, it only waits for the mounts of these pods.
     pub fn wait_until_unmounted(&self, pods: BTreeSet<String>) -> impl Future<Output = ()> {
         let used: Vec<VolumeId> = {
             let volumes = self.volumes.lock();
@@ -77,7 +79,8 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Unpublishes a volume for a pod, and removes the pod from its state. The caller must hold the volume's lock.
+    /// Unpublishes a volume for a pod, and removes the pod from the volume's state. The caller must hold the volume's
+    /// lock.
     async fn unpublish(self: &Arc<Self>, id: &VolumeId, uid: &str) -> Result<()> {
         let Some(record) = self.record(id) else { return Ok(()) };
         let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
@@ -96,9 +99,9 @@ impl CsiVolumes {
         if removed.is_some_and(|mount| mount.may_mount_late) {
             self.watch_for_late_mounts(record.clone(), uid.to_owned());
         }
-        // Don't return this error: nothing would retry, and the volume would stay staged. On a full disk the file
-        // cannot be rewritten, but it can still be removed later. If a restarted agent finds the pod in it, it just
-        // unmounts again.
+        // Don't return this error: nothing would retry, and the volume would stay staged. On a full disk the record's
+        // file cannot be rewritten, but it can still be removed later. If a restarted agent finds the pod in the
+        // record, it just unmounts the volume again.
         if let Err(error) = self.save_record(id, WriteMode::Replace).await {
             tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot record that a volume is unmounted");
         }
@@ -171,7 +174,8 @@ impl CsiVolumes {
         Ok(())
     }
 
-    /// Removes an unstaged volume, unless a pod has requested it in the meantime and will stage it again.
+    /// Removes an unstaged volume's state and record, unless a pod has requested it in the meantime and will stage it
+    /// again.
     fn remove_if_unused(&self, id: &VolumeId) -> Result<()> {
         let mut volumes = self.volumes.lock();
         match volumes.get_mut(id).filter(|volume| !volume.mounts.is_empty()) {

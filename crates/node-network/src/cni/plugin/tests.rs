@@ -57,7 +57,8 @@ fn attached_pods_reach_each_other() {
     assert_eq!((a.to_string(), b.to_string(), reached), ("10.42.7.2".into(), "10.42.7.3".into(), vec![true; 4]));
 }
 
-/// Runs ADD without leaving the calling thread's namespace, because a test process has many threads.
+/// Runs the main steps of ADD with the calling thread's network namespace as the node's, because each thread of a test
+/// process may be in a different one.
 fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<Ipv4Addr> {
     let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
     setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, args.netns.as_deref().unwrap(), address)?;
@@ -81,7 +82,7 @@ fn a_pods_bandwidth_is_limited_in_both_directions() {
     }
 }
 
-/// Results have a `version` per address only before CNI 1.0.0.
+/// Each address in a result has a `version` field only before CNI 1.0.0.
 #[test]
 fn results_have_the_format_of_the_requested_version() {
     let dir = tempfile::tempdir().unwrap();
@@ -100,7 +101,7 @@ fn results_have_the_format_of_the_requested_version() {
     assert_eq!((version(""), version(r#"{"cniVersion": "9"}"#)), ("1.1.0", "1.1.0"));
 }
 
-/// GC and STATUS have no container.
+/// Also covers STATUS. Unlike ADD, these two commands need no container in the environment.
 #[test]
 fn gc_removes_unused_attachments() {
     let test_network = TestNetwork::new("gc", &["node"]);

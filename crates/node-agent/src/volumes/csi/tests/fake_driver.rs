@@ -29,10 +29,10 @@ fn empty_response<T: Default>() -> RpcResult<T> {
     Ok(Response::new(T::default()))
 }
 
-/// The calls so far, and the driver's settings.
+/// The calls that the driver has received, and its settings.
 #[derive(Default)]
 pub(super) struct DriverState {
-    /// The method and the volume of each call.
+    /// Each call as `<method> <volume handle>`, for example `stage v`.
     pub(super) calls: Vec<String>,
     /// The methods that fail on their next call, with the error code.
     pub(super) errors: Vec<(&'static str, Code)>,
@@ -54,7 +54,7 @@ impl FakeDriver {
         Self { paths, state: watch::Sender::default() }
     }
 
-    /// Serves the driver until the task is dropped.
+    /// Serves the driver's gRPC API until the returned handle is dropped.
     pub(super) fn serve(&self, socket: &Path) -> AbortOnDropHandle<()> {
         let listener = UnixListener::bind(socket).unwrap();
         let (identity, node) = (IdentityServer::new(self.clone()), NodeServer::new(self.clone()));
@@ -64,7 +64,7 @@ impl FakeDriver {
         }))
     }
 
-    /// Waits for a number of calls, and returns all of them.
+    /// Waits until the driver has received at least `count` calls, and returns all calls so far.
     pub(super) async fn wait_for_calls(&self, count: usize) -> Vec<String> {
         let mut state = self.state.subscribe();
         let reached = state.wait_for(|state| state.calls.len() >= count);

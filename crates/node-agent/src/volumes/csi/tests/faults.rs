@@ -1,4 +1,4 @@
-//! Tests volumes after a reboot, a late mount or a forced detach.
+//! Tests volumes after a reboot, after a forced detach, and when a driver completes a mount after the pod is gone.
 
 use super::*;
 
@@ -30,7 +30,7 @@ async fn a_late_mount_for_a_removed_pod_is_unmounted() {
     tokio::time::timeout(Duration::from_secs(30), unmounted).await.unwrap();
     assert_eq!(node.driver.wait_for_calls(6).await[4..], ["unpublish v", "unstage v"]);
 
-    // The driver finishes the call that has timed out.
+    // Simulate the driver finishing the publish call that timed out.
     let files = node.dir.path().join("files");
     for dir in [&files, &path] {
         std::fs::create_dir_all(dir).unwrap();
