@@ -93,7 +93,7 @@ fn results_have_the_format_of_the_requested_version() {
         ("1.1.0", json!([null, null])),
     ] {
         let conf = NetConf { cni_version: version.into(), ..conf(dir.path()) };
-        let result = result(&conf, &cmd_args("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
+        let result = add_result(&conf, &cmd_args("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
         assert_eq!(result["cniVersion"], version);
         assert_eq!(json!([result["ips"][0]["version"], result["ips"][1]["version"]]), families, "{version}");
         assert_eq!(super::version(&serde_json::to_string(&conf).unwrap()), version);

@@ -8,7 +8,7 @@ async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_s
     node.register().await;
     node.create_claim("v", "1Gi").await;
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "accessModes": ["ReadWriteMany"] } })).await;
-    let pod = with_claim("u1", "v");
+    let pod = pod_with_claim("u1", "v");
     node.mount(&pod).await;
     let larger = json!({ "capacity": { "storage": "2Gi" } });
     node.patch("persistentvolumes", "", "v", json!({ "spec": larger })).await;
@@ -26,7 +26,7 @@ async fn an_expansion_error_is_reported_in_the_claim_status() {
         node.register().await;
         node.create_claim("v", "2Gi").await;
         node.driver.state.send_modify(|state| state.errors.push(("expand", code)));
-        node.mount(&with_claim("u1", "v")).await;
+        node.mount(&pod_with_claim("u1", "v")).await;
         let status = node.api.tree(&resource("persistentvolumeclaims"), "ns", "v").unwrap()["status"].clone();
         assert_eq!(status["conditions"][0]["type"], "NodeResizeError");
         let message = format!("failed to expand pvc with rpc error: code = {code:?} desc = injected");

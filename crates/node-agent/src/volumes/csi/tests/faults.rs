@@ -7,7 +7,7 @@ async fn the_driver_releases_a_volume_after_a_reboot() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let path = node.mount(&with_claim("u1", "v")).await;
+    let path = node.mount(&pod_with_claim("u1", "v")).await;
     unmount_below(&[path.as_path()]).unwrap();
     node.restart();
     node.register().await;
@@ -24,7 +24,7 @@ async fn a_late_mount_for_a_removed_pod_is_unmounted() {
     node.register().await;
     node.create_claim("v", "1Gi").await;
     node.driver.state.send_modify(|state| state.errors.push(("publish", Code::DeadlineExceeded)));
-    let path = node.mount(&with_claim("u1", "v")).await;
+    let path = node.mount(&pod_with_claim("u1", "v")).await;
     let unmounted = node.csi.wait_until_unmounted(["u1".to_owned()].into());
     node.csi.unmount_pod("u1").await.unwrap();
     tokio::time::timeout(Duration::from_secs(30), unmounted).await.unwrap();
@@ -45,7 +45,7 @@ async fn a_force_detached_volume_is_staged_again() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let (old, new) = (with_claim("u1", "v"), with_claim("u2", "v"));
+    let (old, new) = (pod_with_claim("u1", "v"), pod_with_claim("u2", "v"));
     tokio::join!(node.mount(&old), node.attach("v"));
     let name = VolumeId { driver: DRIVER.into(), handle: "v".into() }.attachment_name("n1");
     let attachments = resource("volumeattachments");
