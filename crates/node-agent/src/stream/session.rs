@@ -41,7 +41,7 @@ pub(super) async fn run_reverse_stream(
                 };
                 let pending = PendingChannel { id: channel, channel: registered, out: out.clone() };
                 let services = services.clone();
-                tasks.spawn(async move { services.serve(open.what, pending).await });
+                tasks.spawn(async move { services.serve(open.stream_target, pending).await });
             }
             Some(frame) => {
                 if let Some(body) = to_body(frame) {

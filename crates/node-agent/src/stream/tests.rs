@@ -120,7 +120,7 @@ async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
     }
 }
 
-fn logs_target(tail: i64, follow: bool) -> What {
+fn logs_target(tail: i64, follow: bool) -> StreamTarget {
     StreamTarget::Logs(pb::Logs {
         pod: "p".into(),
         container: "c".into(),
