@@ -319,10 +319,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
     on_a_node("ends", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let containers_running = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
-        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": containers_running("exit 0") })));
-        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": containers_running("exit 7") })));
-        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": containers_running("exit 1") })));
+        let run = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
+        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": run("exit 0") })));
+        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": run("exit 7") })));
+        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": run("exit 1") })));
         api.put("pods", pod("nocm", json!({ "containers": [{ "name": "main", "image": BUSYBOX, "envFrom": [{ "configMapRef": { "name": "gone" } }] }] })));
         api.put(
             "pods",
@@ -331,8 +331,8 @@ fn exits_restarts_and_invalid_pods_are_reported() {
                 json!({ "containers": [{ "name": "main", "image": "test.local/none:1", "imagePullPolicy": "Never" }] }),
             ),
         );
-        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": containers_running("exit 0") })));
-        let mut greedy = containers_running("exit 0");
+        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": run("exit 0") })));
+        let mut greedy = run("exit 0");
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));
         let state = |p: &Value| p["status"]["containerStatuses"][0]["state"].clone();
@@ -450,14 +450,9 @@ fn probes_hooks_and_security_contexts_work() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let failing = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
-        let ignore_sigterm = "trap '' TERM; while true; do /bin/busybox sleep 0.1; done";
-        api.put(
-            "pods",
-            pod(
-                "live",
-                json!({ "terminationGracePeriodSeconds": 600, "containers": [container("main", ignore_sigterm, failing)] }),
-            ),
-        );
+        // The container ignores SIGTERM.
+        let main = container("main", "trap '' TERM; while true; do /bin/busybox sleep 0.1; done", failing);
+        api.put("pods", pod("live", json!({ "terminationGracePeriodSeconds": 600, "containers": [main] })));
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });
         api.put(
             "pods",

@@ -171,7 +171,7 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
         read_until(&mut channel, 0, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(!task.is_finished(), "the container is still running");
-        end(&container);
+        exit(&container);
         assert_eq!(channel.receiver.recv().await, Ok(None));
         task.await.expect("task");
     }

@@ -183,8 +183,8 @@ fn a_failed_pull_stays_in_the_status_during_retries() {
             let mut reasons: Vec<String> = api.history("pods", "default", name).iter().map(reason).collect();
             reasons.retain(|r| !r.is_empty());
             reasons.dedup();
-            assert_eq!(reasons[..2], [default.to_owned(), "ErrImagePull".to_owned()], "{name}: {reasons:?}");
-            assert!(!reasons[1..].iter().any(|r| r == default), "{name}: {reasons:?}");
+            assert_eq!(reasons[..2], [initial_reason.to_owned(), "ErrImagePull".to_owned()], "{name}: {reasons:?}");
+            assert!(!reasons[1..].iter().any(|r| r == initial_reason), "{name}: {reasons:?}");
         }
         delete_pods(&api, &["p", "init"]).await;
         node.stop().await;

@@ -358,7 +358,7 @@ pub(super) mod tests {
     }
 
     fn record(block: bool) -> VolumeRecord {
-        let pod_uid = PodRecord { name: "pvc-1".into(), ready: false };
+        let pod = PodRecord { name: "pvc-1".into(), ready: false };
         VolumeRecord {
             id: VolumeId { driver: "d.example.com".into(), handle: "h/1".into() },
             name: "pvc-1".into(),
@@ -366,7 +366,7 @@ pub(super) mod tests {
             ephemeral: false,
             attachable: true,
             attachment: String::new(),
-            pods: [("u1".to_owned(), pod_uid)].into(),
+            pods: [("u1".to_owned(), pod)].into(),
         }
     }
 

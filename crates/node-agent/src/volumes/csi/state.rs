@@ -43,8 +43,9 @@ pub(super) struct PodMount {
     pub(super) cancel: CancellationToken,
     /// The pod. None if it has not requested the volume since the agent started.
     pub(super) user: Option<VolumeUser>,
-    /// The volume's name in the pod. `claim` is the name of its PersistentVolumeClaim, if any.
+    /// The volume's name in the pod.
     pub(super) pod_volume: String,
+    /// The name of the PersistentVolumeClaim. None for an inline volume.
     pub(super) claim: Option<String>,
     /// When to publish the volume again to update its content. None if the driver does not require that.
     pub(super) republish_at: Option<Timestamp>,
