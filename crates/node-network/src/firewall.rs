@@ -103,7 +103,7 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
         for deletion in own_rule_deletions(&String::from_utf8_lossy(&listing.stdout)) {
             let output = run_iptables(program.as_ref(), &deletion).await?;
             if !output.status.success() {
-                return Err(failure(&output));
+                return Err(error_from_output(&output));
             }
         }
     }
@@ -143,15 +143,15 @@ fn iptables_in_use(tables: &[(String, String)]) -> Vec<(IpFamily, &'static str)>
 async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
     let listing = Command::new("nft").args(["-j", "list"]).args(arguments).kill_on_drop(true).output().await?;
     if !listing.status.success() {
-        return Err(failure(&listing));
+        return Err(error_from_output(&listing));
     }
     Ok(serde_json::from_slice(&listing.stdout)?)
 }
 
-/// Returns the iptables programs that have rules for a family: `iptables` if `in_nftables` is set, and
+/// Returns the iptables programs that have rules for a family: `iptables` if `has_nftables_rules` is set, and
 /// `iptables-legacy` if there are legacy rules, which nft does not show. A program without rules is left out, because
 /// running it may create empty chains.
-fn iptables_programs(family: IpFamily, in_nftables: bool) -> Vec<&'static str> {
+fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static str> {
     let (program, legacy_program, legacy_tables) = match family {
         IpFamily::V4 => ("iptables", "iptables-legacy", "/proc/thread-self/net/ip_tables_names"),
         IpFamily::V6 => ("ip6tables", "ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names"),
@@ -161,7 +161,7 @@ fn iptables_programs(family: IpFamily, in_nftables: bool) -> Vec<&'static str> {
     // On systems with only the legacy variant, its program is called `iptables`.
     let has_both = std::env::split_paths(&path).any(|directory| directory.join(legacy_program).exists());
     let legacy = has_legacy.then_some(if has_both { legacy_program } else { program });
-    let mut programs: Vec<_> = in_nftables.then_some(program).into_iter().chain(legacy).collect();
+    let mut programs: Vec<_> = has_nftables_rules.then_some(program).into_iter().chain(legacy).collect();
     programs.dedup();
     programs
 }
@@ -204,7 +204,7 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
         }
         let output = run_iptables(program, &rule("-I")).await?;
         if !output.status.success() {
-            return Err(failure(&output));
+            return Err(error_from_output(&output));
         }
         changed = true;
     }
@@ -212,7 +212,7 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
 }
 
 /// Returns the first line of a failed program's error output.
-fn failure(output: &Output) -> io::Error {
+fn error_from_output(output: &Output) -> io::Error {
     let stderr = String::from_utf8_lossy(&output.stderr);
     io::Error::other(stderr.lines().next().map_or_else(|| output.status.to_string(), str::to_owned))
 }

@@ -353,8 +353,8 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
     };
     let table = open_table().await;
     let mut proxy = Proxy::new(&config.node, network, table);
-    let mut checks = HealthChecks::new(config.proxy_health.clone());
-    let mut unreachable = config.api.unreachable_servers();
+    let mut health_checks = HealthChecks::new(config.proxy_health.clone());
+    let mut unreachable_servers = config.api.unreachable_servers();
     for (informer, _) in &sources {
         informer.wait_for_sync().await;
     }
@@ -365,14 +365,14 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
                 apply_delta(&d, |event, object| update(proxy.model(), event, object));
             }
         }
-        let servers = unreachable.borrow_and_update().clone();
+        let servers = unreachable_servers.borrow_and_update().clone();
         proxy.model().set_unreachable_servers(servers);
         proxy.set_own_pod_cidrs(own_node.borrow_and_update().map(|node| node.pods));
         config.proxy_health.begin_update();
         match proxy.sync().await {
             Ok(changed) => {
                 config.proxy_health.finish_update();
-                changed.iter().for_each(|key| checks.set(key, proxy.model().health_check(key)));
+                changed.iter().for_each(|key| health_checks.set(key, proxy.model().health_check(key)));
             }
             Err(e) => {
                 tracing::error!("cannot sync the Service rules: {e}; retrying");
@@ -389,7 +389,7 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
             () = proxy.wait_for_external_change() => proxy.invalidate(),
             Ok(()) = own_node.changed() => {}
             // The connection keeps the sender alive, so an error needs no handling.
-            Ok(()) = unreachable.changed() => {}
+            Ok(()) = unreachable_servers.changed() => {}
         }
     }
 }
@@ -431,7 +431,7 @@ mod tests {
     use kybern_client::store::Item;
 
     #[test]
-    fn a_pod_network_is_stored() {
+    fn saved_pod_cidrs_can_be_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cni/own");
         assert_eq!(load_pod_cidr(&file), None);

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_network_of_a_node_is_removed_and_nothing_else() {
+    fn teardown_removes_only_kyberns_links_addresses_and_tables() {
         let network = TestNetwork::new("gone", &["node"]);
         for line in [
             "link add kybern0 type bridge",

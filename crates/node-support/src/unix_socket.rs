@@ -7,7 +7,7 @@ use std::path::Path;
 use tokio::net::{UnixListener, UnixStream};
 
 /// The longest path of a socket that the kernel accepts, in bytes.
-const PATH_MAX: usize = 107;
+const MAX_SOCKET_PATH_LEN: usize = 107;
 
 /// Listens on a socket, replacing any socket file that an earlier process left behind. Creates the directory if
 /// necessary.
@@ -32,7 +32,7 @@ pub async fn connect(socket: &Path) -> io::Result<UnixStream> {
     let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
         return Err(ErrorKind::InvalidInput.into());
     };
-    if socket.as_os_str().len() <= PATH_MAX {
+    if socket.as_os_str().len() <= MAX_SOCKET_PATH_LEN {
         return UnixStream::connect(socket).await;
     }
     // Shorten the path by going through a file descriptor of the directory.

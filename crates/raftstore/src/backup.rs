@@ -183,7 +183,7 @@ mod tests {
     use crate::replay_window::Retention;
     use crate::store::Store;
 
-    fn key(value: &str, revision_offset: Option<u32>) -> KeyValue {
+    fn key_value(value: &str, revision_offset: Option<u32>) -> KeyValue {
         KeyValue {
             key: "k".into(),
             value: Bytes::copy_from_slice(value.as_bytes()),
@@ -198,13 +198,13 @@ mod tests {
 
     #[test]
     fn snapshot_revisions_are_raised_in_values_too() {
-        let kv = raise_revisions(key("{\"v\":\"42\"}", Some(6)), 1_000).unwrap();
+        let kv = raise_revisions(key_value("{\"v\":\"42\"}", Some(6)), 1_000).unwrap();
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (1_007, 1_042, 3));
         assert_eq!(kv.value, "{\"v\":\"1042\"}");
-        assert_eq!(raise_revisions(key("42", None), 1_000).unwrap().value, "42", "other values are unchanged");
+        assert_eq!(raise_revisions(key_value("42", None), 1_000).unwrap().value, "42", "other values are unchanged");
         for (value, offset, bump) in [("43", Some(0), 1), ("42", Some(3), 1), ("42", None, Revision::MAX)] {
             assert!(
-                matches!(raise_revisions(key(value, offset), bump), Err(Error::Damaged)),
+                matches!(raise_revisions(key_value(value, offset), bump), Err(Error::Damaged)),
                 "{value} {offset:?} {bump}"
             );
         }

@@ -95,7 +95,7 @@ async fn read_index(context: &MemberContext, stream: &mut LeaderStream) -> Resul
     loop {
         let result = match context.leader(deadline).await? {
             Route::Local(_) => confirmed_read_index(context).await,
-            Route::Remote(leader) => leader_read_index(context, &leader, stream).await,
+            Route::Remote(leader) => remote_read_index(context, &leader, stream).await,
         };
         match result {
             Ok(index) => return Ok(index),
@@ -114,7 +114,7 @@ pub(crate) async fn confirmed_read_index(context: &MemberContext) -> Result<u64,
     result.map(|linearizer| linearizer.read_log_id().index()).map_err(|error| error.to_string())
 }
 
-async fn leader_read_index(context: &MemberContext, leader: &Leader, stream: &mut LeaderStream) -> Result<u64, String> {
+async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mut LeaderStream) -> Result<u64, String> {
     if stream.leader_id != leader.id {
         *stream = LeaderStream { leader_id: leader.id, ..LeaderStream::default() };
     }

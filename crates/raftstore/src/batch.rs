@@ -86,42 +86,42 @@ struct WireProposal<'a> {
 }
 
 /// Bytes that are written as one value and read without a copy.
-struct Raw<'a>(&'a [u8]);
+struct RawBytes<'a>(&'a [u8]);
 
-impl Serialize for Raw<'_> {
+impl Serialize for RawBytes<'_> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Raw<'a> {
+impl<'de: 'a, 'a> Deserialize<'de> for RawBytes<'a> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        <&'a [u8]>::deserialize(deserializer).map(Raw)
+        <&'a [u8]>::deserialize(deserializer).map(RawBytes)
     }
 }
 
 #[derive(Serialize, Deserialize)]
 enum WireGuard<'a> {
-    Absent(#[serde(borrow)] Raw<'a>),
-    Revision(Raw<'a>, Revision),
-    Present(Raw<'a>),
-    Below(Raw<'a>, i64, i64),
+    Absent(#[serde(borrow)] RawBytes<'a>),
+    Revision(RawBytes<'a>, Revision),
+    Present(RawBytes<'a>),
+    Below(RawBytes<'a>, i64, i64),
 }
 
 #[derive(Serialize, Deserialize)]
 enum WireOp<'a> {
     Put {
         #[serde(borrow)]
-        key: Raw<'a>,
-        value: Raw<'a>,
+        key: RawBytes<'a>,
+        value: RawBytes<'a>,
         /// The revision offset.
         revision_offset: Option<u32>,
         lease: i64,
         ttl: Option<u64>,
     },
-    Delete(Raw<'a>),
+    Delete(RawBytes<'a>),
     Add {
-        key: Raw<'a>,
+        key: RawBytes<'a>,
         delta: i64,
         max: i64,
     },
@@ -130,10 +130,10 @@ enum WireOp<'a> {
 impl<'a> From<&'a Guard> for WireGuard<'a> {
     fn from(guard: &'a Guard) -> Self {
         match guard {
-            Guard::Absent(key) => Self::Absent(Raw(key)),
-            Guard::Revision(key, revision) => Self::Revision(Raw(key), *revision),
-            Guard::Present(key) => Self::Present(Raw(key)),
-            Guard::Below(key, delta, max) => Self::Below(Raw(key), *delta, *max),
+            Guard::Absent(key) => Self::Absent(RawBytes(key)),
+            Guard::Revision(key, revision) => Self::Revision(RawBytes(key), *revision),
+            Guard::Present(key) => Self::Present(RawBytes(key)),
+            Guard::Below(key, delta, max) => Self::Below(RawBytes(key), *delta, *max),
         }
     }
 }
@@ -153,14 +153,14 @@ impl<'a> From<&'a Op> for WireOp<'a> {
     fn from(op: &'a Op) -> Self {
         match op {
             Op::Put { key, value, revision_offset, lease, ttl } => Self::Put {
-                key: Raw(key),
-                value: Raw(value),
+                key: RawBytes(key),
+                value: RawBytes(value),
                 revision_offset: *revision_offset,
                 lease: *lease,
                 ttl: *ttl,
             },
-            Op::Delete(key) => Self::Delete(Raw(key)),
-            Op::Add { key, delta, max } => Self::Add { key: Raw(key), delta: *delta, max: *max },
+            Op::Delete(key) => Self::Delete(RawBytes(key)),
+            Op::Add { key, delta, max } => Self::Add { key: RawBytes(key), delta: *delta, max: *max },
         }
     }
 }

@@ -106,7 +106,7 @@ pub(crate) struct CorruptRow(pub(crate) &'static str);
 
 /// Total size of all memtables before they are flushed to SST files. Under load, flushes and compactions cost as much
 /// as all the store's other work; a larger buffer reduces that cost. An idle store uses almost none of the buffer.
-const WRITE_BUFFERS: usize = 16 << 20;
+const WRITE_BUFFER_BYTES: usize = 16 << 20;
 
 /// Opens or creates the database with a small memory profile.
 ///
@@ -117,7 +117,7 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     let mut db = Options::default();
     db.create_if_missing(true);
     db.create_missing_column_families(true);
-    let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFERS, false);
+    let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFER_BYTES, false);
     db.set_write_buffer_manager(&buffers);
     // Families that skip the write-ahead log are only consistent if they are flushed together.
     db.set_atomic_flush(true);
@@ -126,7 +126,7 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     db.set_max_background_jobs(2);
     db.set_max_open_files(64);
     db.set_max_file_opening_threads(1);
-    db.set_max_total_wal_size(3 * WRITE_BUFFERS as u64);
+    db.set_max_total_wal_size(3 * WRITE_BUFFER_BYTES as u64);
     db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     db.set_recycle_log_file_num(0);
     // The manifest grows with every flush and compaction. Above this size it is rewritten.
@@ -161,8 +161,8 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
-    // This is more than an equal share, because all families are flushed when their total size reaches `WRITE_BUFFERS`.
-    options.set_write_buffer_size(WRITE_BUFFERS / 2);
+    // This is more than an equal share, because all families are flushed when their total size reaches `WRITE_BUFFER_BYTES`.
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES / 2);
     options.set_max_write_buffer_number(2);
     options.set_arena_block_size(64 << 10);
     options.set_target_file_size_base(8 << 20);

@@ -265,7 +265,7 @@ impl Overlay {
                 event = self.monitor.next() => event,
             };
             let may_have_lost_routes = match &event {
-                RouteEvent::Change(change) => self.may_remove_routes(change),
+                RouteEvent::Change(change) => self.may_have_removed_routes(change),
                 RouteEvent::Overrun => true,
             };
             for (name, peer) in self.peers.iter().filter(|_| may_have_lost_routes) {
@@ -276,7 +276,7 @@ impl Overlay {
 
     /// Returns true if routes may have been lost. The kernel sends no event for a route that is removed with its link
     /// or with the link's last address.
-    fn may_remove_routes(&self, change: &RouteNetlinkMessage) -> bool {
+    fn may_have_removed_routes(&self, change: &RouteNetlinkMessage) -> bool {
         match change {
             RouteNetlinkMessage::NewLink(link) => {
                 link.header.index == self.device.index && link.header.change_mask.contains(LinkFlags::Up)

@@ -80,9 +80,8 @@ fn ttl(question: &Question, reply: &DnsReply) -> Duration {
     }
     let shortest = reply.answers.iter().map(|r| r.ttl).min();
     let is_positive = reply.answers.iter().any(|r| r.record_type() == question.query.query_type);
-    let negative_answer_ttl =
-        || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest.map_or(t, |s| s.min(t)));
-    let seconds = if is_positive { shortest } else { negative_answer_ttl() };
+    let ttl_if_negative = || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest.map_or(t, |s| s.min(t)));
+    let seconds = if is_positive { shortest } else { ttl_if_negative() };
     Duration::from_secs(seconds.unwrap_or(0).into())
 }
 
@@ -110,12 +109,12 @@ mod tests {
         (Upstream::default(), Question { query, dnssec_ok: None, checking_disabled: false })
     }
 
-    fn address(ttl: u32) -> Record {
+    fn a_record(ttl: u32) -> Record {
         Record::from_rdata(name("a.example."), ttl, RData::A(A([192, 0, 2, 1].into())))
     }
 
     fn reply_with_ttl(ttl: u32) -> DnsReply {
-        DnsReply { answers: vec![address(ttl)], ..DnsReply::default() }
+        DnsReply { answers: vec![a_record(ttl)], ..DnsReply::default() }
     }
 
     #[test]
@@ -127,7 +126,7 @@ mod tests {
         let alias = Record::from_rdata(name("w.example."), 7, RData::CNAME(CNAME(name("a.example."))));
         let negative_reply = |code, authorities| DnsReply { code, authorities, ..DnsReply::default() };
         for (case, reply, seconds) in [
-            ("the shortest record", DnsReply { answers: vec![alias.clone(), address(60)], ..DnsReply::default() }, 7),
+            ("the shortest record", DnsReply { answers: vec![alias.clone(), a_record(60)], ..DnsReply::default() }, 7),
             ("not cacheable", reply_with_ttl(0), 0),
             ("no such name", negative_reply(ResponseCode::NXDomain, soa(60, 20)), 20),
             ("nothing of this type", negative_reply(ResponseCode::NoError, soa(15, 20)), 15),
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_size_is_bounded_and_the_newest_answers_stay() {
+    async fn cache_size_is_bounded_and_the_newest_answers_are_kept() {
         let cache = Cache::default();
         for i in 0..3 * GENERATION_SIZE {
             cache.put(cache_key(&format!("h{i}.example.")), &reply_with_ttl(60));

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 pub struct CustomConfig {
     /// Servers by zone. The empty zone stands for all other names.
     stub_domains: BTreeMap<String, Upstream>,
-    hosts: BTreeMap<String, BTreeSet<IpAddr>>,
+    addresses_by_name: BTreeMap<String, BTreeSet<IpAddr>>,
     names: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
@@ -31,7 +31,7 @@ const IGNORED_PLUGINS: [&str; 12] = [
     "bufsize",
     "lameduck",
 ];
-/// Options of the `hosts` plugin, which are ignored. Names that are not listed always fall through.
+/// Options of the `addresses_by_name` plugin, which are ignored. Names that are not listed always fall through.
 const HOSTS_OPTIONS: [&str; 4] = ["fallthrough", "ttl", "reload", "no_reverse"];
 
 /// A line of a Corefile, with the nested lines between its braces.
@@ -59,7 +59,7 @@ impl CustomConfig {
 
     /// Returns the addresses of a name, which is in lower case and has no final dot.
     pub fn addresses(&self, name: &str) -> Option<&BTreeSet<IpAddr>> {
-        self.hosts.get(name)
+        self.addresses_by_name.get(name)
     }
 
     /// Returns the names of an address.
@@ -84,7 +84,7 @@ impl CustomConfig {
 
     fn apply_server_block(&mut self, block: &Directive<'_>) -> Vec<String> {
         let zones: Vec<String> = block.args.iter().map(|word| normalize_zone(word)).collect();
-        match zones.iter().find(|z| !is_name(z)) {
+        match zones.iter().find(|z| !is_valid_name(z)) {
             Some(invalid) => vec![format!("{invalid} is not a valid zone")],
             None => self.apply_directives(&zones, &block.block),
         }
@@ -127,11 +127,11 @@ impl CustomConfig {
         }
         let address: IpAddr = first.parse().map_err(|_| format!("{first} is not an IP address"))?;
         for name in names.iter().map(|n| normalize_zone(n)) {
-            if name.is_empty() || !is_name(&name) {
+            if name.is_empty() || !is_valid_name(&name) {
                 return Err(format!("{name} is not a host name"));
             }
             self.names.entry(address).or_default().insert(name.clone());
-            self.hosts.entry(name).or_default().insert(address);
+            self.addresses_by_name.entry(name).or_default().insert(address);
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ fn normalize_zone(word: &str) -> String {
     name.trim_end_matches('.').to_lowercase()
 }
 
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let is_label =
         |l: &str| (1..=63).contains(&l.len()) && l.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     text.is_empty() || (text.len() <= 253 && text.split('.').all(is_label))
@@ -152,8 +152,8 @@ fn is_name(text: &str) -> bool {
 
 fn parse_server(word: &str) -> Option<SocketAddr> {
     let word = word.strip_prefix("dns://").unwrap_or(word);
-    let with_port = || Some(SocketAddr::new(word.parse().ok()?, 53));
-    word.parse().ok().or_else(with_port)
+    let with_default_port = || Some(SocketAddr::new(word.parse().ok()?, 53));
+    word.parse().ok().or_else(with_default_port)
 }
 
 /// Parses the lines of a text with their blocks.

@@ -155,9 +155,9 @@ mod tests {
 
     #[test]
     fn servers_are_read_from_resolv_conf() {
-        let u = Upstream::from_resolv_conf(
+        let upstream = Upstream::from_resolv_conf(
             "search a\nnameserver 127.0.0.53\nnameserver 192.0.2.1\n nameserver  192.0.2.2\nnameserver 2001:db8::1\n",
         );
-        assert_eq!(u.servers, ["192.0.2.1:53", "192.0.2.2:53", "[2001:db8::1]:53"].map(|s| s.parse().unwrap()));
+        assert_eq!(upstream.servers, ["192.0.2.1:53", "192.0.2.2:53", "[2001:db8::1]:53"].map(|s| s.parse().unwrap()));
     }
 }

@@ -77,9 +77,9 @@ impl DnsServer {
     }
 
     /// Returns the response code and records for a cluster name or a static host. None if the name must be forwarded.
-    fn lookup_cluster(&self, name: &Name, kind: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
+    fn lookup_cluster(&self, name: &Name, record_type: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
         let text = name.to_lowercase().to_ascii();
-        let query_type = match kind {
+        let query_type = match record_type {
             RecordType::A => QueryType::Address(IpFamily::V4),
             RecordType::AAAA => QueryType::Address(IpFamily::V6),
             RecordType::SRV => QueryType::Srv,
@@ -89,7 +89,7 @@ impl DnsServer {
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
         let target = |t: &str| Name::from_str(&format!("{}.", t.trim_end_matches('.'))).ok();
         let answers: Vec<Record> = match self.zone.read().lookup(text.trim_end_matches('.'), query_type) {
-            Answer::OutOfZone => return self.lookup_hosts(name, kind),
+            Answer::OutOfZone => return self.lookup_hosts(name, record_type),
             Answer::NxDomain => return Some((ResponseCode::NXDomain, Vec::new())),
             Answer::NoData => Vec::new(),
             Answer::Addresses(all) => all.into_iter().map(|a| record(address_record(a))).collect(),
@@ -105,17 +105,17 @@ impl DnsServer {
     }
 
     /// Returns the records of a name or address that the ConfigMap lists.
-    fn lookup_hosts(&self, name: &Name, kind: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
+    fn lookup_hosts(&self, name: &Name, record_type: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
         let text = name.to_lowercase().to_ascii();
         let (text, custom) = (text.trim_end_matches('.'), self.custom.load());
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
         if let Some(names) = parse_reverse_name(text).and_then(|a| custom.names(a)) {
             let names = names.iter().filter_map(|n| Name::from_str(&format!("{n}.")).ok());
-            let found = names.filter(|_| kind == RecordType::PTR).map(|n| record(RData::PTR(PTR(n)))).collect();
+            let found = names.filter(|_| record_type == RecordType::PTR).map(|n| record(RData::PTR(PTR(n)))).collect();
             return Some((ResponseCode::NoError, found));
         }
         let found = custom.addresses(text)?.iter().map(|a| record(address_record(*a)));
-        Some((ResponseCode::NoError, found.filter(|r| r.record_type() == kind).collect()))
+        Some((ResponseCode::NoError, found.filter(|r| r.record_type() == record_type).collect()))
     }
 
     /// Returns the cluster zone's SOA record, which sets the TTL of negative answers.
@@ -130,21 +130,21 @@ impl DnsServer {
     /// Resolves a question. For an ExternalName Service, the answer includes the target's addresses, because libc
     /// resolvers do not follow a CNAME with a second query.
     async fn resolve(&self, mut question: Question) -> DnsReply {
-        let mut aliases = Vec::new();
+        let mut records = Vec::new();
         while let Some((code, answers)) = self.lookup_cluster(&question.query.name, question.query.query_type) {
             let authorities = if answers.is_empty() { self.soa_record().into_iter().collect() } else { Vec::new() };
-            let target =
-                alias_target(&answers).filter(|_| is_address(question.query.query_type) && aliases.len() < MAX_ALIASES);
-            aliases.extend(answers);
+            let target = alias_target(&answers)
+                .filter(|_| is_address_type(question.query.query_type) && records.len() < MAX_ALIASES);
+            records.extend(answers);
             match target {
                 Some(target) => question.query.name = target,
-                None => return DnsReply { code, answers: aliases, authorities, truncated: false, authoritative: true },
+                None => return DnsReply { code, answers: records, authorities, truncated: false, authoritative: true },
             }
         }
         let mut reply = self.query_upstream(question).await;
-        reply.authoritative = !aliases.is_empty();
-        aliases.append(&mut reply.answers);
-        DnsReply { answers: aliases, ..reply }
+        reply.authoritative = !records.is_empty();
+        records.append(&mut reply.answers);
+        DnsReply { answers: records, ..reply }
     }
 
     /// Returns an answer from the cache or from the upstream servers.
@@ -244,8 +244,8 @@ fn alias_target(answers: &[Record]) -> Option<Name> {
     }
 }
 
-fn is_address(kind: RecordType) -> bool {
-    matches!(kind, RecordType::A | RecordType::AAAA)
+fn is_address_type(record_type: RecordType) -> bool {
+    matches!(record_type, RecordType::A | RecordType::AAAA)
 }
 
 fn address_record(address: IpAddr) -> RData {

@@ -74,7 +74,7 @@ pub struct Zone {
     domain: String,
     services: HashMap<String, ServiceSpec>,
     slices: HashMap<String, BTreeMap<String, EndpointSlice>>,
-    slice_services: HashMap<String, String>,
+    service_by_slice: HashMap<String, String>,
     /// Services by cluster IP, for reverse lookups.
     reverse: HashMap<IpAddr, String>,
 }
@@ -87,7 +87,7 @@ impl Zone {
             domain,
             services: HashMap::new(),
             slices: HashMap::new(),
-            slice_services: HashMap::new(),
+            service_by_slice: HashMap::new(),
             reverse: HashMap::new(),
         }
     }
@@ -120,7 +120,7 @@ impl Zone {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(owner) = self.slice_services.remove(&key)
+        if let Some(owner) = self.service_by_slice.remove(&key)
             && let Some(slices) = self.slices.get_mut(&owner)
         {
             slices.remove(&key);
@@ -135,7 +135,7 @@ impl Zone {
         let view: EndpointSlice = object.deserialize()?;
         if IpFamily::from_name(&view.address_type).is_some() {
             self.slices.entry(owner.clone()).or_default().insert(key.clone(), view);
-            self.slice_services.insert(key, owner);
+            self.service_by_slice.insert(key, owner);
         }
         Ok(())
     }
@@ -308,10 +308,10 @@ pub(super) mod tests {
     }
 
     pub(in crate::dns) fn zone() -> Zone {
-        let mut z = Zone::new("cluster.local.");
+        let mut zone = Zone::new("cluster.local.");
         let ports = json!([{ "name": "http", "port": 80, "protocol": "TCP" }]);
         let mut add = |name: &str, spec: Value| {
-            z.apply_service(EventType::Added, &object(name, &[], &json!({ "spec": spec }))).unwrap();
+            zone.apply_service(EventType::Added, &object(name, &[], &json!({ "spec": spec }))).unwrap();
         };
         add("web", json!({ "clusterIPs": ["10.43.0.7", "fd43::7"], "ports": ports }));
         add("db", json!({ "clusterIPs": ["None"], "ports": ports }));
@@ -320,12 +320,12 @@ pub(super) mod tests {
             { "addresses": ["10.42.0.5"], "hostname": "db-0", "conditions": { "ready": true } },
             { "addresses": ["10.42.1.5"], "conditions": { "ready": true } },
             { "addresses": ["10.42.1.6"], "conditions": { "ready": false } } ] });
-        z.apply_slice(EventType::Added, &object("db-x", &[(SERVICE_NAME_LABEL, "db")], &slice)).unwrap();
+        zone.apply_slice(EventType::Added, &object("db-x", &[(SERVICE_NAME_LABEL, "db")], &slice)).unwrap();
         let ipv6_slice = json!({ "addressType": "IPv6",
             "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
             { "addresses": ["fd42::5"], "hostname": "db-0", "conditions": { "ready": true } } ] });
-        z.apply_slice(EventType::Added, &object("db-y", &[(SERVICE_NAME_LABEL, "db")], &ipv6_slice)).unwrap();
-        z
+        zone.apply_slice(EventType::Added, &object("db-y", &[(SERVICE_NAME_LABEL, "db")], &ipv6_slice)).unwrap();
+        zone
     }
 
     /// Returns the name for the reverse lookup of an IPv6 address.
@@ -340,7 +340,7 @@ pub(super) mod tests {
         let ip = |t: &str| -> IpAddr { t.parse().unwrap() };
         const A: QueryType = QueryType::Address(IpFamily::V4);
         const AAAA: QueryType = QueryType::Address(IpFamily::V6);
-        let z = zone();
+        let zone = zone();
         let base = "d.svc.cluster.local";
         let cases: Vec<(String, QueryType, Answer)> = vec![
             (format!("web.{base}"), A, Answer::Addresses(vec![ip("10.43.0.7")])),
@@ -376,19 +376,19 @@ pub(super) mod tests {
             ("1.ip6.arpa".into(), QueryType::Ptr, Answer::OutOfZone),
         ];
         for (name, query_type, expected) in cases {
-            assert_eq!(z.lookup(&name, query_type), expected, "{name} {query_type:?}");
+            assert_eq!(zone.lookup(&name, query_type), expected, "{name} {query_type:?}");
         }
     }
 
     #[test]
     fn names_of_deleted_objects_do_not_resolve() {
-        let mut z = zone();
-        z.apply_service(EventType::Deleted, &object("web", &[], &json!({}))).unwrap();
+        let mut zone = zone();
+        zone.apply_service(EventType::Deleted, &object("web", &[], &json!({}))).unwrap();
         for slice in ["db-x", "db-y"] {
-            z.apply_slice(EventType::Deleted, &object(slice, &[(SERVICE_NAME_LABEL, "db")], &json!({}))).unwrap();
+            zone.apply_slice(EventType::Deleted, &object(slice, &[(SERVICE_NAME_LABEL, "db")], &json!({}))).unwrap();
         }
-        assert_eq!(z.lookup("web.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
-        assert_eq!(z.lookup("7.0.43.10.in-addr.arpa", QueryType::Ptr), Answer::OutOfZone);
-        assert_eq!(z.lookup("db.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
+        assert_eq!(zone.lookup("web.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
+        assert_eq!(zone.lookup("7.0.43.10.in-addr.arpa", QueryType::Ptr), Answer::OutOfZone);
+        assert_eq!(zone.lookup("db.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
     }
 }

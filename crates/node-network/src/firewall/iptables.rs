@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Match modules whose options are all supported here, or do not apply to TCP and UDP.
-const MODULES: [&str; 9] = ["tcp", "udp", "icmp", "icmp6", "conntrack", "state", "multiport", "addrtype", "comment"];
+const SUPPORTED_MODULES: [&str; 9] =
+    ["tcp", "udp", "icmp", "icmp6", "conntrack", "state", "multiport", "addrtype", "comment"];
 
 /// Parses the table `filter` of a family.
 pub(super) fn parse(family: IpFamily, program: &'static str, text: &str) -> Table {
@@ -58,7 +59,7 @@ fn parse_rule(words: &[String]) -> Option<Rule> {
             "-j" => return Some(Rule { matches, verdict: parse_target(words.next()?) }),
             "-g" => return Some(Rule { matches, verdict: Verdict::Goto(words.next()?.to_owned()) }),
             "-m" => {
-                if !MODULES.contains(&words.next()?) {
+                if !SUPPORTED_MODULES.contains(&words.next()?) {
                     matches.push(None);
                 }
                 continue;

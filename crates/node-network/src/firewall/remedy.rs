@@ -34,7 +34,7 @@ pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow: &Allow
     }
 }
 
-fn address(range: IpNet) -> String {
+fn format_range(range: IpNet) -> String {
     if range.prefix_len() == range.max_prefix_len() { range.addr().to_string() } else { range.to_string() }
 }
 
@@ -54,7 +54,7 @@ fn ufw_command(path: PacketPath, allow: &AllowRule) -> String {
     };
     let protocol = allow.port.map_or_else(String::new, |(protocol, _)| format!(" proto {protocol}"));
     let port = allow.port.map_or_else(String::new, |(_, port)| format!(" port {port}"));
-    let address = address(allow.range);
+    let address = format_range(allow.range);
     match path {
         PacketPath::Output => format!("ufw {verb}{protocol} to {address}{port}"),
         _ if allow.port.is_some() => format!("ufw {verb}{protocol} from {address} to any{port}"),
@@ -68,7 +68,7 @@ fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> S
         // Outgoing traffic is only blocked by a policy that the administrator has created.
         return "firewall-cmd --list-all-policies".into();
     }
-    let address = address(allow.range);
+    let address = format_range(allow.range);
     let setting = match allow.port {
         Some((protocol, port)) => format!(
             "--add-rich-rule='rule family={} source address={address} port port={port} protocol={protocol} accept'",
@@ -82,11 +82,11 @@ fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> S
 fn iptables_rule(path: PacketPath, allow: &AllowRule) -> String {
     let side = if path == PacketPath::Output { "-d" } else { "-s" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" -p {protocol} --dport {port}"));
-    format!("{side} {}{port} -j ACCEPT", address(allow.range))
+    format!("{side} {}{port} -j ACCEPT", format_range(allow.range))
 }
 
 fn nftables_rule(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
     let side = if path == PacketPath::Output { "daddr" } else { "saddr" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" {protocol} dport {port}"));
-    format!("{} {side} {}{port} accept", family.table_family(), address(allow.range))
+    format!("{} {side} {}{port} accept", family.table_family(), format_range(allow.range))
 }

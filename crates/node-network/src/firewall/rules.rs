@@ -107,7 +107,7 @@ pub(crate) struct Packet<'a> {
     pub(crate) translated: bool,
 }
 
-enum Value<'a> {
+enum FieldValue<'a> {
     Address(IpAddr),
     Port(u16),
     Word(&'a str),
@@ -119,9 +119,9 @@ enum Value<'a> {
 struct Outcomes<'a> {
     accepted: bool,
     /// The chain that drops the packet.
-    dropped: Option<&'a str>,
+    dropped_by: Option<&'a str>,
     /// The packet leaves the chain without a verdict.
-    passed: bool,
+    fell_through: bool,
 }
 
 /// How an unsupported condition is evaluated.
@@ -144,34 +144,36 @@ impl PacketPath {
 }
 
 impl Packet<'_> {
-    fn value(&self, field: Field) -> Value<'_> {
+    fn value(&self, field: Field) -> FieldValue<'_> {
         match field {
-            Field::Source => Value::Address(self.source),
-            Field::Destination => Value::Address(self.destination),
-            Field::Input => Value::Word(self.input),
-            Field::Output => Value::Word(self.output),
-            Field::Protocol => Value::Word(self.protocol),
-            Field::SourcePort => Value::Port(SOURCE_PORT),
-            Field::Port => Value::Port(self.port),
-            Field::Family => Value::Word(if self.source.is_ipv4() { "ipv4" } else { "ipv6" }),
-            Field::State if self.translated => Value::Words(["new", "dnat"]),
-            Field::State => Value::Word("new"),
-            Field::DestinationType => Value::Word(if self.path == PacketPath::Input { "local" } else { "unicast" }),
+            Field::Source => FieldValue::Address(self.source),
+            Field::Destination => FieldValue::Address(self.destination),
+            Field::Input => FieldValue::Word(self.input),
+            Field::Output => FieldValue::Word(self.output),
+            Field::Protocol => FieldValue::Word(self.protocol),
+            Field::SourcePort => FieldValue::Port(SOURCE_PORT),
+            Field::Port => FieldValue::Port(self.port),
+            Field::Family => FieldValue::Word(if self.source.is_ipv4() { "ipv4" } else { "ipv6" }),
+            Field::State if self.translated => FieldValue::Words(["new", "dnat"]),
+            Field::State => FieldValue::Word("new"),
+            Field::DestinationType => {
+                FieldValue::Word(if self.path == PacketPath::Input { "local" } else { "unicast" })
+            }
         }
     }
 }
 
 impl Pattern {
-    fn matches(&self, value: &Value<'_>) -> bool {
+    fn matches(&self, value: &FieldValue<'_>) -> bool {
         match (self, value) {
-            (Self::Network(network), Value::Address(address)) => network.contains(address),
-            (Self::Addresses(first, last), Value::Address(address)) => (first..=last).contains(&address),
-            (Self::Ports(first, last), Value::Port(port)) => (first..=last).contains(&port),
-            (Self::Word(pattern), Value::Word(word)) => match pattern.strip_suffix(['+', '*']) {
+            (Self::Network(network), FieldValue::Address(address)) => network.contains(address),
+            (Self::Addresses(first, last), FieldValue::Address(address)) => (first..=last).contains(&address),
+            (Self::Ports(first, last), FieldValue::Port(port)) => (first..=last).contains(&port),
+            (Self::Word(pattern), FieldValue::Word(word)) => match pattern.strip_suffix(['+', '*']) {
                 Some(prefix) => word.starts_with(prefix),
                 None => pattern == word,
             },
-            (Self::Word(pattern), Value::Words(words)) => words.contains(&pattern.as_str()),
+            (Self::Word(pattern), FieldValue::Words(words)) => words.contains(&pattern.as_str()),
             _ => false,
         }
     }
@@ -209,9 +211,9 @@ impl Table {
         let mut chains = hooks.flat_map(|hook| self.chains.iter().filter(move |(_, chain)| chain.hook == *hook));
         chains.find_map(|(name, chain)| {
             let outcomes = self.evaluate_chain(name, packet, unsupported, 0);
-            let by_policy = Some(name.as_str()).filter(|_| outcomes.passed && chain.policy_drops);
-            let accepted = outcomes.accepted || (outcomes.passed && !chain.policy_drops);
-            outcomes.dropped.or(by_policy).filter(|_| !accepted)
+            let dropped_by_policy = Some(name.as_str()).filter(|_| outcomes.fell_through && chain.policy_drops);
+            let accepted = outcomes.accepted || (outcomes.fell_through && !chain.policy_drops);
+            outcomes.dropped_by.or(dropped_by_policy).filter(|_| !accepted)
         })
     }
 
@@ -232,19 +234,19 @@ impl Table {
             }
             let rule_outcomes = match &rule.verdict {
                 Verdict::Accept => Outcomes { accepted: true, ..Outcomes::default() },
-                Verdict::Drop => Outcomes { dropped: found.map(|(name, _)| name.as_str()), ..Outcomes::default() },
-                Verdict::Return => Outcomes { passed: true, ..Outcomes::default() },
+                Verdict::Drop => Outcomes { dropped_by: found.map(|(name, _)| name.as_str()), ..Outcomes::default() },
+                Verdict::Return => Outcomes { fell_through: true, ..Outcomes::default() },
                 Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unsupported, depth + 1),
             };
-            let returns_here = rule_outcomes.passed && matches!(rule.verdict, Verdict::Jump(_));
+            let continues_with_next_rule = rule_outcomes.fell_through && matches!(rule.verdict, Verdict::Jump(_));
             outcomes.accepted |= rule_outcomes.accepted;
-            outcomes.dropped = outcomes.dropped.or(rule_outcomes.dropped);
-            outcomes.passed |= rule_outcomes.passed && !returns_here;
-            if applies == Some(true) && !returns_here {
+            outcomes.dropped_by = outcomes.dropped_by.or(rule_outcomes.dropped_by);
+            outcomes.fell_through |= rule_outcomes.fell_through && !continues_with_next_rule;
+            if applies == Some(true) && !continues_with_next_rule {
                 return outcomes;
             }
         }
-        outcomes.passed = true;
+        outcomes.fell_through = true;
         outcomes
     }
 }

@@ -161,16 +161,16 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
 /// The required traffic differs between nodes.
 #[test]
 fn only_required_traffic_is_reported() {
-    let count = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
+    let count_reports = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
     let single_node = RequiredTraffic { peers: Vec::new(), api_port: None, ..node() };
-    assert_eq!(count(single_node.clone()), 2);
+    assert_eq!(count_reports(single_node.clone()), 2);
     // In these rules, the set `lan` contains 10.0.0.12, and a `vmap` accepts port 22.
-    assert_eq!(count(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..single_node.clone() }), 2);
+    assert_eq!(count_reports(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..single_node.clone() }), 2);
     assert_eq!(
-        count(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..single_node }),
+        count_reports(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..single_node }),
         2
     );
-    assert_eq!(count(RequiredTraffic { api_port: Some(22), ..node() }), 3);
+    assert_eq!(count_reports(RequiredTraffic { api_port: Some(22), ..node() }), 3);
     let two_peers = RequiredTraffic { peers: vec![[10, 0, 0, 3].into(), [10, 0, 0, 4].into()], ..node() };
     let reports = two_peers.report_blocked(&[nftables(NFTABLES)]);
     assert!(
@@ -188,7 +188,7 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
         let packet = Packet { path, input, output, source, destination, protocol, port: 53, translated: false };
         table.blocking_chain(&packet, unsupported).is_some()
     };
-    for (rules, certainly_blocked, blocked_without_match) in [
+    for (rules, certainly_blocked, blocked_if_never_matching) in [
         ("-P INPUT DROP\n-A INPUT -m set --match-set friends src -j ACCEPT", false, true),
         ("-P INPUT ACCEPT\n-A INPUT -m set --match-set enemies src -j DROP", false, false),
         ("-P INPUT DROP\n-A INPUT -m set --match-set x src -j x\n-A x -p tcp -j ACCEPT", true, true),
@@ -203,7 +203,7 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
                 is_blocked(&table, UnsupportedCondition::MayMatch),
                 is_blocked(&table, UnsupportedCondition::NeverMatches)
             ),
-            (certainly_blocked, blocked_without_match),
+            (certainly_blocked, blocked_if_never_matching),
             "{rules}"
         );
     }
@@ -234,7 +234,7 @@ fn an_nft_error_is_returned() {
 
 /// Both variants of iptables may have rules at the same time, and each shows only its own.
 #[test]
-fn rules_of_iptables_legacy_are_supported() {
+fn iptables_legacy_rules_are_supported() {
     let test_network = TestNetwork::new("legacy", &["node"]);
     let sh = |line: &'static str| {
         test_network.run("node", move || std::process::Command::new("sh").args(["-c", line]).status())
@@ -260,7 +260,7 @@ fn rules_of_iptables_legacy_are_supported() {
 }
 
 /// A fake iptables. It lists the rules in the file `iptables.policy`, and records inserted rules in `iptables.rules`.
-const IPTABLES: &str = r#"#!/bin/sh
+const FAKE_IPTABLES: &str = r#"#!/bin/sh
 [ "$1" = -w ] || exit 2
 verb=$2
 [ "$verb" = -S ] && exec cat "$0.policy"
@@ -277,7 +277,7 @@ async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     let iptables = dir.path().join("iptables");
     // A separate process writes the program, because a file that is open for writing cannot be executed.
     let write = r#"printf %s "$1" > "$0" && chmod +x "$0""#;
-    let written = Command::new("sh").arg("-c").arg(write).arg(&iptables).arg(IPTABLES).status().await.unwrap();
+    let written = Command::new("sh").arg("-c").arg(write).arg(&iptables).arg(FAKE_IPTABLES).status().await.unwrap();
     assert!(written.success());
     let (policy, rules) = (iptables.with_extension("policy"), iptables.with_extension("rules"));
     let pods: IpNet = "10.42.0.0/16".parse().unwrap();

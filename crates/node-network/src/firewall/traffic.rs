@@ -123,8 +123,8 @@ impl RequiredTraffic {
             let port = ("udp", OVERLAY_PORT);
             let (inbound, outbound) = ((PacketPath::Input, link, ""), (PacketPath::Output, "", link));
             let [inbound, outbound] = [packet(inbound, (peer, node), port), packet(outbound, (node, peer), port)];
-            packets.push(peer_packet("other nodes", "the pod network of this node", peer, inbound));
-            packets.push(peer_packet("this node", "the pod network of other nodes", peer, outbound));
+            packets.push(required_peer_packet("other nodes", "the pod network of this node", peer, inbound));
+            packets.push(required_peer_packet("this node", "the pod network of other nodes", peer, outbound));
         }
         packets.extend(self.api_packet(peer));
         packets
@@ -134,7 +134,7 @@ impl RequiredTraffic {
     fn api_packet(&self, peer: IpAddr) -> Option<RequiredPacket<'_>> {
         let path = (PacketPath::Input, self.link.as_str(), "");
         let packet = packet(path, (peer, self.address), ("tcp", self.api_port?));
-        Some(peer_packet("other nodes", "the API on this node", peer, packet))
+        Some(required_peer_packet("other nodes", "the API on this node", peer, packet))
     }
 
     /// Returns the link to other nodes' pods.
@@ -150,7 +150,12 @@ impl RequiredTraffic {
 }
 
 /// Wraps a packet between this node and `peer` as a required packet.
-fn peer_packet<'a>(client: &'static str, target: &str, peer: IpAddr, packet: Packet<'a>) -> RequiredPacket<'a> {
+fn required_peer_packet<'a>(
+    client: &'static str,
+    target: &str,
+    peer: IpAddr,
+    packet: Packet<'a>,
+) -> RequiredPacket<'a> {
     let port = (packet.protocol, packet.port);
     let target = format!("{target} ({} port {})", port.0.to_uppercase(), port.1);
     RequiredPacket { client, target, packet, allow: AllowRule { range: peer.into(), port: Some(port) } }

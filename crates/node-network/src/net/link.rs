@@ -297,14 +297,14 @@ impl Links {
     /// # Errors
     /// On a netlink failure, or when the gateway belongs to another family.
     pub async fn add_route(&self, to: IpNet, gateway: Option<IpAddr>, device: &str, onlink: bool) -> io::Result<()> {
-        let mut m = route_builder(to, self.get(device).await?.index)?;
-        if let Some(g) = gateway {
-            m = m.gateway(g).map_err(io::Error::other)?;
+        let mut route = route_builder(to, self.get(device).await?.index)?;
+        if let Some(next_hop) = gateway {
+            route = route.gateway(next_hop).map_err(io::Error::other)?;
         }
         if onlink {
-            m = m.onlink();
+            route = route.onlink();
         }
-        ignore_errors(self.handle.route().add(m.build()).replace().execute().await, &[EEXIST])
+        ignore_errors(self.handle.route().add(route.build()).replace().execute().await, &[EEXIST])
     }
 
     /// Returns the destinations of the static routes through `device`.
@@ -331,8 +331,8 @@ impl Links {
     /// On a netlink failure.
     pub async fn delete_route(&self, to: IpNet, device: &str) -> io::Result<()> {
         let Some(link) = self.find(device).await? else { return Ok(()) };
-        let m = route_builder(to, link.index)?;
-        ignore_errors(self.handle.route().del(m.build()).execute().await, &[ESRCH, ENOENT])
+        let route = route_builder(to, link.index)?;
+        ignore_errors(self.handle.route().del(route.build()).execute().await, &[ESRCH, ENOENT])
     }
 
     /// Adds or replaces a permanent neighbour entry: `address` has the MAC address `mac` on `device`.
@@ -409,21 +409,22 @@ pub(crate) fn destination(route: &RouteMessage) -> Option<IpNet> {
     IpNet::new(address?, route.header.destination_prefix_length).ok()
 }
 
-fn has_mac(n: &netlink_packet_route::neighbour::NeighbourMessage, mac: [u8; 6]) -> bool {
-    n.attributes.iter().any(|a| matches!(a, NeighbourAttribute::LinkLayerAddress(l) if l.as_slice() == mac))
+fn has_mac(neighbour: &netlink_packet_route::neighbour::NeighbourMessage, mac: [u8; 6]) -> bool {
+    neighbour.attributes.iter().any(|a| matches!(a, NeighbourAttribute::LinkLayerAddress(l) if l.as_slice() == mac))
 }
 
 /// Returns the settings of a VXLAN device. Empty for other links.
-fn vxlan_info(m: &LinkMessage) -> &[InfoVxlan] {
-    let infos = m.attributes.iter().filter_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None });
+fn vxlan_info(link_message: &LinkMessage) -> &[InfoVxlan] {
+    let infos =
+        link_message.attributes.iter().filter_map(|a| if let LinkAttribute::LinkInfo(i) = a { Some(i) } else { None });
     let data =
         infos.flatten().find_map(|i| if let LinkInfo::Data(InfoData::Vxlan(config)) = i { Some(config) } else { None });
     data.map(Vec::as_slice).unwrap_or_default()
 }
 
-fn to_link(m: &LinkMessage) -> Link {
-    let mut link = Link { index: m.header.index, name: String::new(), mac: [0; 6], mtu: 0 };
-    for a in &m.attributes {
+fn to_link(link_message: &LinkMessage) -> Link {
+    let mut link = Link { index: link_message.header.index, name: String::new(), mac: [0; 6], mtu: 0 };
+    for a in &link_message.attributes {
         match a {
             LinkAttribute::IfName(n) => link.name.clone_from(n),
             LinkAttribute::Mtu(n) => link.mtu = *n,

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// The number of networks created. Tests run in parallel, and two may use the same name.
-static NETWORKS: AtomicU32 = AtomicU32::new(0);
+static NETWORK_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// One uniquely named namespace for each simulated host. The namespaces are deleted on drop.
 pub(crate) struct TestNetwork {
@@ -18,7 +18,7 @@ pub(crate) struct TestNetwork {
 
 impl TestNetwork {
     pub(crate) fn new(name: &str, hosts: &'static [&'static str]) -> Self {
-        let number = NETWORKS.fetch_add(1, Ordering::Relaxed);
+        let number = NETWORK_COUNT.fetch_add(1, Ordering::Relaxed);
         let network = Self { name: format!("kybern-{name}-{}-{number}", std::process::id()), hosts };
         for host in hosts {
             netns::create(&network.namespace(host)).unwrap();

@@ -129,14 +129,14 @@ fn describe_error(protocol: &str, e: &io::Error) -> String {
     }
 }
 
-fn query_udp(to: SocketAddr, text: &[u8]) -> io::Result<Vec<u8>> {
+fn query_udp(to: SocketAddr, payload: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT / 2))?;
     let mut buffer = [0; 2048];
     for attempt in 1.. {
-        socket.send(text)?;
+        socket.send(payload)?;
         match socket.recv(&mut buffer) {
             Err(e) if is_timeout(&e) && attempt < MAX_ATTEMPTS => {}
             other => return other.map(|n| buffer[..n].to_vec()),

@@ -30,7 +30,7 @@ const LIFETIME: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent checks, and of checks in one request.
 const MAX_CONCURRENT: usize = 32;
 const MAX_CHECKS: usize = 4096;
-const CONTAINER: &str = "net-check";
+const CONTAINER_ID: &str = "net-check";
 /// The prefix of the namespaces' names.
 pub(crate) const NETNS_PREFIX: &str = "kybern-check-";
 
@@ -138,7 +138,7 @@ impl NetCheck {
         let path = netns::path(&name);
         let attached = tokio::task::spawn_blocking(move || {
             netns::create(&name)?;
-            let address = cni::attach(&conf, CONTAINER, &netns::path(&name), ipam::NODE_PSEUDO_POD)?;
+            let address = cni::attach(&conf, CONTAINER_ID, &netns::path(&name), ipam::NODE_PSEUDO_POD)?;
             io::Result::Ok(conf.addresses(address).map(|cidr| cidr.addr()).collect::<Vec<_>>())
         });
         let addresses = attached.await.map_err(io::Error::other)??;
@@ -183,7 +183,7 @@ impl NetCheck {
     async fn remove_namespace(&self) -> io::Result<()> {
         let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
         let removal = tokio::task::spawn_blocking(move || {
-            cni::detach(&conf, CONTAINER)?;
+            cni::detach(&conf, CONTAINER_ID)?;
             netns::delete(&name)
         });
         removal.await.map_err(io::Error::other)?

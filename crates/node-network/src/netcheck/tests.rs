@@ -19,7 +19,7 @@ fn config(node: &str, plugin_dirs: PluginDirs) -> NetCheckConfig {
     }
 }
 
-fn paths(dir: &Path) -> PluginDirs {
+fn plugin_dirs_in(dir: &Path) -> PluginDirs {
     PluginDirs { bin_dir: dir.join("bin"), conf_dir: dir.join("conf") }
 }
 
@@ -42,14 +42,14 @@ fn install_plugin(dir: &Path) -> io::Result<()> {
         data_dir: dir.to_owned(),
         runtime_config: Default::default(),
     };
-    cni::install(&paths(dir), Path::new("/nonexistent"), &conf)
+    cni::install(&plugin_dirs_in(dir), Path::new("/nonexistent"), &conf)
 }
 
 /// Begins a check, runs it and ends it, in a namespace that represents the node. Returns the results, the results of a
 /// call after the end, and whether anything was left behind.
-async fn scenario(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
+async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
     install_plugin(&dir)?;
-    let check = NetCheck::new(config(&node, paths(&dir)));
+    let check = NetCheck::new(config(&node, plugin_dirs_in(&dir)));
     let request = async |verb: &str, query: &str| check.handle_request(verb, query).await.map_err(io::Error::other);
     let begin_response = request("begin", "").await?;
     assert_eq!(
@@ -76,7 +76,7 @@ fn a_namespace_answers_checks_and_is_removed() {
     netns::create(&node).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (path, name) = (dir.path().to_owned(), node.clone());
-    let outcome = netns::run_in_async(&netns::path(&node), || scenario(path, name));
+    let outcome = netns::run_in_async(&netns::path(&node), || begin_call_and_end(path, name));
     netns::delete(&node).unwrap();
     let (results, results_after_end, has_leftovers) = outcome.unwrap();
     assert_eq!(results, [Value::Null, "TCP: another host answers".into(), "TCP: refused".into(), Value::Null]);
@@ -91,7 +91,7 @@ fn the_next_agent_removes_the_namespace_of_an_interrupted_check() {
     let (path, name) = (dir.path().to_owned(), node.clone());
     let outcome = netns::run_in_async(&netns::path(&node), || async move {
         install_plugin(&path)?;
-        let [killed_agent, next_agent] = [0, 1].map(|_| NetCheck::new(config(&name, paths(&path))));
+        let [killed_agent, next_agent] = [0, 1].map(|_| NetCheck::new(config(&name, plugin_dirs_in(&path))));
         next_agent.remove_leftovers().await?;
         killed_agent.handle_request("begin", "").await.map_err(io::Error::other)?;
         let allocations = || ipam::allocations(&ipam::store_dir(&path)).map(|allocations| allocations.len());
@@ -112,10 +112,11 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
     netns::create(&node).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.8.0/24"});
-    cni::install(&paths(dir.path()), Path::new("/nonexistent"), &serde_json::from_value(conf).unwrap()).unwrap();
+    cni::install(&plugin_dirs_in(dir.path()), Path::new("/nonexistent"), &serde_json::from_value(conf).unwrap())
+        .unwrap();
     let check = NetCheck::new(NetCheckConfig {
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),
-        ..config(&node, paths(dir.path()))
+        ..config(&node, plugin_dirs_in(dir.path()))
     });
     let outcome = netns::run_in_async(&netns::path(&node), || async move {
         let run = |line: &str| Command::new("sh").args(["-ec", line]).status().map(|status| assert!(status.success()));

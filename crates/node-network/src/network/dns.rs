@@ -84,18 +84,18 @@ async fn watch_zone(
     }
 }
 
-/// Serves DNS on an address once the zone has synced. A `shared` address is assigned to every node's loopback link.
+/// Serves DNS on an address once the zone has synced. A `is_cluster_ip` address is assigned to every node's loopback link.
 async fn serve_dns(
     dns: DnsServer,
     address: IpAddr,
-    shared: bool,
+    is_cluster_ip: bool,
     (mut synced, cancel): (watch::Receiver<bool>, CancellationToken),
 ) {
     if synced.wait_for(|synced| *synced).await.is_err() {
         return;
     }
     loop {
-        let assigned = if shared { dns::add_loopback_address(address).await } else { Ok(()) };
+        let assigned = if is_cluster_ip { dns::add_loopback_address(address).await } else { Ok(()) };
         let served = match assigned {
             Ok(()) => dns.clone().serve((address, 53).into(), cancel.clone()).await.map_err(io::Error::other),
             Err(e) => Err(e),

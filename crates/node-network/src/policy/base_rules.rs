@@ -77,24 +77,24 @@ pub(super) fn version_chain(pod_cidrs: ClusterCidrs) -> String {
     format!("form-{FORMAT_VERSION}-{pod_cidrs}").replace(['.', '/', ',', ':'], "-")
 }
 
-/// Returns the base rules for the node's podCIDRs, which deny all traffic and replace existing tables. `filtered` is
+/// Returns the base rules for the node's podCIDRs, which deny all traffic and replace existing tables. `is_bridge_filtered` is
 /// true if the kernel applies the rules to bridged packets.
-pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, filtered: bool) -> String {
+pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, is_bridge_filtered: bool) -> String {
     let mut out = String::new();
     let families = pod_cidrs.ranges().map(|r| IpFamily::of(r.addr()));
     for table in families.map(IpFamily::table_family).chain(["bridge"]) {
         let _ = writeln!(out, "table {table} {TABLE}\ndelete table {table} {TABLE}");
     }
     out.extend(pod_cidrs.ranges().map(|range| family_table(&version_chain(pod_cidrs), range)));
-    out + &bridge_table(pod_cidrs.v6.is_some(), filtered)
+    out + &bridge_table(pod_cidrs.v6.is_some(), is_bridge_filtered)
 }
 
 fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
     let family = IpFamily::of(pod_cidr.addr());
-    let (t, address_type, client, server) =
+    let (nft_family, address_type, client, server) =
         (family.table_family(), family.address_type(), client_address(family), server_address(family));
     let mut out = format!(
-        "table {t} {TABLE} {{\n\
+        "table {nft_family} {TABLE} {{\n\
          \x20 chain {version_chain} {{ }}\n\
          \x20 map ingress {{ type {address_type} : verdict; }}\n\
          \x20 map egress {{ type {address_type} : verdict; }}\n\
@@ -113,8 +113,8 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
              {neighbours}\
-             \x20   ct state invalid,untracked {t} saddr {pod_cidr} drop\n\
-             \x20   ct state invalid,untracked {t} daddr {pod_cidr} drop\n\
+             \x20   ct state invalid,untracked {nft_family} saddr {pod_cidr} drop\n\
+             \x20   ct state invalid,untracked {nft_family} daddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked accept\n\
              \x20   ct mark @judged accept\n\
              \x20   {pod_address} != {pod_cidr} accept\n\
@@ -148,12 +148,12 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 /// Returns the bridge rules. A pod may only send from its own addresses. Pods on one node reach each other only over
 /// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all such
 /// traffic is dropped. Other bridges of the node are not affected.
-fn bridge_table(dual_stack: bool, filtered: bool) -> String {
+fn bridge_table(dual_stack: bool, is_bridge_filtered: bool) -> String {
     let (ipv6_rules, ipv6_jump) = match dual_stack {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),
         false => ("", ""),
     };
-    let drop_unfiltered = match filtered {
+    let drop_unfiltered = match is_bridge_filtered {
         true => String::new(),
         false => format!(
             "  chain forward {{ type filter hook forward priority 0; iifname \"{HOST_LINK_PREFIX}*\" ether type {{ ip, ip6 }} drop; }}\n"

@@ -42,7 +42,8 @@ impl PolicyState {
             let set = self.sets.entry(change.id).or_default();
             set.with_ports = change.with_ports;
             let members = Arc::make_mut(&mut set.members);
-            let member = |m: &kybern_wire::node::SetMember| (address(m), u16::try_from(m.port).unwrap_or_default());
+            let member =
+                |m: &kybern_wire::node::SetMember| (member_address(m), u16::try_from(m.port).unwrap_or_default());
             for removed in &change.remove {
                 members.remove(&member(removed));
             }
@@ -51,7 +52,7 @@ impl PolicyState {
     }
 }
 
-fn address(member: &kybern_wire::node::SetMember) -> IpAddr {
+fn member_address(member: &kybern_wire::node::SetMember) -> IpAddr {
     match <[u8; 16]>::try_from(member.address6.as_ref()) {
         Ok(octets) => octets.into(),
         Err(_) => Ipv4Addr::from(member.address).into(),

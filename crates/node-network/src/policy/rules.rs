@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_parts_accept_nothing() {
+    fn unsupported_parts_allow_no_traffic() {
         let rule = PolicyRule {
             sets: vec!["gone".into()],
             blocks: vec![block("fd00::/8", &[]), block("x; accept", &[]), block("10.0.0.0/8", &["10.0.0.0/8"])],
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_blocks_are_one_rule() {
+    fn ten_thousand_blocks_become_one_rule() {
         let blocks = (0..10_000u32).map(|n| block(&format!("{}/32", std::net::Ipv4Addr::from(n * 2)), &[])).collect();
         assert_eq!(ingress_lines(&PolicyRule { blocks, any_port: true, ..PolicyRule::default() }).len(), 1);
     }

@@ -123,17 +123,17 @@ impl Ruleset {
 
     /// Returns the transaction that changes `old` to `self`. Empty if they are equal.
     pub(super) fn diff(&self, old: &Self) -> String {
-        let (mut out, t) = (String::new(), self.family.table_family());
+        let (mut out, nft_family) = (String::new(), self.family.table_family());
         let new_sets = self.sets.iter().filter(|(id, set)| old.sets.get(*id) != Some(set));
         new_sets.for_each(|(id, set)| diff_set(&mut out, self.family, id, old.sets.get(id), set));
         let changed = || self.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules));
         for (name, _) in changed() {
-            let _ = writeln!(out, "add chain {t} {TABLE} {name}");
+            let _ = writeln!(out, "add chain {nft_family} {TABLE} {name}");
         }
         for (name, rules) in changed() {
-            let _ = writeln!(out, "flush chain {t} {TABLE} {name}");
+            let _ = writeln!(out, "flush chain {nft_family} {TABLE} {name}");
             for rule in rules {
-                let _ = writeln!(out, "add rule {t} {TABLE} {name} {rule}");
+                let _ = writeln!(out, "add rule {nft_family} {TABLE} {name} {rule}");
             }
         }
         self.diff_verdicts(old, &mut out);
@@ -144,17 +144,17 @@ impl Ruleset {
         let removed_chains: Vec<&String> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for verb in ["flush", "delete"] {
             for name in &removed_chains {
-                let _ = writeln!(out, "{verb} chain {t} {TABLE} {name}");
+                let _ = writeln!(out, "{verb} chain {nft_family} {TABLE} {name}");
             }
         }
         for id in old.sets.keys().filter(|id| !self.sets.contains_key(*id)) {
-            let _ = writeln!(out, "delete set {t} {TABLE} s-{id}");
+            let _ = writeln!(out, "delete set {nft_family} {TABLE} s-{id}");
         }
         if self.connection_mark != old.connection_mark {
             let _ = writeln!(
                 out,
-                "flush set {t} {TABLE} judged\nadd element {t} {TABLE} judged {{ {0} }}\n\
-                 flush chain {t} {TABLE} passed\nadd rule {t} {TABLE} passed ct mark set {0}",
+                "flush set {nft_family} {TABLE} judged\nadd element {nft_family} {TABLE} judged {{ {0} }}\n\
+                 flush chain {nft_family} {TABLE} passed\nadd rule {nft_family} {TABLE} passed ct mark set {0}",
                 self.connection_mark
             );
         }
@@ -162,15 +162,19 @@ impl Ruleset {
     }
 
     fn diff_verdicts(&self, old: &Self, out: &mut String) {
-        let t = self.family.table_family();
+        let nft_family = self.family.table_family();
         for ((direction, address), verdict) in &old.verdicts {
             if self.verdicts.get(&(*direction, *address)) != Some(verdict) {
-                let _ = writeln!(out, "delete element {t} {TABLE} {} {{ {address} }}", direction.map_name());
+                let _ = writeln!(out, "delete element {nft_family} {TABLE} {} {{ {address} }}", direction.map_name());
             }
         }
         for ((direction, address), verdict) in &self.verdicts {
             if old.verdicts.get(&(*direction, *address)) != Some(verdict) {
-                let _ = writeln!(out, "add element {t} {TABLE} {} {{ {address} : {verdict} }}", direction.map_name());
+                let _ = writeln!(
+                    out,
+                    "add element {nft_family} {TABLE} {} {{ {address} : {verdict} }}",
+                    direction.map_name()
+                );
             }
         }
     }
@@ -189,8 +193,8 @@ fn write_source(out: &mut String, verb: &str, (link, address): &(String, IpAddr)
 fn diff_set(out: &mut String, family: IpFamily, id: &str, old: Option<&MemberSet>, new: &MemberSet) {
     if old.is_none() {
         let port = if new.with_ports { " . inet_service" } else { "" };
-        let (t, address_type) = (family.table_family(), family.address_type());
-        let _ = writeln!(out, "add set {t} {TABLE} s-{id} {{ type {address_type}{port}; }}");
+        let (nft_family, address_type) = (family.table_family(), family.address_type());
+        let _ = writeln!(out, "add set {nft_family} {TABLE} s-{id} {{ type {address_type}{port}; }}");
     }
     let empty = Members::new();
     let old_members = old.map_or(&empty, |set| set.members.as_ref());
@@ -210,9 +214,9 @@ fn write_elements<'a>(
         false => address.to_string(),
     };
     let members: Vec<String> = members.filter(|(a, _)| IpFamily::of(*a) == family).map(format_member).collect();
-    let t = family.table_family();
+    let nft_family = family.table_family();
     for chunk in members.chunks(CHUNK_SIZE) {
-        let _ = writeln!(out, "{verb} element {t} {TABLE} s-{id} {{ {} }}", chunk.join(", "));
+        let _ = writeln!(out, "{verb} element {nft_family} {TABLE} s-{id} {{ {} }}", chunk.join(", "));
     }
 }
 

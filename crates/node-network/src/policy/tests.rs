@@ -35,7 +35,7 @@ fn full_update() -> PolicyUpdate {
     PolicyUpdate { whole: true, pods, ..PolicyUpdate::default() }
 }
 
-async fn scenario(directory: &Path) -> io::Result<()> {
+async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
     let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
     let store_dir = ipam::store_dir(directory);
     let link = Allocation { owner: "c1\neth0".into(), ..Allocation::default() }.host_link();
@@ -83,13 +83,14 @@ fn rules_follow_the_addresses_and_are_restored_after_a_flush() {
     netns::create(&name).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_owned();
-    let outcome = netns::run_in_async(&netns::path(&name), || async move { scenario(&path).await });
+    let outcome =
+        netns::run_in_async(&netns::path(&name), || async move { check_rules_follow_allocations(&path).await });
     netns::delete(&name).unwrap();
     outcome.unwrap();
 }
 
 #[test]
-fn the_rules_of_an_earlier_agent_stay_until_the_first_update() {
+fn rules_from_an_earlier_run_are_kept_unless_the_pod_cidr_changes() {
     let name = format!("kybern-enl-{}", std::process::id());
     netns::create(&name).unwrap();
     let outcome = netns::run_in_async(&netns::path(&name), || async {

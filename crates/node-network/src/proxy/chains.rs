@@ -113,7 +113,7 @@ impl PortRules {
         if port.frontends.iter().all(|f| matches!(f, Frontend::ClusterIp(..))) {
             return;
         }
-        let (t, mut rules) = (port.family.table_family(), Vec::new());
+        let (nft_family, mut rules) = (port.family.table_family(), Vec::new());
         match port.external_traffic {
             ExternalTraffic::Cluster => {
                 rules.push(masquerade_rule());
@@ -121,14 +121,17 @@ impl PortRules {
             }
             ExternalTraffic::Pod => {
                 // Replies could not return to the node's loopback address.
-                rules.push(format!("{t} saddr {} {}", port.family.loopback(), masquerade_rule()));
+                rules.push(format!("{nft_family} saddr {} {}", port.family.loopback(), masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.cluster_endpoints));
             }
             ExternalTraffic::Local => {
                 // Clients inside the cluster reach all endpoints, as in kube-proxy.
                 let all_chain = chain_name("all", key);
                 rules.extend(
-                    cidrs.pod_cidrs.range(port.family).map(|pods| format!("{t} saddr {pods} goto {all_chain}")),
+                    cidrs
+                        .pod_cidrs
+                        .range(port.family)
+                        .map(|pods| format!("{nft_family} saddr {pods} goto {all_chain}")),
                 );
                 rules.push(format!("fib saddr type local {} goto {all_chain}", masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.local_endpoints));
@@ -139,7 +142,7 @@ impl PortRules {
         if let Some(sources) = &port.source_ranges {
             let source_filter = match sources.is_empty() {
                 true => "drop".to_owned(),
-                false => format!("{t} saddr != {{ {} }} drop", join_list(sources)),
+                false => format!("{nft_family} saddr != {{ {} }} drop", join_list(sources)),
             };
             self.chains.push((chain_name("lb", key), vec![source_filter, format!("goto {external_chain}")]));
         }
@@ -171,9 +174,10 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
     }
     let count = endpoints.len();
     if let Some(seconds) = port.affinity_seconds {
-        let t = port.family.table_family();
-        let affinity_rule =
-            |e: &Endpoint| format!("{t} saddr @{} goto {}", affinity_set(key, e, seconds), endpoint_chain(key, e));
+        let nft_family = port.family.table_family();
+        let affinity_rule = |e: &Endpoint| {
+            format!("{nft_family} saddr @{} goto {}", affinity_set(key, e, seconds), endpoint_chain(key, e))
+        };
         let mut rules: Vec<String> = endpoints.iter().map(affinity_rule).collect();
         let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : goto {}", endpoint_chain(key, e)));
         rules.push(match endpoints {
@@ -186,9 +190,9 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
         return vec![dnat_rule(port.family, only)];
     }
     let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.ip, e.port));
-    let t = port.family.table_family();
+    let nft_family = port.family.table_family();
     vec![format!(
-        "meta l4proto {{ tcp, udp, sctp }} dnat {t} to numgen random mod {count} map {{ {} }}",
+        "meta l4proto {{ tcp, udp, sctp }} dnat {nft_family} to numgen random mod {count} map {{ {} }}",
         join_list(choice)
     )]
 }

@@ -192,7 +192,7 @@ fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
     let (original, reply) = (find_attribute(entry, CTA_TUPLE_ORIG)?, find_attribute(entry, CTA_TUPLE_REPLY)?);
     let protocol = *find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, 1)?.first()?;
     let (to, from) =
-        (parse_endpoint(original, DESTINATION_ATTRIBUTES, 3)?, parse_endpoint(reply, SOURCE_ATTRIBUTES, 2)?);
+        (parse_address_port(original, DESTINATION_ATTRIBUTES, 3)?, parse_address_port(reply, SOURCE_ATTRIBUTES, 2)?);
     let status = find_attribute(entry, CTA_STATUS)
         .and_then(|bits| bits.first_chunk())
         .map_or(0, |bits| u32::from_be_bytes(*bits));
@@ -208,7 +208,7 @@ fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
 
 /// Returns an address and port of a tuple, given the types of the address attributes (IPv4, IPv6) and the port
 /// attribute.
-fn parse_endpoint(tuple: &[u8], [v4, v6]: [u16; 2], port: u16) -> Option<AddressPort> {
+fn parse_address_port(tuple: &[u8], [v4, v6]: [u16; 2], port: u16) -> Option<AddressPort> {
     let addresses = find_attribute(tuple, CTA_TUPLE_IP)?;
     let ip = match find_attribute(addresses, v4) {
         Some(octets) => IpAddr::from(*octets.first_chunk::<4>()?),

@@ -59,7 +59,7 @@ impl<'a> Candidates<'a> {
     /// Returns the endpoints in the whole cluster. If topology hints apply, returns only the endpoints hinted for this
     /// node or its zone.
     pub(super) fn cluster(&self) -> Vec<Endpoint> {
-        let matches_hints = self.matching_hints();
+        let matches_hints = self.hint_matcher();
         prefer_ready(
             self.all.iter().filter(|c| {
                 !c.ready || matches_hints.is_none_or(|matches_hints| matches_hints(self.topology, c.hints))
@@ -79,9 +79,9 @@ impl<'a> Candidates<'a> {
 
     /// Returns the function that matches hints against this node. Hints only apply if every ready endpoint has them,
     /// and at least one is for this node or zone.
-    fn matching_hints(&self) -> Option<MatchesHints> {
+    fn hint_matcher(&self) -> Option<MatchesHints> {
         let hint_types: [(HasHints, MatchesHints); 2] =
-            [(|h| !h.for_nodes.is_empty(), for_node), (|h| !h.for_zones.is_empty(), for_zone)];
+            [(|h| !h.for_nodes.is_empty(), is_for_node), (|h| !h.for_zones.is_empty(), is_for_zone)];
         let ready = || self.all.iter().filter(|c| c.ready);
         hint_types
             .into_iter()
@@ -97,11 +97,11 @@ type HasHints = fn(&Hints) -> bool;
 /// Returns true if the hints are for this node.
 type MatchesHints = fn(&NodeTopology, &Hints) -> bool;
 
-fn for_node(topology: &NodeTopology, hints: &Hints) -> bool {
+fn is_for_node(topology: &NodeTopology, hints: &Hints) -> bool {
     hints.for_nodes.iter().any(|n| n.name == topology.node)
 }
 
-fn for_zone(topology: &NodeTopology, hints: &Hints) -> bool {
+fn is_for_zone(topology: &NodeTopology, hints: &Hints) -> bool {
     hints.for_zones.iter().any(|z| z.name == topology.zone)
 }
 

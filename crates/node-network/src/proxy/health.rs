@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
+const WEIGHT_HEADER: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
 
 /// The health checks on this node, by Service.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct HealthChecks {
 #[derive(Debug)]
 struct HealthServer {
     port: u16,
-    local: Arc<AtomicUsize>,
+    ready_endpoints: Arc<AtomicUsize>,
     _stop_guard: DropGuard,
 }
 
@@ -41,7 +41,7 @@ impl HealthChecks {
             return;
         };
         match self.served.get(key) {
-            Some(s) if s.port == check.port => s.local.store(check.local_endpoints, Ordering::Relaxed),
+            Some(s) if s.port == check.port => s.ready_endpoints.store(check.local_endpoints, Ordering::Relaxed),
             _ => {
                 // The old port is closed before the new one is opened.
                 self.served.remove(key);
@@ -52,8 +52,8 @@ impl HealthChecks {
 }
 
 fn serve(key: &str, check: &HealthCheck, proxy_health: Arc<ProxyHealth>) -> HealthServer {
-    let (stop, local) = (CancellationToken::new(), Arc::new(AtomicUsize::new(check.local_endpoints)));
-    let (count, port, key) = (Arc::clone(&local), check.port, key.to_owned());
+    let (stop, ready_endpoints) = (CancellationToken::new(), Arc::new(AtomicUsize::new(check.local_endpoints)));
+    let (count, port, key) = (Arc::clone(&ready_endpoints), check.port, key.to_owned());
     supervise::spawn(&stop, "health checks", move || {
         let (key, count, proxy_health) = (key.clone(), Arc::clone(&count), Arc::clone(&proxy_health));
         let address = (Ipv4Addr::UNSPECIFIED, port).into();
@@ -61,18 +61,18 @@ fn serve(key: &str, check: &HealthCheck, proxy_health: Arc<ProxyHealth>) -> Heal
             health_response(&key, count.load(Ordering::Relaxed), proxy_health.is_healthy())
         })
     });
-    HealthServer { port, local, _stop_guard: stop.drop_guard() }
+    HealthServer { port, ready_endpoints, _stop_guard: stop.drop_guard() }
 }
 
 /// Returns the same response as kube-proxy.
-fn health_response(key: &str, local: usize, is_proxy_healthy: bool) -> Reply {
+fn health_response(key: &str, ready_endpoints: usize, is_proxy_healthy: bool) -> Reply {
     let (namespace, name) = key.split_once('/').unwrap_or(("", key));
     let text = format!(
         "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{namespace}\",\n\t\t\"name\": \"{name}\"\n\t}},\n\t\
-         \"localEndpoints\": {local},\n\t\"serviceProxyHealthy\": {is_proxy_healthy}\n}}"
+         \"localEndpoints\": {ready_endpoints},\n\t\"serviceProxyHealthy\": {is_proxy_healthy}\n}}"
     );
-    let mut reply = health_server::json_reply(local > 0 && is_proxy_healthy, text);
-    reply.headers_mut().insert(WEIGHT, HeaderValue::from(local));
+    let mut reply = health_server::json_reply(ready_endpoints > 0 && is_proxy_healthy, text);
+    reply.headers_mut().insert(WEIGHT_HEADER, HeaderValue::from(ready_endpoints));
     reply
 }
 

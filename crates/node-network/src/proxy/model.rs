@@ -80,7 +80,7 @@ pub struct Model {
     /// EndpointSlices by Service, then by name.
     slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
     /// The Service of each EndpointSlice.
-    slice_services: BTreeMap<String, String>,
+    service_by_slice: BTreeMap<String, String>,
     /// Pods with host ports.
     pods: BTreeMap<String, Pod>,
     changed: BTreeSet<String>,
@@ -130,7 +130,7 @@ impl Model {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(owner) = self.slice_services.remove(&key) {
+        if let Some(owner) = self.service_by_slice.remove(&key) {
             if let Some(slices) = self.slices.get_mut(&owner) {
                 slices.remove(&key);
                 if slices.is_empty() {
@@ -145,7 +145,7 @@ impl Model {
         let owner = format!("{}/{service}", object.metadata.namespace);
         let slice: EndpointSlice = object.deserialize()?;
         self.slices.entry(owner.clone()).or_default().insert(key.clone(), slice);
-        self.slice_services.insert(key, owner.clone());
+        self.service_by_slice.insert(key, owner.clone());
         self.changed.insert(owner);
         Ok(())
     }
@@ -241,12 +241,12 @@ impl Model {
         &self,
         key: &str,
         service: &Service,
-        p: &Port,
+        port: &Port,
         (protocol, family): (&'static str, IpFamily),
         cluster_ips: &[IpAddr],
     ) -> ServicePort {
         let spec = &service.spec;
-        let candidates = self.candidates(key, p, family);
+        let candidates = self.candidates(key, port, family);
         let (internal_local, external_local) =
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
         let ranges = &spec.load_balancer_source_ranges;
@@ -260,7 +260,7 @@ impl Model {
         ServicePort {
             family,
             protocol,
-            frontends: frontends(service, p, family, cluster_ips),
+            frontends: frontends(service, port, family, cluster_ips),
             cluster_endpoints: endpoints,
             local_endpoints: if internal_local || external_local { candidates.local() } else { Vec::new() },
             internal_policy_local: internal_local,
@@ -298,20 +298,20 @@ fn cluster_addresses(service: &Service, family: IpFamily) -> Vec<IpAddr> {
     addresses(family, service.spec.cluster_ips.iter().map(String::as_str))
 }
 
-fn frontends(service: &Service, p: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
+fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
     let spec = &service.spec;
-    let mut all: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, p.port)).collect();
+    let mut all: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" {
         // With the mode "Proxy", traffic must go through the load balancer itself.
         let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
         let ingress = addresses(family, ingress.map(|i| i.ip.as_str()));
-        all.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, p.port)));
+        all.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
     }
     let external = addresses(family, spec.external_ips.iter().map(String::as_str));
-    all.extend(external.into_iter().map(|a| Frontend::ExternalIp(a, p.port)));
-    if p.node_port != 0 {
-        all.push(Frontend::NodePort(p.node_port));
+    all.extend(external.into_iter().map(|a| Frontend::ExternalIp(a, port.port)));
+    if port.node_port != 0 {
+        all.push(Frontend::NodePort(port.node_port));
     }
     all
 }
@@ -396,19 +396,20 @@ pub(super) mod tests {
 
     #[test]
     fn ready_endpoints_take_precedence_over_terminating_ones() {
-        let mut m = Model::new("n1", false, &[]);
-        m.apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
-        m.apply_slice(
-            EventType::Added,
-            &slice("d", &[("10.42.0.2", "n1", Some(true)), ("10.42.1.2", "n2", Some(false))]),
-        )
-        .unwrap();
-        let port = &m.ports("d/web")["d/web:80/tcp"];
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
+        model
+            .apply_slice(
+                EventType::Added,
+                &slice("d", &[("10.42.0.2", "n1", Some(true)), ("10.42.1.2", "n2", Some(false))]),
+            )
+            .unwrap();
+        let port = &model.ports("d/web")["d/web:80/tcp"];
         assert_eq!(port.cluster_endpoints, [Endpoint { ip: [10, 42, 0, 2].into(), port: 8080, local: true }]);
         assert_eq!(port.frontends, [Frontend::ClusterIp([10, 43, 0, 7].into(), 80), Frontend::NodePort(30080)]);
-        m.apply_slice(EventType::Modified, &slice("d", &[("10.42.1.2", "n2", Some(false))])).unwrap();
+        model.apply_slice(EventType::Modified, &slice("d", &[("10.42.1.2", "n2", Some(false))])).unwrap();
         assert_eq!(
-            m.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(),
+            model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(),
             1,
             "a terminating endpoint is used if there is no other"
         );
@@ -416,20 +417,20 @@ pub(super) mod tests {
 
     #[test]
     fn only_changed_services_are_reported() {
-        let mut m = Model::new("n1", false, &[]);
-        m.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
-        assert_eq!(m.take_changed().len(), 1);
-        m.apply_service(EventType::Modified, &web("d", "10.43.0.7", 0)).unwrap();
-        assert!(m.take_changed().is_empty(), "an equal service is not a change");
-        m.apply_slice(EventType::Deleted, &slice("d", &[])).unwrap();
-        assert!(m.take_changed().is_empty(), "an unknown slice is not a change");
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
+        assert_eq!(model.take_changed().len(), 1);
+        model.apply_service(EventType::Modified, &web("d", "10.43.0.7", 0)).unwrap();
+        assert!(model.take_changed().is_empty(), "an equal service is not a change");
+        model.apply_slice(EventType::Deleted, &slice("d", &[])).unwrap();
+        assert!(model.take_changed().is_empty(), "an unknown slice is not a change");
     }
 
     #[test]
-    fn headless_and_external_name_services_have_no_rules() {
-        let mut m = Model::new("n1", false, &[]);
-        m.apply_service(EventType::Added, &web("d", "None", 0)).unwrap();
-        assert!(m.ports("d/web").is_empty());
+    fn headless_service_has_no_rules() {
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "None", 0)).unwrap();
+        assert!(model.ports("d/web").is_empty());
     }
 
     #[test]
@@ -445,35 +446,39 @@ pub(super) mod tests {
                 "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}]});
             object("d", "web-x", &[(SERVICE_NAME_LABEL, "web")], body)
         };
-        let mut m = Model::new("n1", false, &[]);
-        m.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
-        m.apply_node(EventType::Added, &object("", "n1", &[(ZONE_LABEL, "b")], json!({}))).unwrap();
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
+        model.apply_node(EventType::Added, &object("", "n1", &[(ZONE_LABEL, "b")], json!({}))).unwrap();
         for (zones, expected) in [(["a", "b"], 1), (["a", ""], 2), (["a", "a"], 2), (["b", "b"], 2)] {
-            m.apply_slice(EventType::Modified, &hinted(zones)).unwrap();
-            assert_eq!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), expected, "{zones:?}");
+            model.apply_slice(EventType::Modified, &hinted(zones)).unwrap();
+            assert_eq!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), expected, "{zones:?}");
         }
-        m.apply_slice(EventType::Modified, &hinted(["a", "b"])).unwrap();
-        m.take_changed();
-        m.apply_node(EventType::Modified, &object("", "n1", &[(ZONE_LABEL, "a")], json!({}))).unwrap();
-        assert_eq!(m.take_changed().len(), 1, "a new zone changes the endpoints");
-        assert_eq!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints[0].ip, IpAddr::from([10, 42, 0, 2]));
+        model.apply_slice(EventType::Modified, &hinted(["a", "b"])).unwrap();
+        model.take_changed();
+        model.apply_node(EventType::Modified, &object("", "n1", &[(ZONE_LABEL, "a")], json!({}))).unwrap();
+        assert_eq!(model.take_changed().len(), 1, "a new zone changes the endpoints");
+        assert_eq!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints[0].ip, IpAddr::from([10, 42, 0, 2]));
     }
 
     #[test]
     fn unreachable_servers_are_removed_from_the_api_endpoints() {
-        let mut m = Model::new("n1", false, &[]);
+        let mut model = Model::new("n1", false, &[]);
         let spec = json!({"clusterIPs": ["10.43.0.1"], "ports": [{"port": 443}]});
-        m.apply_service(EventType::Added, &object("default", "kubernetes", &[], json!({ "spec": spec }))).unwrap();
+        model.apply_service(EventType::Added, &object("default", "kubernetes", &[], json!({ "spec": spec }))).unwrap();
         let endpoints = ["10.0.0.1", "10.0.0.2"].map(|ip| json!({"addresses": [ip]}));
         let body = json!({"addressType": "IPv4", "endpoints": endpoints, "ports": [{"port": 6443}]});
-        m.apply_slice(EventType::Added, &object("default", "kubernetes", &[(SERVICE_NAME_LABEL, "kubernetes")], body))
+        model
+            .apply_slice(
+                EventType::Added,
+                &object("default", "kubernetes", &[(SERVICE_NAME_LABEL, "kubernetes")], body),
+            )
             .unwrap();
-        m.take_changed();
+        model.take_changed();
         for (lost, remaining) in [(&["10.0.0.1"][..], 1), (&["10.0.0.1", "10.0.0.2"], 2), (&[], 2)] {
-            m.set_unreachable_servers(lost.iter().map(|a| a.parse().unwrap()).collect());
-            assert_eq!(m.take_changed().len(), 1);
+            model.set_unreachable_servers(lost.iter().map(|a| a.parse().unwrap()).collect());
+            assert_eq!(model.take_changed().len(), 1);
             assert_eq!(
-                m.ports(API_SERVICE)["default/kubernetes:443/tcp"].cluster_endpoints.len(),
+                model.ports(API_SERVICE)["default/kubernetes:443/tcp"].cluster_endpoints.len(),
                 remaining,
                 "{lost:?}"
             );
@@ -482,10 +487,10 @@ pub(super) mod tests {
 
     #[test]
     fn endpoints_with_reserved_addresses_are_ignored() {
-        let mut m = Model::new("n1", false, &[]);
-        m.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         let bad = [("127.0.0.1", "n1", Some(true)), ("169.254.0.1", "n1", Some(true)), ("224.0.0.1", "n1", Some(true))];
-        m.apply_slice(EventType::Added, &slice("d", &bad)).unwrap();
-        assert!(m.ports("d/web")["d/web:80/tcp"].cluster_endpoints.is_empty());
+        model.apply_slice(EventType::Added, &slice("d", &bad)).unwrap();
+        assert!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.is_empty());
     }
 }

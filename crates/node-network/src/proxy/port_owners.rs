@@ -47,9 +47,9 @@ impl PortOwners {
     pub(super) fn release(&mut self, old: &ServicePort, new: Option<&ServicePort>) -> BTreeSet<String> {
         let new: BTreeSet<MapKey> = new.into_iter().flat_map(map_keys).collect();
         let mut waiting = BTreeSet::new();
-        for slot in map_keys(old).filter(|s| !new.contains(s)) {
-            self.owners.remove(&slot);
-            waiting.append(&mut self.waiting.remove(&slot).unwrap_or_default());
+        for map_key in map_keys(old).filter(|s| !new.contains(s)) {
+            self.owners.remove(&map_key);
+            waiting.append(&mut self.waiting.remove(&map_key).unwrap_or_default());
         }
         waiting
     }
@@ -58,13 +58,13 @@ impl PortOwners {
     pub(super) fn claim(&mut self, key: &str, port: &mut ServicePort) {
         let (family, protocol, mut seen) = (port.family, port.protocol, BTreeSet::new());
         port.frontends.retain(|f| {
-            let slot = (family, protocol, FrontendKey::of(*f));
-            let holder = self.owners.entry(slot).or_insert_with(|| key.to_owned());
+            let map_key = (family, protocol, FrontendKey::of(*f));
+            let holder = self.owners.entry(map_key).or_insert_with(|| key.to_owned());
             if holder != key {
                 tracing::warn!(port = key, %holder, "cannot serve {f:?}/{protocol}: it is already in use");
-                self.waiting.entry(slot).or_default().insert(key.to_owned());
+                self.waiting.entry(map_key).or_default().insert(key.to_owned());
             }
-            holder == key && seen.insert(slot)
+            holder == key && seen.insert(map_key)
         });
     }
 }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ports_owner_is_its_service_or_pod() {
+    fn port_key_starts_with_the_key_of_its_service_or_pod() {
         assert_eq!(owner("d/web:80/tcp"), "d/web");
         assert_eq!(owner("pod:d/web:127.0.0.1:80/tcp"), "pod:d/web");
     }

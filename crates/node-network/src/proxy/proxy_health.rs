@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// The time after which an unfinished update makes the proxy unhealthy, as in kube-proxy.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The taint with which the cluster autoscaler marks a node that it will delete.
-const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
+const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 /// Go's zero time, for a proxy that has not written its rules yet.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
@@ -137,7 +137,9 @@ struct Taint {
 /// Returns true if the node is not about to be deleted.
 fn is_node_eligible(node: &Object) -> bool {
     let node = node.deserialize::<Node>();
-    node.is_ok_and(|n| n.metadata.deletion_timestamp.is_none() && n.spec.taints.iter().all(|t| t.key != TO_BE_DELETED))
+    node.is_ok_and(|n| {
+        n.metadata.deletion_timestamp.is_none() && n.spec.taints.iter().all(|t| t.key != TO_BE_DELETED_TAINT)
+    })
 }
 
 fn not_found() -> Reply {
@@ -198,7 +200,7 @@ mod tests {
         let taint = |key: &str| node(json!({ "metadata": {}, "spec": { "taints": [{ "key": key, "effect": "x" }] } }));
         let deleted = node(json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
         for (node, code) in
-            [(Some(taint("other")), 200), (Some(taint(TO_BE_DELETED)), 503), (Some(deleted), 503), (None, 503)]
+            [(Some(taint("other")), 200), (Some(taint(TO_BE_DELETED_TAINT)), 503), (Some(deleted), 503), (None, 503)]
         {
             let (actual_code, body) = get_health(&health, "/healthz", node.as_ref()).await;
             assert_eq!((actual_code, &body["nodeEligible"]), (code, &json!(code == 200)));
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_health_is_served_over_http() {
+    async fn health_check_is_served_over_http() {
         let health = ProxyHealth::new(None, false, Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -50,19 +50,20 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
 
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let (pods, services) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
-    let (t, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
+    let (nft_family, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
     let dns = || cidrs.dns.iter().filter(move |a| IpFamily::of(**a) == family);
-    let not_dns: String = dns().map(|a| format!("{t} daddr != {a} ")).collect();
+    let not_dns: String = dns().map(|a| format!("{nft_family} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
-    let dns: String = dns().map(|a| format!("    {t} daddr {a} return\n")).collect();
+    let dns: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
     let own_cidr =
         cidrs.own_pod_cidrs.and_then(|own_cidr| own_cidr.range(family)).filter(|own_cidr| is_private(*own_cidr));
-    let masquerade_outgoing = own_cidr
-        .map_or_else(String::new, |own_cidr| format!("    {t} saddr {own_cidr} {t} daddr != {pods} masquerade\n"));
+    let masquerade_outgoing = own_cidr.map_or_else(String::new, |own_cidr| {
+        format!("    {nft_family} saddr {own_cidr} {nft_family} daddr != {pods} masquerade\n")
+    });
     Some(format!(
-        "table {t} kybern\n\
-         delete table {t} kybern\n\
-         table {t} kybern {{\n\
+        "table {nft_family} kybern\n\
+         delete table {nft_family} kybern\n\
+         table {nft_family} kybern {{\n\
          \x20 map service-ips {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
          \x20 map external-ips {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
          \x20 map node-ports {{ type inet_proto . inet_service : verdict; }}\n\
@@ -70,30 +71,30 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 map unserved {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
          \x20 set own-endpoints {{ type {address_type} . {address_type}; }}\n\
          \x20 chain services {{\n\
-         \x20   {t} daddr . meta l4proto . th dport vmap @service-ips\n\
-         \x20   {t} daddr . meta l4proto . th dport vmap @external-ips\n\
+         \x20   {nft_family} daddr . meta l4proto . th dport vmap @service-ips\n\
+         \x20   {nft_family} daddr . meta l4proto . th dport vmap @external-ips\n\
          \x20   fib daddr type != local return\n\
          {dns}\
-         \x20   {t} daddr != {loopback} meta l4proto . th dport vmap @node-ports\n\
+         \x20   {nft_family} daddr != {loopback} meta l4proto . th dport vmap @node-ports\n\
          \x20   meta l4proto . th dport vmap @host-ports\n\
          \x20 }}\n\
          \x20 chain prerouting {{ type nat hook prerouting priority dstnat; jump services; }}\n\
          \x20 chain output {{ type nat hook output priority -100; jump services; }}\n\
          \x20 chain postrouting {{ type nat hook postrouting priority srcnat;\n\
          \x20   meta mark & {MASQUERADE_MARK:#x} == {MASQUERADE_MARK:#x} meta mark set meta mark & {clear:#x} masquerade fully-random\n\
-         \x20   ct status dnat {t} saddr . {t} daddr @own-endpoints masquerade\n\
+         \x20   ct status dnat {nft_family} saddr . {nft_family} daddr @own-endpoints masquerade\n\
          {masquerade_outgoing}\
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
          \x20 chain reject-unknown {{\n\
-         \x20   ct state new {t} daddr {services} {not_dns}goto refuse\n\
-         \x20   ct state new {t} daddr . meta l4proto . th dport vmap @unserved\n\
+         \x20   ct state new {nft_family} daddr {services} {not_dns}goto refuse\n\
+         \x20   ct state new {nft_family} daddr . meta l4proto . th dport vmap @unserved\n\
          \x20 }}\n\
          \x20 chain filter-forward {{ type filter hook forward priority filter; jump reject-unknown; }}\n\
          \x20 chain filter-output {{ type filter hook output priority filter; jump reject-unknown; }}\n\
          \x20 chain martians {{ type filter hook prerouting priority raw;\n\
-         \x20   iifname != \"lo\" {t} daddr {loopback} drop\n\
-         \x20   iifname != \"lo\" {t} saddr {loopback} drop\n\
+         \x20   iifname != \"lo\" {nft_family} daddr {loopback} drop\n\
+         \x20   iifname != \"lo\" {nft_family} saddr {loopback} drop\n\
          \x20 }}\n\
          }}\n",
         clear = !MASQUERADE_MARK,
@@ -164,34 +165,34 @@ fn write_elements<'a>(
 
 /// Writes the new and changed chains and sets. Unchanged chains, and the content of sets, are kept.
 fn write_chains(out: &mut String, family: IpFamily, old: &PortRules, new: &PortRules) {
-    let (t, address_type) = (family.table_family(), family.address_type());
+    let (nft_family, address_type) = (family.table_family(), family.address_type());
     for (set, seconds) in new.sets.iter().filter(|s| !old.sets.contains(s)) {
         let _ = writeln!(
             out,
-            "add set {t} kybern {set} {{ type {address_type}; flags dynamic, timeout; timeout {seconds}s; }}"
+            "add set {nft_family} kybern {set} {{ type {address_type}; flags dynamic, timeout; timeout {seconds}s; }}"
         );
     }
     let changed = || new.chains.iter().filter(|c| !old.chains.contains(c));
     for (chain, _) in changed() {
-        let _ = writeln!(out, "add chain {t} kybern {chain}\nflush chain {t} kybern {chain}");
+        let _ = writeln!(out, "add chain {nft_family} kybern {chain}\nflush chain {nft_family} kybern {chain}");
     }
     for (chain, rules) in changed() {
         for rule in rules {
-            let _ = writeln!(out, "add rule {t} kybern {chain} {rule}");
+            let _ = writeln!(out, "add rule {nft_family} kybern {chain} {rule}");
         }
     }
 }
 
-fn remove_unused(out: &mut String, t: &str, old: &PortRules, new: &PortRules) {
+fn remove_unused(out: &mut String, nft_family: &str, old: &PortRules, new: &PortRules) {
     let removed = || old.chains.iter().map(|(c, _)| c).filter(|c| !new.chains.iter().any(|(n, _)| n == *c));
     for chain in removed() {
-        let _ = writeln!(out, "flush chain {t} kybern {chain}");
+        let _ = writeln!(out, "flush chain {nft_family} kybern {chain}");
     }
     for chain in removed() {
-        let _ = writeln!(out, "delete chain {t} kybern {chain}");
+        let _ = writeln!(out, "delete chain {nft_family} kybern {chain}");
     }
     for (set, _) in old.sets.iter().filter(|s| !new.sets.contains(s)) {
-        let _ = writeln!(out, "delete set {t} kybern {set}");
+        let _ = writeln!(out, "delete set {nft_family} kybern {set}");
     }
 }
 
@@ -226,7 +227,7 @@ pub(super) mod tests {
         }
     }
 
-    fn change(old: Option<ServicePort>, new: Option<ServicePort>) -> String {
+    fn transaction_for(old: Option<ServicePort>, new: Option<ServicePort>) -> String {
         let (cidrs, mut shared, key) = (network(), SharedRules::default(), "d/web:80/tcp".to_owned());
         transaction(&cidrs, &mut shared, &[PortChange { key: key.clone(), old: None, new: old.clone() }]);
         transaction(&cidrs, &mut shared, &[PortChange { key, old, new }])
@@ -236,7 +237,7 @@ pub(super) mod tests {
 
     /// CVE-2020-8558: neighbouring hosts could reach services on a node's loopback address.
     #[test]
-    fn the_loopback_is_closed_to_other_hosts() {
+    fn loopback_addresses_are_unreachable_from_other_hosts() {
         let text = base_tables(&network());
         let chain = text.split("chain martians").nth(1).and_then(|c| c.split('}').next()).expect("a chain");
         assert!(chain.contains("hook prerouting priority raw"), "the chain runs before NAT");
@@ -247,13 +248,13 @@ pub(super) mod tests {
 
     #[test]
     fn a_change_only_affects_its_own_chains_and_elements() {
-        let text = change(Some(port(&[])), Some(port(&TWO_ENDPOINTS)));
+        let text = transaction_for(Some(port(&[])), Some(port(&TWO_ENDPOINTS)));
         assert!(!text.contains("delete chain") && !text.contains("node-ports"), "the node port stays: {text}");
         assert!(text.contains("numgen random mod 2 map { 0 : 10.42.1.2 . 8080, 1 : 10.42.2.2 . 8080 }"), "{text}");
         assert!(text.contains("own-endpoints { 10.42.1.2 . 10.42.1.2 }"), "a local endpoint reaches itself: {text}");
-        assert_eq!(change(Some(port(&TWO_ENDPOINTS)), Some(port(&TWO_ENDPOINTS))), "");
+        assert_eq!(transaction_for(Some(port(&TWO_ENDPOINTS)), Some(port(&TWO_ENDPOINTS))), "");
         let moved = ServicePort { frontends: vec![Frontend::NodePort(30081)], ..port(&TWO_ENDPOINTS) };
-        let text = change(Some(port(&TWO_ENDPOINTS)), Some(moved));
+        let text = transaction_for(Some(port(&TWO_ENDPOINTS)), Some(moved));
         assert_eq!(text.lines().filter(|l| l.starts_with("delete element")).count(), 4, "{text}");
     }
 
@@ -282,14 +283,14 @@ pub(super) mod tests {
     #[test]
     fn session_affinity_survives_changes_of_other_endpoints() {
         let sticky = |e: &[[u8; 4]]| ServicePort { affinity_seconds: Some(60), ..port(e) };
-        let text = change(None, Some(sticky(&TWO_ENDPOINTS)));
+        let text = transaction_for(None, Some(sticky(&TWO_ENDPOINTS)));
         assert_eq!(text.lines().filter(|l| l.starts_with("add set") && l.contains("timeout 60s")).count(), 2, "{text}");
-        let text = change(Some(sticky(&TWO_ENDPOINTS)), Some(sticky(&TWO_ENDPOINTS[..1])));
+        let text = transaction_for(Some(sticky(&TWO_ENDPOINTS)), Some(sticky(&TWO_ENDPOINTS[..1])));
         assert!(!text.contains("add set"), "{text}");
         assert_eq!(text.lines().filter(|l| l.starts_with("delete set")).count(), 1, "{text}");
         assert_eq!(text.lines().filter(|l| l.starts_with("delete chain")).count(), 1, "{text}");
         let longer = ServicePort { affinity_seconds: Some(61), ..sticky(&TWO_ENDPOINTS) };
-        let text = change(Some(sticky(&TWO_ENDPOINTS)), Some(longer));
+        let text = transaction_for(Some(sticky(&TWO_ENDPOINTS)), Some(longer));
         assert_eq!(
             text.lines().filter(|l| l.starts_with("delete set")).count(),
             2,
@@ -298,16 +299,16 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_local_policy_keeps_the_source_or_drops_the_packet() {
+    fn local_traffic_policy_preserves_the_source_address_or_drops_the_packet() {
         let local = |e: &[[u8; 4]]| ServicePort { external_traffic: ExternalTraffic::Local, ..port(e) };
-        let text = change(None, Some(local(&TWO_ENDPOINTS)));
+        let text = transaction_for(None, Some(local(&TWO_ENDPOINTS)));
         let ext: Vec<&str> = text.lines().filter(|l| l.starts_with("add rule ip kybern ext-")).collect();
         assert!(ext[0].contains("ip saddr 10.42.0.0/16 goto all-"), "pods use all endpoints: {ext:?}");
         assert!(ext[1].contains("fib saddr type local meta mark set"), "{ext:?}");
         assert!(ext.last().unwrap().ends_with("dnat ip to 10.42.1.2:8080"), "{ext:?}");
-        let text = change(None, Some(local(&TWO_ENDPOINTS[1..])));
+        let text = transaction_for(None, Some(local(&TWO_ENDPOINTS[1..])));
         assert!(text.lines().any(|l| l.starts_with("add rule ip kybern ext-") && l.ends_with(" drop")), "{text}");
-        let text = change(None, Some(local(&[])));
+        let text = transaction_for(None, Some(local(&[])));
         assert!(!text.contains(" drop"), "with no endpoints, the packet is rejected: {text}");
     }
 
@@ -318,12 +319,12 @@ pub(super) mod tests {
             source_ranges: Some(vec!["198.51.100.0/24".parse().unwrap()]),
             ..port(&TWO_ENDPOINTS)
         };
-        let text = change(None, Some(restricted.clone()));
+        let text = transaction_for(None, Some(restricted.clone()));
         assert!(text.contains("ip saddr != { 198.51.100.0/24 } drop"), "{text}");
         assert!(text.contains("192.0.2.1 . tcp . 80 : goto lb-"), "{text}");
         let no_sources = ServicePort { source_ranges: Some(Vec::new()), ..restricted };
         assert!(
-            change(None, Some(no_sources))
+            transaction_for(None, Some(no_sources))
                 .lines()
                 .any(|l| l.starts_with("add rule ip kybern lb-") && l.ends_with(" drop"))
         );

@@ -60,38 +60,47 @@ impl SharedRules {
 
     /// Writes the shared rules that a port needs and that do not exist yet.
     pub(super) fn acquire(&mut self, out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, port_rules: &PortRules) {
-        let t = family.table_family();
+        let nft_family = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
             (self.max_endpoints(family)..count).for_each(|i| write_endpoint_chain(out, cidrs, family, i));
             if self.endpoint_counts.acquire((family, count)) && count > 1 {
                 let choice: Vec<String> = (0..count).map(|i| format!("{i} : goto pick-{i}")).collect();
                 let rule = format!("numgen random mod {count} vmap {{ {} }}", choice.join(", "));
-                let _ = writeln!(out, "add chain {t} kybern of-{count}\nadd rule {t} kybern of-{count} {rule}");
+                let _ = writeln!(
+                    out,
+                    "add chain {nft_family} kybern of-{count}\nadd rule {nft_family} kybern of-{count} {rule}"
+                );
             }
         }
         for ip in &port_rules.local_endpoints {
             if self.local_endpoints.acquire(*ip) {
-                let _ = writeln!(out, "add element {t} kybern own-endpoints {{ {ip} . {ip} }}");
+                let _ = writeln!(out, "add element {nft_family} kybern own-endpoints {{ {ip} . {ip} }}");
             }
         }
     }
 
     /// Deletes the shared rules that only this port needed.
     pub(super) fn release(&mut self, out: &mut String, family: IpFamily, port_rules: &PortRules) {
-        let t = family.table_family();
+        let nft_family = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
             let before = self.max_endpoints(family);
             if self.endpoint_counts.release(&(family, count)) && count > 1 {
-                let _ = writeln!(out, "flush chain {t} kybern of-{count}\ndelete chain {t} kybern of-{count}");
+                let _ = writeln!(
+                    out,
+                    "flush chain {nft_family} kybern of-{count}\ndelete chain {nft_family} kybern of-{count}"
+                );
             }
             for i in self.max_endpoints(family)..before {
-                let _ = writeln!(out, "flush chain {t} kybern pick-{i}\ndelete chain {t} kybern pick-{i}");
-                let _ = writeln!(out, "delete map {t} kybern endpoints-{i}");
+                let _ = writeln!(
+                    out,
+                    "flush chain {nft_family} kybern pick-{i}\ndelete chain {nft_family} kybern pick-{i}"
+                );
+                let _ = writeln!(out, "delete map {nft_family} kybern endpoints-{i}");
             }
         }
         for ip in &port_rules.local_endpoints {
             if self.local_endpoints.release(ip) {
-                let _ = writeln!(out, "delete element {t} kybern own-endpoints {{ {ip} . {ip} }}");
+                let _ = writeln!(out, "delete element {nft_family} kybern own-endpoints {{ {ip} . {ip} }}");
             }
         }
     }
@@ -99,19 +108,20 @@ impl SharedRules {
 
 /// Writes the chain for endpoint number `i`, and the map in which the endpoint is looked up.
 fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, i: usize) {
-    let (t, address_type) = (family.table_family(), family.address_type());
+    let (nft_family, address_type) = (family.table_family(), family.address_type());
     let _ = writeln!(
         out,
-        "add map {t} kybern endpoints-{i} \
+        "add map {nft_family} kybern endpoints-{i} \
          {{ type {address_type} . inet_proto . inet_service : {address_type} . inet_service; }}\n\
-         add chain {t} kybern pick-{i}"
+         add chain {nft_family} kybern pick-{i}"
     );
     if let Some(pods) = cidrs.pod_cidrs.range(family) {
-        let _ = writeln!(out, "add rule {t} kybern pick-{i} {t} saddr != {pods} {}", masquerade_rule());
+        let _ =
+            writeln!(out, "add rule {nft_family} kybern pick-{i} {nft_family} saddr != {pods} {}", masquerade_rule());
     }
     let _ = writeln!(
         out,
-        "add rule {t} kybern pick-{i} meta l4proto {{ tcp, udp, sctp }} \
-         dnat {t} to {t} daddr . meta l4proto . th dport map @endpoints-{i}"
+        "add rule {nft_family} kybern pick-{i} meta l4proto {{ tcp, udp, sctp }} \
+         dnat {nft_family} to {nft_family} daddr . meta l4proto . th dport map @endpoints-{i}"
     );
 }

@@ -24,7 +24,7 @@ struct Recorder {
 impl Recorder {
     async fn step(&mut self) -> std::io::Result<()> {
         self.proxy.sync().await.map_err(std::io::Error::other)?;
-        self.listings.push(listing());
+        self.listings.push(list_rules());
         Ok(())
     }
 }
@@ -45,7 +45,7 @@ where
 }
 
 /// Lists the rules with `nft` instead of the proxy's own code.
-fn listing() -> String {
+fn list_rules() -> String {
     let out = std::process::Command::new("nft").args(["list", "table", "ip", "kybern"]).output().unwrap();
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
@@ -233,7 +233,7 @@ fn a_service_without_endpoints_resets_connections() {
 
 /// The node has the cluster's DNS address on its loopback link, but host ports do not apply to it.
 #[test]
-fn a_host_port_53_does_not_affect_cluster_dns() {
+fn host_port_53_does_not_affect_cluster_dns() {
     let (test_network, _pod) = three_hosts("dns53");
     test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
     let dns = test_network.run("n", || TcpListener::bind((Ipv4Addr::new(10, 43, 0, 10), 53))).unwrap();

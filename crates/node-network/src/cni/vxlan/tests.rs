@@ -44,14 +44,14 @@ fn two_nodes(tag: &str) -> [String; 2] {
     names
 }
 
-fn connects(from: &str, to: SocketAddr) -> bool {
+fn can_connect(from: &str, to: SocketAddr) -> bool {
     netns::run_in(&netns::path(from), move || Ok(TcpStream::connect_timeout(&to, Duration::from_millis(600)).is_ok()))
         .unwrap()
 }
 
 /// Retries for a few seconds until all connections succeed. A new link's IPv6 address works only after duplicate
 /// address detection.
-fn eventually(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
+fn wait_until_connected(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
     (0..20).map(|_| connected()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
 }
 
@@ -62,10 +62,10 @@ fn listen(node: &str) -> (Vec<SocketAddr>, Vec<TcpListener>) {
     (targets.clone(), targets.into_iter().map(bind).collect())
 }
 
-fn pods_reach_each_other(tag: &str, backend: Backend) {
+fn check_pods_reach_each_other(tag: &str, backend: Backend) {
     let names = two_nodes(tag);
     let (targets, listeners) = listen(&names[1]);
-    let connected = || targets.iter().map(|to| connects(&names[0], *to)).collect::<Vec<_>>();
+    let connected = || targets.iter().map(|to| can_connect(&names[0], *to)).collect::<Vec<_>>();
     let before = connected();
     for (i, n) in names.iter().enumerate() {
         let (this_node, other_node) = (peer(i as u8 + 1), peer(2 - i as u8));
@@ -78,7 +78,7 @@ fn pods_reach_each_other(tag: &str, backend: Backend) {
         })
         .unwrap();
     }
-    let during = eventually(connected);
+    let during = wait_until_connected(connected);
     let removal = netns::run_in_async(&netns::path(&names[0]), move || async move {
         let device = if backend == Backend::Vxlan { DEVICE } else { "eth0" };
         let links = Links::open()?;
@@ -98,12 +98,12 @@ fn pods_reach_each_other(tag: &str, backend: Backend) {
 
 #[test]
 fn pods_reach_each_other_through_vxlan() {
-    pods_reach_each_other("x", Backend::Vxlan);
+    check_pods_reach_each_other("x", Backend::Vxlan);
 }
 
 #[test]
 fn pods_reach_each_other_through_plain_routes() {
-    pods_reach_each_other("g", Backend::HostGw);
+    check_pods_reach_each_other("g", Backend::HostGw);
 }
 
 /// A server may take a long time to respond. Until then, the routes of the previous agent stay in use.
@@ -111,7 +111,7 @@ fn pods_reach_each_other_through_plain_routes() {
 fn pods_reach_other_nodes_while_the_agent_restarts() {
     let names = two_nodes("s");
     let (targets, listeners) = listen(&names[1]);
-    let connected = || targets.iter().map(|to| connects(&names[0], *to)).collect::<Vec<_>>();
+    let connected = || targets.iter().map(|to| can_connect(&names[0], *to)).collect::<Vec<_>>();
     let start_results = [(0, 1, 2), (1, 2, 1)].map(|(node, this_node, other)| {
         netns::run_in_async(&netns::path(&names[node]), move || async move {
             Overlay::start(peer(this_node), Backend::Vxlan).await?.set_peer("other", Some(peer(other))).await
@@ -126,7 +126,7 @@ fn pods_reach_other_nodes_while_the_agent_restarts() {
         })
     };
     let first = restart(peer(1), vec![peer(1), peer(2)]);
-    let during = eventually(connected);
+    let during = wait_until_connected(connected);
     let second = restart(peer(1), vec![peer(1)]);
     let after = connected();
     let moved = restart(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());

@@ -22,7 +22,7 @@ impl TestServers {
     /// upstream's.
     async fn start(cluster_services: &[(&str, Value)], upstream_services: &[(&str, Value)]) -> Self {
         let cancel = CancellationToken::new();
-        let ((upstream_udp, upstream_tcp), (udp, tcp)) = (sockets().await, sockets().await);
+        let ((upstream_udp, upstream_tcp), (udp, tcp)) = (bind_sockets().await, bind_sockets().await);
         let (upstream_address, address) = (upstream_udp.local_addr().unwrap(), udp.local_addr().unwrap());
         let with_services = |mut zone: Zone, services: &[(&str, Value)]| {
             for (name, spec) in services {
@@ -39,15 +39,15 @@ impl TestServers {
         Self { address, upstream: upstream_address, upstream_zone, custom, _serving: cancel.drop_guard() }
     }
 
-    async fn query(&self, name: &str, kind: RecordType) -> Message {
-        self.query_with_size(name, kind, None).await
+    async fn query(&self, name: &str, record_type: RecordType) -> Message {
+        self.query_with_size(name, record_type, None).await
     }
 
     /// Sends a query. `max_payload` is the client's EDNS payload size.
-    async fn query_with_size(&self, name: &str, kind: RecordType, max_payload: Option<u16>) -> Message {
+    async fn query_with_size(&self, name: &str, record_type: RecordType, max_payload: Option<u16>) -> Message {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut message = Message::new(7, MessageType::Query, OpCode::Query);
-        message.add_query(Query::query(Name::from_str(name).unwrap(), kind));
+        message.add_query(Query::query(Name::from_str(name).unwrap(), record_type));
         if let Some(max_payload) = max_payload {
             let mut edns = Edns::new();
             edns.set_max_payload(max_payload);
@@ -61,15 +61,15 @@ impl TestServers {
     }
 
     /// Returns the answers' data as text, and the code.
-    async fn query_data(&self, name: &str, kind: RecordType) -> (Vec<String>, ResponseCode) {
-        let message = self.query(name, kind).await;
+    async fn query_data(&self, name: &str, record_type: RecordType) -> (Vec<String>, ResponseCode) {
+        let message = self.query(name, record_type).await;
         (message.answers.iter().map(|r| r.data.to_string()).collect(), message.metadata.response_code)
     }
 }
 
 /// Binds a free port for both protocols. The sockets stay open, because the kernel could give a released port to
 /// another process.
-async fn sockets() -> (UdpSocket, TcpListener) {
+async fn bind_sockets() -> (UdpSocket, TcpListener) {
     loop {
         let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()).await {
@@ -78,7 +78,7 @@ async fn sockets() -> (UdpSocket, TcpListener) {
     }
 }
 
-fn external(to: &str) -> Value {
+fn external_name_spec(to: &str) -> Value {
     json!({ "type": "ExternalName", "externalName": to })
 }
 
@@ -101,7 +101,7 @@ async fn queries_are_answered_over_the_wire() {
 }
 
 #[tokio::test]
-async fn a_config_map_overrides_all_names_except_cluster_names() {
+async fn config_map_can_override_any_name_except_cluster_names() {
     let servers = TestServers::start(&[], &[]).await;
     let data = [
         (
@@ -123,18 +123,18 @@ async fn a_config_map_overrides_all_names_except_cluster_names() {
 }
 
 #[tokio::test]
-async fn an_external_name_includes_its_targets_addresses() {
+async fn answer_for_an_external_name_includes_the_target_addresses() {
     let services = [
-        ("outside", external("www.d.svc.example.org")),
-        ("inside", external("web.d.svc.cluster.local.")),
-        ("chained", external("outside.d.svc.cluster.local")),
-        ("dangling", external("nowhere.example.org")),
-        ("loop", external("loop.d.svc.cluster.local")),
+        ("outside", external_name_spec("www.d.svc.example.org")),
+        ("inside", external_name_spec("web.d.svc.cluster.local.")),
+        ("chained", external_name_spec("outside.d.svc.cluster.local")),
+        ("dangling", external_name_spec("nowhere.example.org")),
+        ("loop", external_name_spec("loop.d.svc.cluster.local")),
     ];
     let servers =
         TestServers::start(&services, &[("www", json!({ "clusterIPs": ["192.0.2.7", "2001:db8::7"] }))]).await;
     let outside_target = "www.d.svc.example.org.";
-    for (name, kind, expected, code) in [
+    for (name, record_type, expected, code) in [
         ("outside", RecordType::A, vec![outside_target, "192.0.2.7"], ResponseCode::NoError),
         ("outside", RecordType::AAAA, vec![outside_target, "2001:db8::7"], ResponseCode::NoError),
         ("outside", RecordType::CNAME, vec![outside_target], ResponseCode::NoError),
@@ -147,15 +147,15 @@ async fn an_external_name_includes_its_targets_addresses() {
         ),
         ("dangling", RecordType::A, vec!["nowhere.example.org."], ResponseCode::NXDomain),
     ] {
-        let found = servers.query_data(&format!("{name}.d.svc.cluster.local."), kind).await;
-        assert_eq!(found, (expected.into_iter().map(str::to_owned).collect(), code), "{name} {kind}");
+        let found = servers.query_data(&format!("{name}.d.svc.cluster.local."), record_type).await;
+        assert_eq!(found, (expected.into_iter().map(str::to_owned).collect(), code), "{name} {record_type}");
     }
     let (targets, _) = servers.query_data("loop.d.svc.cluster.local.", RecordType::A).await;
     assert!(targets.iter().all(|to| to == "loop.d.svc.cluster.local."), "a CNAME loop terminates: {targets:?}");
 }
 
 #[tokio::test]
-async fn a_large_upstream_answer_is_complete_or_truncated() {
+async fn large_upstream_answer_is_truncated_unless_the_client_accepts_its_size() {
     let servers = TestServers::start(&[], &[("crowd", json!({ "clusterIPs": ["None"] }))]).await;
     let endpoints: Vec<Value> = (1..=60).map(|i| json!({ "addresses": [format!("192.0.2.{i}")] })).collect();
     let slice = json!({ "addressType": "IPv4", "endpoints": endpoints });
@@ -204,7 +204,7 @@ impl RequestHandler for PanickingHandler {
 
 #[tokio::test]
 async fn a_panic_in_a_socket_task_reaches_the_supervisor() {
-    let (udp, tcp) = sockets().await;
+    let (udp, tcp) = bind_sockets().await;
     let (address, handler) = (udp.local_addr().unwrap(), PanickingHandler::default());
     let server = tokio::spawn(serve_on(handler.clone(), udp, tcp, CancellationToken::new()));
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -12,14 +12,14 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-const A: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 2);
-const B: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 3);
+const POD_A: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 2);
+const POD_B: Ipv4Addr = Ipv4Addr::new(10, 42, 1, 3);
 
 fn pod_cidrs() -> ClusterCidrs {
     "10.42.1.0/24".parse().unwrap()
 }
 
-fn rules_of(state: &PolicyState, allocations: &BTreeMap<Ipv4Addr, Allocation>) -> Ruleset {
+fn ipv4_ruleset(state: &PolicyState, allocations: &BTreeMap<Ipv4Addr, Allocation>) -> Ruleset {
     Ruleset::from_state(
         IpFamily::V4,
         state,
@@ -48,7 +48,7 @@ fn allocation(name: &str) -> Allocation {
 }
 
 fn allocations() -> BTreeMap<Ipv4Addr, Allocation> {
-    BTreeMap::from([(A, allocation("a")), (B, allocation("b"))])
+    BTreeMap::from([(POD_A, allocation("a")), (POD_B, allocation("b"))])
 }
 
 /// Returns a state in which a policy selects `b`, with `rule` as its only ingress rule.
@@ -74,23 +74,26 @@ fn state_with_rule(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicySta
 fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     let mut state = PolicyState::default();
     state.apply(PolicyUpdate { whole: true, pods: vec![pod("d/a", &["d/lost"])], ..PolicyUpdate::default() });
-    let rules = rules_of(&state, &allocations());
-    assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [A, A]);
-    let node_check = BTreeMap::from([(B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
-    assert!(rules_of(&state, &node_check).verdicts.values().eq(["accept", "accept"]), "the network check is allowed");
+    let rules = ipv4_ruleset(&state, &allocations());
+    assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [POD_A, POD_A]);
+    let node_check = BTreeMap::from([(POD_B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
+    assert!(
+        ipv4_ruleset(&state, &node_check).verdicts.values().eq(["accept", "accept"]),
+        "the network check is allowed"
+    );
     assert_eq!(rules.chains["ingress-10-42-1-2"], ["ct original ip saddr 10.42.1.2 accept", "drop"]);
 }
 
 #[test]
 fn a_new_set_member_adds_a_single_element() {
     let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
-    let mut state = state_with_rule(Some(peers), vec![set("aa", false, &[(A, 0)])]);
-    let before = rules_of(&state, &allocations());
+    let mut state = state_with_rule(Some(peers), vec![set("aa", false, &[(POD_A, 0)])]);
+    let before = ipv4_ruleset(&state, &allocations());
     state.apply(PolicyUpdate {
         sets: vec![AddressSet { fresh: false, ..set("aa", false, &[(Ipv4Addr::new(10, 42, 9, 9), 0)]) }],
         ..PolicyUpdate::default()
     });
-    let after = rules_of(&state, &allocations());
+    let after = ipv4_ruleset(&state, &allocations());
     let text = after.diff(&before);
     let (change, rest) = text.split_once('\n').unwrap();
     assert_eq!(change, "add element ip kybern-policy s-aa { 10.42.9.9 }");
@@ -105,12 +108,12 @@ fn an_invalid_set_id_is_ignored() {
 }
 
 /// Creates a node with two pods on a bridge, for tests with real packets.
-fn node() -> TestNetwork {
+fn node_with_two_pods() -> TestNetwork {
     let network = TestNetwork::new("pol", &["n", "a", "b"]);
     network.run_ip("n", &format!("link add {BRIDGE} type bridge"));
     network.run_ip("n", &format!("addr add 10.42.1.1/24 dev {BRIDGE}"));
     network.run_ip("n", &format!("link set {BRIDGE} up"));
-    for (host, address) in [("a", A), ("b", B)] {
+    for (host, address) in [("a", POD_A), ("b", POD_B)] {
         let link = allocation(host).host_link();
         network.connect(host, &format!("{address}/24"), "n", &link);
         network.run_ip("n", &format!("link set {link} master {BRIDGE}"));
@@ -128,18 +131,18 @@ fn apply(network: &TestNetwork, text: String) {
 #[test]
 fn rules_apply_to_new_and_existing_connections() {
     use std::io::{Read, Write};
-    let node = node();
+    let node = node_with_two_pods();
     let mut committed = Ruleset::deny_all(IpFamily::V4);
     let mut sync = |state: &PolicyState, allocations: &BTreeMap<Ipv4Addr, Allocation>| {
-        let next = rules_of(state, allocations);
+        let next = ipv4_ruleset(state, allocations);
         apply(&node, next.diff(&committed));
         committed = next;
     };
     apply(&node, default_deny_rules(pod_cidrs(), true));
     apply(&node, "table ip nat { chain p { type nat hook prerouting priority dstnat; ip daddr 10.43.0.7 tcp dport 80 dnat ip to 10.42.1.3:8080;\n }\n }\n".into());
     sync(&PolicyState::default(), &allocations());
-    let listener = node.run("b", || TcpListener::bind((B, 8080))).unwrap();
-    let (direct, service) = (SocketAddr::from((B, 8080)), SocketAddr::from(([10, 43, 0, 7], 80)));
+    let listener = node.run("b", || TcpListener::bind((POD_B, 8080))).unwrap();
+    let (direct, service) = (SocketAddr::from((POD_B, 8080)), SocketAddr::from(([10, 43, 0, 7], 80)));
     assert!(!node.reaches("a", direct), "denied before the first update");
     assert!(node.reaches("n", direct), "the node itself always reaches its pods");
 
@@ -165,7 +168,7 @@ fn rules_apply_to_new_and_existing_connections() {
         ..PolicyRule::default()
     };
     sync(
-        &state_with_rule(Some(targets), vec![set("aa", false, &[(A, 0)]), set("bb", true, &[(B, 8080)])]),
+        &state_with_rule(Some(targets), vec![set("aa", false, &[(POD_A, 0)]), set("bb", true, &[(POD_B, 8080)])]),
         &allocations(),
     );
     assert!(node.reaches("a", direct) && node.reaches("a", service), "allowed by a selector and a named port");
@@ -180,19 +183,20 @@ fn rules_apply_to_new_and_existing_connections() {
     sync(&state_with_rule(Some(ranged), Vec::new()), &allocations());
     assert!(node.reaches("a", direct), "a port inside the range");
 
-    let a = node.run("a", || UdpSocket::bind((A, 5000))).unwrap();
-    let b = node.run("b", || UdpSocket::bind((B, 5000))).unwrap();
+    let a = node.run("a", || UdpSocket::bind((POD_A, 5000))).unwrap();
+    let b = node.run("b", || UdpSocket::bind((POD_B, 5000))).unwrap();
     [&a, &b].iter().for_each(|s| s.set_read_timeout(Some(Duration::from_millis(300))).unwrap());
-    a.send_to(b"x", (B, 5000)).unwrap();
+    a.send_to(b"x", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_err(), "another protocol is denied");
-    let from_b = b.send_to(b"x", (A, 5000)).and_then(|_| a.recv_from(&mut byte));
+    let from_b = b.send_to(b"x", (POD_A, 5000)).and_then(|_| a.recv_from(&mut byte));
     assert!(from_b.is_ok(), "the selected pod may open connections");
-    a.send_to(b"y", (B, 5000)).unwrap();
+    a.send_to(b"y", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok(), "the selected pod receives replies");
 
-    let (_other, a_address) = (node.run("a", || TcpListener::bind((A, 9000))).unwrap(), SocketAddr::from((A, 9000)));
+    let (_other, a_address) =
+        (node.run("a", || TcpListener::bind((POD_A, 9000))).unwrap(), SocketAddr::from((POD_A, 9000)));
     assert!(node.reaches("b", a_address), "the other pod accepts connections");
-    sync(&state_with_rule(None, Vec::new()), &BTreeMap::from([(B, allocation("b"))]));
+    sync(&state_with_rule(None, Vec::new()), &BTreeMap::from([(POD_B, allocation("b"))]));
     assert!(!node.reaches("b", a_address), "a released address is denied");
     sync(&PolicyState::default(), &BTreeMap::new());
 
@@ -200,12 +204,12 @@ fn rules_apply_to_new_and_existing_connections() {
         &state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()),
         &allocations(),
     );
-    a.send_to(b"1", (B, 5000)).unwrap();
+    a.send_to(b"1", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok());
     let other = Ipv4Addr::new(10, 42, 1, 9);
     node.run_ip("a", &format!("addr add {other}/24 dev eth0"));
     let forged = node.run("a", move || UdpSocket::bind((other, 5000))).unwrap();
-    forged.send_to(b"2", (B, 5000)).unwrap();
+    forged.send_to(b"2", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address are dropped");
 }
 
@@ -213,7 +217,7 @@ fn rules_apply_to_new_and_existing_connections() {
 /// dropped.
 #[test]
 fn packets_over_ipv6_follow_the_same_rules() {
-    let node = node();
+    let node = node_with_two_pods();
     let [gateway, a, b, other]: [IpAddr; 4] =
         ["fd42::1", "fd42::2", "fd42::3", "fd42::9"].map(|address| address.parse().unwrap());
     node.run_ip("n", &format!("addr add {gateway}/64 dev {BRIDGE} nodad"));
