@@ -31,13 +31,13 @@ use tokio::process::Command;
 const TABLE: &str = "filter";
 /// The iptables chain for forwarded packets.
 pub(crate) const FORWARD_CHAIN: &str = "FORWARD";
-/// The comment that marks Kybern's rules, and the prefix of its table names.
+/// The comment that marks Kybern's iptables rules. The names of Kybern's nftables tables also start with it.
 const OWN_PREFIX: &str = "kybern";
-/// The delay after a change, because firewalls change many rules in a row.
+/// How long to wait after a rule change before checking the rules, because firewalls change many rules in a row.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps pod traffic accepted, even if a firewall is started or reloaded later. The kernel does not report changes to
-/// iptables-legacy rules, so these are checked at startup and whenever the nftables rules change.
+/// Ensures that iptables accepts pod traffic, even if a firewall is started or reloaded later. The kernel does not
+/// report changes to iptables-legacy rules, so these are checked at startup and whenever the nftables rules change.
 pub async fn accept_pod_traffic(pods: ClusterCidrs) {
     let mut table = match nft::NftTable::open(TABLE) {
         Ok(table) => table,
@@ -72,7 +72,7 @@ pub(crate) async fn list_tables() -> io::Result<Vec<Table>> {
     let table_names = list_table_names().await?;
     let mut tables = Vec::new();
     for (family, program) in iptables_in_use(&table_names) {
-        // nft lists these rules too, but not all of their conditions.
+        // nft also lists the iptables rules, but omits some of their conditions, so ask iptables itself.
         let listing = run_iptables(program.as_ref(), &["-S"]).await;
         tables.extend(listing.map(|l| iptables::parse(family, program, &String::from_utf8_lossy(&l.stdout))));
     }
@@ -91,7 +91,7 @@ pub(crate) async fn list_tables() -> io::Result<Vec<Table>> {
 /// When the rules cannot be listed or removed.
 pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
     let table_names = match list_table_names().await {
-        // Without nft, no agent has run on this machine.
+        // The agent needs nft. If it is not installed, no agent can have added rules on this machine.
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         table_names => table_names?,
     };
@@ -148,7 +148,7 @@ async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
     Ok(serde_json::from_slice(&listing.stdout)?)
 }
 
-/// Returns the iptables programs that have rules for a family: `iptables` if `has_nftables_rules` is set, and
+/// Returns the iptables programs that have rules for an IP family: `iptables` if `has_nftables_rules` is true, and
 /// `iptables-legacy` if there are legacy rules, which nft does not show. A program without rules is left out, because
 /// running it may create empty chains.
 fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static str> {
@@ -166,8 +166,8 @@ fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static
     programs
 }
 
-/// Returns true if the firewall drops packets that match none of its rules. Rules that block certain addresses do not
-/// count, because they are intentional.
+/// Returns true if the firewall drops forwarded packets that no specific rule accepts. Rules that block particular
+/// addresses do not count, because they are intentional.
 fn drops_by_default(table: &Table) -> bool {
     let addresses: [IpAddr; 2] = match table.family {
         // These addresses are reserved for documentation, so no rule matches them.
@@ -211,7 +211,7 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
     Ok(changed)
 }
 
-/// Returns the first line of a failed program's error output.
+/// Builds an error from the first line that a failed program wrote to stderr.
 fn error_from_output(output: &Output) -> io::Error {
     let stderr = String::from_utf8_lossy(&output.stderr);
     io::Error::other(stderr.lines().next().map_or_else(|| output.status.to_string(), str::to_owned))

@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
-/// The oldest versions of the kernel and nft that support everything Services and network policies use. They match
-/// kube-proxy's nftables mode.
+/// The oldest versions of the kernel and nft that support everything Services and network policies use. kube-proxy's
+/// nftables mode has the same requirements.
 const MIN_KERNEL_VERSION: [u32; 3] = [5, 13, 0];
 const MIN_NFT_VERSION: [u32; 3] = [1, 0, 1];
 
-/// Kernel modules, and the paths that exist once they are loaded or built in. The kernel loads most of them on
-/// demand, but not br_netfilter.
+/// The required kernel modules, each with a path that exists if the module is loaded or built in. The kernel loads most
+/// of them on demand, but not br_netfilter.
 const MODULES: [(&str, &str); 4] = [
     ("br_netfilter", "proc/sys/net/bridge"),
     ("nf_conntrack", "sys/module/nf_conntrack"),
@@ -17,7 +17,7 @@ const MODULES: [(&str, &str); 4] = [
     ("vxlan", "sys/module/vxlan"),
 ];
 
-/// Paths below /proc/sys and their values.
+/// The required sysctls, as paths under /proc/sys, and their values.
 const SYSCTLS: [(&str, &str); 4] = [
     ("net/ipv4/ip_forward", "1"),
     ("net/bridge/bridge-nf-call-iptables", "1"),
@@ -42,12 +42,13 @@ pub(crate) fn wrong_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static 
     })
 }
 
-/// Returns the modules that a machine with this root directory lacks.
+/// Returns the required modules that are neither loaded nor built in. `root` is the directory that contains `proc` and
+/// `sys`.
 fn missing_modules(root: &Path) -> impl Iterator<Item = &'static str> {
     MODULES.into_iter().filter(|(_, marker)| !root.join(marker).exists()).map(|(module, _)| module)
 }
 
-/// Returns the modules that pods may need and that the kernel neither has nor can load.
+/// Returns the modules that pods may need, but that are not loaded and cannot be loaded.
 pub fn unavailable_modules() -> Vec<&'static str> {
     let can_load = |module: &str| {
         let result = Command::new("modprobe").args(["--dry-run", "--quiet", module]).output();
@@ -73,8 +74,8 @@ pub fn parse_version(text: &str) -> [u32; 3] {
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
 
-/// Returns a message with the remedy if the kernel or nft is too old for Services and network policies. `nft` is the
-/// output of `nft --version`, or None if nft is not installed.
+/// If the kernel or nft is too old for Services and network policies, returns a message that says how to fix it. `nft`
+/// is the output of `nft --version`, or None if nft is not installed.
 fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
     let [a, b, c] = MIN_NFT_VERSION;
     let kernel = (parse_version(kernel) < MIN_KERNEL_VERSION).then(|| {
@@ -96,8 +97,8 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Returns a message with the remedy if this machine's kernel or nft is too old for Services and network policies, or
-/// if nft is missing.
+/// If this machine's kernel or nft is too old for Services and network policies, or if nft is missing, returns a
+/// message that says how to fix it.
 pub fn find_old_versions() -> Option<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let nft = Command::new("nft").arg("--version").output().ok();
@@ -130,8 +131,8 @@ pub fn prepare(dual_stack: bool) {
     }
 }
 
-/// Keeps router advertisements enabled on the links that currently accept them. A machine that forwards packets ignores
-/// them by default, and would lose its own IPv6 default route.
+/// Ensures that links that currently accept IPv6 router advertisements continue to do so. A machine that forwards
+/// packets ignores them by default, and would lose its own IPv6 default route.
 fn keep_router_advertisements() {
     for link in std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let path = link.path().join("accept_ra");

@@ -1,16 +1,16 @@
-//! The network of a node: pod addresses and links, routes to other nodes, Services, network policies, DNS and load
+//! Networking on a node: pod addresses and links, routes to other nodes, Services, network policies, DNS and load
 //! balancer addresses.
 //!
 //! This crate does not deal with containers or the node's identity. It reads objects through informers, and gets
 //! everything else from the servers through a [`ClusterConnection`].
 //!
-//! Entry points: [`NodeNetwork`] (runs the network of a node), [`cni::run`] (the CNI plugin that the container runtime
-//! calls), [`netcheck::NetCheck`] (checks the network on request), [`net`] (links and network namespaces, also for dev
-//! clusters).
+//! Entry points: [`NodeNetwork`] (runs the node's networking tasks), [`cni::run`] (the CNI plugin that the container
+//! runtime calls), [`netcheck::NetCheck`] (checks the network on request), [`net`] (links and network namespaces; also
+//! used by local development clusters).
 //!
 //! Invariants:
-//! - A pod has no network access until the node has received its policies.
-//! - Rules, routes and the pods' links outlive the process, so pods keep their network while it restarts.
+//! - A pod has no network access until the node has received the pod's network policies.
+//! - Rules, routes and the pods' links outlive the agent process, so pods stay connected while the agent restarts.
 //! - Other programs' tables are not changed, except for rules in iptables' FORWARD chain that accept pod traffic.
 
 pub mod announce;

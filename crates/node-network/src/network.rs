@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 /// The delay before a failed step is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time that a node with a stored podCIDR waits for the API to confirm it.
+/// How long a node waits for the API to report its podCIDR before it falls back to the stored one.
 const API_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings of the node's network.
@@ -64,8 +64,8 @@ pub struct NetworkConfig {
     pub plugin_dirs: PluginDirs,
     /// The path of this program, which is also the CNI plugin.
     pub program: PathBuf,
-    /// True if the agent did not start the container runtime. The CNI plugin is then also installed in the runtime's
-    /// default directories.
+    /// True if the container runtime is managed outside of Kybern. The CNI plugin is then also installed in the
+    /// runtime's default directories.
     pub external_runtime: bool,
     /// DNS servers for names outside the cluster. If None, the machine's DNS servers are used.
     pub upstream: Option<Upstream>,
@@ -75,8 +75,8 @@ pub struct NetworkConfig {
     pub proxy_health: Arc<ProxyHealth>,
 }
 
-/// The running network. Its tasks end when the token given to [`NodeNetwork::start`] is cancelled. A task that panics
-/// is restarted.
+/// A handle to the node's running network tasks. They end when the token given to [`NodeNetwork::start`] is cancelled.
+/// A task that panics is restarted.
 #[derive(Debug)]
 pub struct NodeNetwork {
     ready: watch::Receiver<bool>,
@@ -90,7 +90,7 @@ struct NetworkInformers {
     nodes: Arc<Informer>,
     /// The node's pods.
     node_pods: Arc<Informer>,
-    /// The ConfigMap with stub domains and hosts.
+    /// The ConfigMap with the DNS stub domains and static hosts.
     custom_dns: Arc<Informer>,
 }
 
@@ -151,7 +151,8 @@ impl NodeNetwork {
         Self { ready: ready_rx }
     }
 
-    /// Returns a receiver that becomes true when pods can be networked: the node has its podCIDR and the overlay is up.
+    /// Returns a receiver whose value becomes true once pods can be connected: the node has its podCIDR and the overlay
+    /// is up.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()
     }
@@ -160,7 +161,7 @@ impl NodeNetwork {
 /// This node's podCIDRs and address, once they are known.
 type OwnNode = watch::Receiver<Option<PeerNode>>;
 
-/// The context that each task receives a copy of when it starts.
+/// The shared state that is cloned for each task when it starts.
 type TaskContext = (NetworkConfig, NetworkInformers, OwnNode);
 
 struct NetworkTasks<'a> {
@@ -178,7 +179,8 @@ impl NetworkTasks<'_> {
     }
 }
 
-/// Determines the node's podCIDR. Uses the stored one while the API cannot be reached.
+/// Waits for the node's podCIDR and publishes it through `own_node_tx`. While the API is unreachable, publishes the
+/// stored podCIDR instead.
 async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx: watch::Sender<Option<PeerNode>>) {
     let name = NamespacedName::new("", config.node.clone());
     let peer = |n: &NamespacedName| nodes.get(n).and_then(|i| PeerNode::from_node(&i.object));
@@ -233,7 +235,8 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
         };
         ready.send_replace(true);
         tracing::info!(pods = %this_node.pods, "the pod network is up");
-        // These steps run concurrently with the route updates, so that they do not delay them.
+        // The cleanup and the firewall check run concurrently with the route updates, so that the routes are not
+        // delayed.
         let check = async {
             if let Err(e) = config.check.remove_leftovers().await {
                 tracing::warn!("cannot clean up after an interrupted network check: {e}");
@@ -254,7 +257,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
     }
 }
 
-/// Logs the required traffic that the node's firewalls currently block. `kybern net check` reports the same on request.
+/// Logs any required traffic that the node's firewalls block. `kybern net check` reports the same problems on demand.
 async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<()> {
     let peers =
         nodes.list().into_iter().filter_map(|node| Some(IpAddr::V4(PeerNode::from_node(&node.object)?.address)));
@@ -288,7 +291,7 @@ async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::R
         let Some(item) = delta.latest().filter(|i| i.object.metadata.name != node) else { continue };
         let peer = delta.new.as_ref().and_then(|i| PeerNode::from_node(&i.object));
         if let Err(e) = overlay.set_peer(&item.object.metadata.name, peer).await {
-            tracing::warn!(node = %item.object.metadata.name, "cannot set the route to the pods of this node: {e}");
+            tracing::warn!(node = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
         }
     }
 }
@@ -334,7 +337,7 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     Ok(overlay)
 }
 
-/// An informer for the proxy's model, and the function that applies its objects.
+/// An informer that feeds the proxy's model, and the `Model` method that applies its events.
 type ModelSource = (Arc<Informer>, fn(&mut Model, EventType, &Object) -> Result<(), serde_json::Error>);
 
 async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_node: OwnNode) {
@@ -405,8 +408,8 @@ async fn open_table() -> NftTable {
     }
 }
 
-/// Applies a delta to a model. An object that cannot be read or makes the model panic is logged and skipped, so it
-/// does not delay the others.
+/// Passes an informer's delta to `apply` as a watch event. If `apply` fails or panics, the object is logged and
+/// skipped, so that it does not hold up other objects.
 pub(crate) fn apply_delta(delta: &Delta, apply: impl FnOnce(EventType, &Object) -> Result<(), serde_json::Error>) {
     let Some(item) = delta.latest() else { return };
     let event = match (&delta.old, &delta.new) {

@@ -14,7 +14,8 @@ use tokio::process::Command;
 /// The multicast group bit of nftables notifications, and the nftables subsystem number in a message's type.
 const NFTABLES_GROUP: u32 = 1 << 6;
 const NFTABLES_SUBSYSTEM: u16 = 10;
-/// The attribute with the table's name, the same in messages about tables, chains, rules, sets and elements.
+/// The netlink attribute that holds the table's name. It has the same number in messages about tables, chains, rules,
+/// sets and elements.
 const TABLE_ATTRIBUTE: u16 = 1;
 /// The buffer size for unread notifications, in bytes. A transaction that writes ten thousand Services sends all its
 /// notifications in one burst.
@@ -33,7 +34,7 @@ pub enum NftError {
     Refused(String),
 }
 
-/// The tables with this name, of all families, in this process's network namespace.
+/// A handle to all tables with a given name, in any family, in this process's network namespace.
 #[derive(Debug)]
 pub struct NftTable {
     program: PathBuf,
@@ -44,7 +45,7 @@ pub struct NftTable {
 }
 
 impl NftTable {
-    /// Starts to watch the table, which need not exist yet.
+    /// Starts watching the table, which does not have to exist yet.
     ///
     /// # Errors
     /// When the netlink socket cannot be opened.
@@ -81,7 +82,7 @@ impl NftTable {
         Err(NftError::Refused(text.lines().next().unwrap_or("no reason given").to_owned()))
     }
 
-    /// Returns true if the table of this family has the chain.
+    /// Returns true if the table in `family` (such as `ip`) contains `chain`.
     ///
     /// # Errors
     /// When `nft` cannot be run.
@@ -130,8 +131,8 @@ impl NftTable {
             }
         }
         if overflowed {
-            // Only large transactions like our own overflow the buffer. It is enough to check that the table still
-            // exists.
+            // Notifications were lost. Only large transactions such as our own overflow the buffer, so it is enough to
+            // check that the table still exists.
             let already_changed = std::mem::replace(&mut self.changed_externally, true);
             self.changed_externally = already_changed || !self.exists().await?;
         }

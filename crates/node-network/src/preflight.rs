@@ -19,12 +19,12 @@ pub struct PlannedMachine {
     pub dns: Vec<IpAddr>,
     /// The port of the API, if the machine will serve it.
     pub api_port: Option<u16>,
-    /// The address of another machine of the cluster, if one is known.
+    /// The address of another machine in the cluster, if one is known.
     pub peer: Option<IpAddr>,
 }
 
-/// Reports the traffic that the firewalls on this machine will block, each in one line with the failed action, the
-/// cause and the remedy.
+/// Reports the traffic that the firewalls on this machine will block. Each line says who cannot reach what, why, and
+/// how to fix it.
 ///
 /// # Errors
 /// When the links or the firewalls' rules cannot be listed.
@@ -47,7 +47,7 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
         peers: peer.into_iter().collect(),
     };
     let mut tables = firewall::list_tables().await?;
-    // Ignore this chain, because the agent adds rules to it that accept pod traffic when it starts.
+    // Ignore iptables' FORWARD chain: when the agent starts, it adds rules there that accept pod traffic.
     tables.iter_mut().for_each(|table| drop(table.chains.remove(firewall::FORWARD_CHAIN)));
     let blocked = match machine.pod_cidrs {
         Some(_) => traffic.report_blocked(&tables),

@@ -1,4 +1,4 @@
-//! Removes the pod network of a node from its machine.
+//! Removes everything that the agent has set up for pod networking on this machine.
 
 use crate::cni::{BRIDGE, HOST_LINK_PREFIX, OVERLAY};
 use crate::net::link::Links;
@@ -9,19 +9,19 @@ use std::net::IpAddr;
 use std::path::Path;
 use tokio::process::Command;
 
-/// The nftables tables of a node.
+/// The names of Kybern's nftables tables.
 const TABLES: [&str; 2] = [proxy::TABLE, policy::TABLE];
-/// The directory in which container runtimes cache CNI results, and the file name prefix of this network's results.
+/// The directory in which container runtimes cache CNI results, and the file name prefix for Kybern's results.
 const CNI_RESULTS: &str = "/var/lib/cni/results";
 const CNI_RESULT_PREFIX: &str = "kybern-";
 /// The number of hexadecimal digits in the name of a pod's link.
 const LINK_ID_LENGTH: usize = 10;
 
-/// Removes the links, routes, nftables tables and firewall rules of a node, and the DNS addresses of its loopback
+/// Removes the node's links, routes, nftables tables and firewall rules, and the cluster DNS addresses on its loopback
 /// link. The agent must not be running. Parts that do not exist are skipped.
 ///
 /// # Errors
-/// Returns the first error. The remaining steps are still taken.
+/// Returns the first error. The remaining steps still run.
 pub async fn remove_network(dns: &[IpAddr]) -> io::Result<()> {
     let removed = remove_rules_and_links(dns).await;
     removed.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS)))
@@ -40,7 +40,7 @@ async fn remove_rules_and_links(dns: &[IpAddr]) -> io::Result<()> {
 
 async fn remove_tables() -> io::Result<()> {
     let listing = match Command::new("nft").args(["list", "tables"]).output().await {
-        // Without nft, no agent has run on this machine.
+        // The agent needs nft. If it is not installed, no agent can have created tables on this machine.
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         listing => listing?,
     };
@@ -88,20 +88,20 @@ async fn remove_loopback_addresses(addresses: &[IpAddr]) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the namespaces of `kybern net check`, which the agent would have removed after a minute.
+/// Removes the network namespaces that `kybern net check` created. A running agent would remove them after a minute.
 fn remove_check_namespaces() -> io::Result<()> {
     let entries = std::fs::read_dir(netns::NETNS_DIR).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| name.starts_with(netcheck::NETNS_PREFIX)).try_for_each(|name| netns::delete(&name))
 }
 
-/// Removes this network's cached CNI results, and the directory if it is then empty.
+/// Removes the cached CNI results for Kybern's network, and the directory if it is then empty.
 fn remove_cni_results(directory: &Path) -> io::Result<()> {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     for file in files.filter(|file| file.file_name().to_string_lossy().starts_with(CNI_RESULT_PREFIX)) {
         std::fs::remove_file(file.path())?;
     }
-    // Runtimes recreate the directory and its parent.
+    // Removing the directory and its parent is safe: only empty directories are removed, and runtimes recreate them.
     for dir in directory.ancestors().take(2) {
         let _ = std::fs::remove_dir(dir);
     }

@@ -1,4 +1,4 @@
-//! Non-blocking inotify.
+//! An async wrapper around inotify.
 
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use std::io;
@@ -18,10 +18,10 @@ impl AsRawFd for InotifyFd {
 }
 
 impl FileEvents {
-    /// Creates a stream without watches.
+    /// Creates a stream that does not watch any files yet.
     ///
     /// # Errors
-    /// When the limit of inotify instances or file descriptors is reached.
+    /// When the limit on inotify instances or file descriptors is reached.
     #[expect(deprecated, reason = "its replacement is unsafe because descriptors may change; this one is owned")]
     pub fn new() -> io::Result<Self> {
         Ok(Self(AsyncFd::new(InotifyFd(Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?))?))
@@ -36,7 +36,7 @@ impl FileEvents {
     /// Waits for the next events.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// When the events cannot be read.
     pub async fn next(&mut self) -> io::Result<Vec<InotifyEvent>> {
         loop {
             let mut ready = self.0.readable().await?;

@@ -41,7 +41,7 @@ where
     let mut backoff = MIN_BACKOFF;
     loop {
         let started = Instant::now();
-        // The future is dropped before the wait, because the next one may need its sockets.
+        // The future is dropped before the backoff, so that its sockets are free for the next run.
         let output = catch_panic(task, async { start().await }).await;
         if let Some(output) = output {
             return output;
@@ -51,8 +51,8 @@ where
 }
 
 /// Like [`restart_on_panic`], for a task that must shut down gracefully: `cancel` does not drop the task, and only
-/// interrupts the backoff before a restart. Each run gets a child token of `cancel`, which is also cancelled after a
-/// panic, to stop the tasks that the run spawned.
+/// interrupts the backoff before a restart. Each run (one call to `start`) gets a child token of `cancel`. The child
+/// token is also cancelled after a panic, to stop any tasks that the run spawned.
 pub async fn restart_until_cancelled<F>(
     cancel: CancellationToken,
     task: &'static str,
@@ -73,7 +73,7 @@ pub async fn restart_until_cancelled<F>(
     }
 }
 
-/// Waits after the panic of a run that began at `started`. Returns the next backoff.
+/// Sleeps after a panic. `started` is when the run that panicked began. Returns the next backoff.
 async fn back_off(backoff: Duration, started: Instant) -> Duration {
     let backoff = if started.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { backoff };
     tokio::time::sleep(backoff).await;
@@ -107,7 +107,7 @@ pub fn panics() -> BTreeMap<&'static str, u64> {
     PANICS.lock().clone()
 }
 
-/// Returns the counts as OpenMetrics text, without the closing `# EOF`.
+/// Returns the panic counts as OpenMetrics text, without the closing `# EOF`.
 pub fn metrics() -> String {
     let mut text = String::from(
         "# HELP kybern_agent_task_panics Panics of the agent's tasks.\n# TYPE kybern_agent_task_panics counter\n",

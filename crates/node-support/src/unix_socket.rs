@@ -1,4 +1,4 @@
-//! Unix sockets.
+//! Helpers for listening on and connecting to Unix sockets.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use tokio::net::{UnixListener, UnixStream};
 
-/// The longest path of a socket that the kernel accepts, in bytes.
+/// The longest socket path that the kernel accepts, in bytes.
 const MAX_SOCKET_PATH_LEN: usize = 107;
 
 /// Listens on a socket, replacing any socket file that an earlier process left behind. Creates the directory if
@@ -35,7 +35,7 @@ pub async fn connect(socket: &Path) -> io::Result<UnixStream> {
     if socket.as_os_str().len() <= MAX_SOCKET_PATH_LEN {
         return UnixStream::connect(socket).await;
     }
-    // Shorten the path by going through a file descriptor of the directory.
+    // Shorten the path by opening the directory and referring to it through `/proc/self/fd`.
     let directory = File::open(directory)?;
     let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
     UnixStream::connect(short).await

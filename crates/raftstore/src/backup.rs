@@ -43,7 +43,8 @@ pub enum Error {
 pub struct StoreSnapshot {
     /// The revision.
     pub revision: Revision,
-    /// The sorted keys in chunks of about 256 KiB, which [`rows`] decodes. Chunks are encoded on demand.
+    /// The key-value pairs, sorted by key, in chunks of about 256 KiB that [`rows`] decodes. Chunks are encoded on
+    /// demand.
     pub chunks: Box<dyn Iterator<Item = Bytes> + Send>,
 }
 
@@ -53,17 +54,18 @@ impl StoreSnapshot {
     }
 }
 
-/// Returns the keys of a chunk.
+/// Decodes the key-value pairs in a chunk.
 pub fn rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, Error>> {
     chunk_rows(chunk).map(|row| row.map_err(|_| Error::Damaged))
 }
 
-/// Writes the data directory of a new cluster's first member. The directory is usable after [`Self::finish`].
+/// Writes the data directory for a new cluster's first member. The directory is usable after [`Self::finish`].
 pub struct StoreBuilder {
     db: DB,
     path: PathBuf,
     revision_bump: Revision,
-    /// The generation of the new rows. Rows of earlier generations belong to the cluster that is being replaced.
+    /// The generation (a prefix of the database keys) under which the new rows are written. Rows in earlier generations
+    /// belong to the cluster that is being replaced.
     generation: u32,
     batch: WriteBatch,
     batch_bytes: usize,
@@ -73,12 +75,12 @@ impl StoreBuilder {
     /// Creates the database. `revision_bump` will be added to every revision.
     ///
     /// # Errors
-    /// `Write`.
+    /// `Write` if the directory or the database cannot be created.
     pub fn create(data_dir: &Path, revision_bump: Revision) -> Result<Self, Error> {
         Self::open(data_dir, revision_bump, 0)
     }
 
-    /// Starts to replace the data in a directory. The old data stays valid until [`Self::finish`] succeeds.
+    /// Starts replacing the data in a directory. The old data stays valid until [`Self::finish`] succeeds.
     pub(crate) fn open(data_dir: &Path, revision_bump: Revision, generation: u32) -> Result<Self, Error> {
         let write_error = |reason: String| Error::Write { path: data_dir.to_owned(), reason };
         std::fs::create_dir_all(data_dir).map_err(|error| write_error(error.to_string()))?;
@@ -93,15 +95,15 @@ impl StoreBuilder {
         })
     }
 
-    /// Adds a key.
+    /// Adds a key-value pair.
     ///
     /// # Errors
-    /// `Damaged` if the key's revisions are invalid, or `Write`.
+    /// `Damaged` if the key's revisions are invalid, or `Write` if the database cannot be written.
     pub fn add(&mut self, kv: KeyValue) -> Result<(), Error> {
         let kv = raise_revisions(kv, self.revision_bump)?;
         let row = encode_value(&kv);
         self.batch_bytes += kv.key.len() + row.len();
-        // All families are created when the database is opened.
+        // This cannot fail: all column families are created when the database is opened.
         let Some(state) = self.db.cf_handle(Family::State.name()) else { return Err(Error::Damaged) };
         self.batch.put_cf(state, state_key(self.generation, &kv.key), row);
         if self.batch_bytes >= BATCH_BYTES { self.write() } else { Ok(()) }
@@ -111,12 +113,12 @@ impl StoreBuilder {
     /// cluster's ID, which must be visible ASCII.
     ///
     /// # Errors
-    /// `Damaged` if the revision is too large, or `Write`.
+    /// `Damaged` if the revision is too large, or `Write` if the database cannot be written.
     pub fn finish(mut self, cluster: &str, revision: Revision) -> Result<(), Error> {
         let revision = revision.checked_add(self.revision_bump).ok_or(Error::Damaged)?;
-        // The log counts as purged up to this entry, so members that join receive a snapshot first.
+        // The Raft log is recorded as purged up to this entry, so that members that join receive a snapshot first.
         let last = log_id(FIRST_TERM, 1);
-        // The member's address is unknown here. It updates its own record when it starts.
+        // The member's address is not known yet. The member updates its own membership record when it starts.
         let voter = openraft::Membership::new_with_defaults(vec![[FIRST_MEMBER].into()], []);
         let membership = Membership::new(Some(last), voter);
         let applied = Applied { last: Some(last), membership, revision, generation: self.generation };
@@ -132,7 +134,7 @@ impl StoreBuilder {
         self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.write_error(&error))
     }
 
-    /// Removes the data of an earlier cluster. This is part of the batch that makes the new data valid.
+    /// Adds the deletion of the replaced cluster's data to the final batch, which also makes the new data valid.
     fn remove_old_data(&mut self) {
         if self.generation == 0 {
             return;
@@ -161,7 +163,7 @@ impl StoreBuilder {
     }
 }
 
-/// Raises all revisions of a key, including the one in its value.
+/// Adds `bump` to a key's revisions, including the copy of `mod_revision` that is embedded in its value.
 fn raise_revisions(mut kv: KeyValue, bump: Revision) -> Result<KeyValue, Error> {
     let old = kv.mod_revision.to_string();
     kv.mod_revision = kv.mod_revision.checked_add(bump).ok_or(Error::Damaged)?;
@@ -228,7 +230,7 @@ mod tests {
                 builder.add(kv.unwrap()).unwrap();
                 keys += 1;
             }
-            assert!(rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a torn chunk is an error");
+            assert!(rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a truncated chunk is an error");
         }
         assert_eq!((chunks > 1, keys), (true, 300));
         builder.finish("restored", snapshot.revision).unwrap();

@@ -1,4 +1,5 @@
-//! The read barrier: one round trip to the leader serves all callers that are waiting.
+//! The read barrier, which makes reads linearizable: it waits until this member has applied everything that the leader
+//! has committed. One round trip to the leader (a round) serves all callers that are waiting.
 //!
 //! A caller joins the next round, never the round in progress: its read must see everything that was committed before
 //! the call.
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 /// A member that does not apply the committed entries within this time is too far behind to serve reads.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of one read index request.
+/// The timeout for one read index request.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The open stream to the last known leader.
@@ -38,14 +39,14 @@ type ResultSender = oneshot::Sender<Result<Revision, Error>>;
 #[derive(Clone)]
 pub(crate) struct ReadBarrier(mpsc::UnboundedSender<ResultSender>);
 
-/// Creates a read barrier and the receiver for [`run`].
+/// Creates a read barrier, and the receiver that must be passed to [`run`].
 pub(crate) fn read_barrier() -> (ReadBarrier, mpsc::UnboundedReceiver<ResultSender>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (ReadBarrier(sender), receiver)
 }
 
 impl ReadBarrier {
-    /// Waits until this member has applied everything committed before the call.
+    /// Waits until this member has applied everything committed before the call. Returns the revision at that point.
     pub(crate) async fn wait(&self) -> Result<Revision, Error> {
         let (sender, receiver) = oneshot::channel();
         self.0.send(sender).map_err(|_| Error::Stopped)?;
@@ -89,7 +90,8 @@ async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result
     Ok(context.replica.state().revision)
 }
 
-/// Requests the read index from the leader. Retries until it succeeds or the deadline passes.
+/// Asks the leader for the read index: the log index that this member must have applied before it serves the read.
+/// Retries until it succeeds or `LEADER_TIMEOUT` has passed.
 async fn read_index(context: &MemberContext, stream: &mut LeaderStream) -> Result<u64, Error> {
     let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {

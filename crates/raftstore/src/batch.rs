@@ -1,4 +1,5 @@
-//! The payload of a log entry: encoded transactions, which stay encoded until they are applied.
+//! The payload of a Raft log entry: a batch of proposals (transactions with IDs), which stay encoded until they are
+//! applied.
 //!
 //! A transaction is encoded once, by the member that received it. The same bytes are forwarded, grouped (by
 //! concatenation), written to every log and replicated. Decoding borrows from them.
@@ -32,7 +33,7 @@ impl std::fmt::Display for Batch {
     }
 }
 
-/// A log entry that cannot be decoded: a newer version wrote it, or it is damaged.
+/// The error for a log entry that cannot be decoded, because a newer version wrote it or it is damaged.
 #[derive(Debug, thiserror::Error)]
 #[error("log entry cannot be decoded: {0}")]
 pub(crate) struct Undecodable(#[from] postcard::Error);
@@ -46,7 +47,7 @@ pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
         ops: txn.ops.iter().map(WireOp::from).collect(),
     };
     let buffer = Vec::with_capacity(txn.size() + 64);
-    // Writing to memory only fails for lengths beyond any machine's memory.
+    // Encoding into memory cannot fail in practice: the data would have to be larger than any machine's memory.
     postcard::to_extend(&wire, buffer).map(Bytes::from).unwrap_or_default()
 }
 
@@ -72,7 +73,8 @@ impl Batch {
     }
 }
 
-// The encoding of version 1 (`column_families::FORMAT`): variants and fields are only ever appended.
+// These types define format version 1 (`column_families::FORMAT`). To stay compatible, variants and fields may only be
+// appended.
 
 #[derive(Serialize, Deserialize)]
 struct WireProposal<'a> {
@@ -85,7 +87,7 @@ struct WireProposal<'a> {
     ops: Vec<WireOp<'a>>,
 }
 
-/// Bytes that are written as one value and read without a copy.
+/// A byte slice that is serialized as a whole rather than byte by byte, and deserialized without a copy.
 struct RawBytes<'a>(&'a [u8]);
 
 impl Serialize for RawBytes<'_> {
@@ -114,7 +116,7 @@ enum WireOp<'a> {
         #[serde(borrow)]
         key: RawBytes<'a>,
         value: RawBytes<'a>,
-        /// The revision offset.
+        /// The offset in `value` at which the revision is inserted.
         revision_offset: Option<u32>,
         lease: i64,
         ttl: Option<u64>,

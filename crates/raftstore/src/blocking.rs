@@ -4,7 +4,7 @@ use tokio::task::JoinError;
 
 /// Runs a job on a blocking thread and returns its result.
 pub(crate) async fn run_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    // A simulation runs the job inline, because the order in which threads finish is not deterministic.
+    // In simulation tests, run the job inline, because the order in which threads finish is not deterministic.
     #[cfg(test)]
     if crate::simulation::is_running() {
         return Ok(job());

@@ -11,9 +11,12 @@
 //! log, and a member reapplies the missing entries after a crash. All families are flushed to SST files atomically, so
 //! the files always hold a consistent state and the ID of its last applied entry.
 //!
-//! An installed snapshot is written under the next generation, and one record makes it visible, so a crash in
-//! between leaves the old state intact. An event's new value is not stored: it is the previous value of the
-//! key's next event, or the key's value in the state.
+//! The generation lets the whole state be replaced atomically. A snapshot from the leader is written under the next
+//! generation, and a single write to the `applied` record then makes it current, so a crash before that write leaves
+//! the old state intact.
+//!
+//! An event's new value is not stored: it is the previous value in the key's next event or, if there is none, the key's
+//! value in the state.
 
 use crate::model::{Event, KeyValue, Revision};
 use crate::types::{Entry, LogId, Membership, log_id};
@@ -29,8 +32,9 @@ use std::sync::Arc;
 /// Version of all encodings below, stored in the database. A database with a newer version is not opened.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The format version of a witness's database. The encodings are the same, but the database holds no state. Releases
-/// without witness support would mistake it for an empty store, so they must not open it.
+/// The format version of the database on a witness (a member that votes and keeps the log, but holds no state). The
+/// encodings are the same. Releases without witness support would mistake it for an empty store, so they must not open
+/// it.
 pub(crate) const WITNESS_FORMAT: u32 = 2;
 
 /// The newest version that can be opened.
@@ -63,21 +67,21 @@ impl Family {
     }
 }
 
-/// Keys of the default family.
+/// The keys in the `default` column family.
 pub(crate) mod meta {
-    /// [`super::Identity`].
+    /// Holds the [`super::Identity`] record.
     pub(crate) const IDENTITY: &[u8] = b"identity";
     /// The last vote.
     pub(crate) const VOTE: &[u8] = b"vote";
     /// The last purged log ID.
     pub(crate) const PURGED: &[u8] = b"purged";
-    /// [`super::Applied`].
+    /// Holds the [`super::Applied`] record.
     pub(crate) const APPLIED: &[u8] = b"applied";
     /// The reason why the state must not be used. Absent on healthy members.
     pub(crate) const DAMAGED: &[u8] = b"damaged";
 }
 
-/// Identifies the owner of the data.
+/// Identifies the cluster and member that the database belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) format: u32,
@@ -95,7 +99,7 @@ pub(crate) struct Applied {
     pub(crate) last: Option<LogId>,
     pub(crate) membership: Membership,
     pub(crate) revision: Revision,
-    /// The generation of the state family's valid rows.
+    /// The current generation. Only rows with this generation in the `state` family are valid.
     pub(crate) generation: u32,
 }
 
@@ -108,7 +112,7 @@ pub(crate) struct CorruptRow(pub(crate) &'static str);
 /// as all the store's other work; a larger buffer reduces that cost. An idle store uses almost none of the buffer.
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
 
-/// Opens or creates the database with a small memory profile.
+/// Opens or creates the database, with options tuned for low memory use.
 ///
 /// Recovery tolerates only an incomplete last record in the write-ahead log. Any other damage is an error: a silently
 /// shortened log would lose votes or acknowledged entries.
@@ -161,15 +165,16 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     let mut options = Options::default();
-    // This is more than an equal share, because all families are flushed when their total size reaches `WRITE_BUFFER_BYTES`.
+    // Each family may use more than a quarter of the total, because all families are flushed anyway when their combined
+    // size reaches `WRITE_BUFFER_BYTES`.
     options.set_write_buffer_size(WRITE_BUFFER_BYTES / 2);
     options.set_max_write_buffer_number(2);
     options.set_arena_block_size(64 << 10);
     options.set_target_file_size_base(8 << 20);
     options.set_max_bytes_for_level_base(64 << 20);
-    // Log and event rows are added and removed in key order. Their files move down a level unchanged and are later
-    // deleted whole, which is not possible in level 0. Files of the other families must be merged, and merging more of
-    // them at a time is cheaper.
+    // Log and event rows are added and removed in key order, so their files can move down a level unchanged and later
+    // be deleted whole. That is not possible in level 0, so they leave it at once. Files in the other families must be
+    // merged, and merging more of them at a time is cheaper.
     let in_order = matches!(family, Family::Log | Family::Events);
     options.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
     options.set_compression_type(DBCompressionType::Lz4);
@@ -177,7 +182,7 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     options
 }
 
-/// Encodes a small record. Writing to memory cannot fail for types without maps of unknown length.
+/// Encodes a small record. This cannot fail: the output is in memory, and no record contains a map of unknown length.
 pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
     postcard::to_stdvec(record).unwrap_or_default()
 }
@@ -197,7 +202,7 @@ struct ValueHeader {
     mod_revision: Revision,
     version: u64,
     lease: i64,
-    /// The revision offset.
+    /// The offset in the value of the digits of `mod_revision`, if the value contains them.
     revision_offset: Option<u32>,
     ttl: u64,
 }
@@ -256,7 +261,7 @@ pub(crate) fn decode_value(key: &[u8], row: &[u8]) -> Result<KeyValue, CorruptRo
     })
 }
 
-/// One changed key of an event row, with its previous value row.
+/// One changed key in an event row, with its previous value encoded as a value row.
 #[derive(Serialize, Deserialize)]
 struct Change {
     key: Bytes,
@@ -286,7 +291,7 @@ pub(crate) fn encode_events(events: &[Event]) -> Bytes {
 /// A key and its previous value.
 pub(crate) type KeyChange = (Bytes, Option<Arc<KeyValue>>);
 
-/// Returns the changed keys of a revision with their previous values.
+/// Decodes an event row: the keys that one revision changed, with their previous values.
 pub(crate) fn decode_events(row: &[u8]) -> Result<Vec<KeyChange>, CorruptRow> {
     decode::<Vec<Change>>(row, "event")?
         .into_iter()
@@ -326,7 +331,7 @@ pub(crate) fn decode_entry(index: u64, row: &[u8]) -> Result<Entry, CorruptRow> 
     Ok(Entry { log_id: log_id(u64::from_be_bytes(*term), index), payload })
 }
 
-/// Returns the index or revision that a key of the log or events family encodes.
+/// Decodes a key in the `log` family (an index) or the `events` family (a revision).
 pub(crate) fn parse_index(key: &[u8]) -> Result<u64, CorruptRow> {
     key.try_into().map(u64::from_be_bytes).map_err(|_| CorruptRow("key"))
 }

@@ -35,12 +35,12 @@ impl Default for ElectionTiming {
     }
 }
 
-/// Limits the log that is kept on disk for members that fall behind. A member that is further behind receives a
-/// snapshot.
+/// Limits how much of the Raft log is kept on disk for members that fall behind. A member that needs older entries
+/// receives a snapshot instead.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLimits {
-    /// The limit in bytes. If the stored objects are larger than this, their total size is the limit instead, because a
-    /// snapshot would not be smaller than the log.
+    /// The limit in bytes. If the stored objects are larger than this, their total size is the limit instead: up to
+    /// that size, sending the log costs no more than sending a snapshot.
     pub bytes: u64,
 }
 
@@ -52,8 +52,8 @@ impl Default for LogLimits {
 }
 
 impl LogLimits {
-    /// Returns the limits for a witness on this disk. Within them, the witness keeps every entry that a server still
-    /// needs. 1 GiB holds weeks of writes in a small cluster.
+    /// Returns the limits for a witness (a member that keeps the log but no objects) on this disk. Up to that size, the
+    /// witness keeps every entry that a server still needs. 1 GiB holds weeks of writes in a small cluster.
     pub fn for_witness(disk: DiskUsage) -> Self {
         Self { bytes: (1 << 30).min(disk.total / 4) }
     }
@@ -63,27 +63,27 @@ impl LogLimits {
 pub struct Config {
     /// The data directory. It is created if it is missing.
     pub data_dir: PathBuf,
-    /// The cluster's ID (visible ASCII). `None`: read it from the data directory.
+    /// The cluster's ID (visible ASCII). If `None`, it is read from the data directory.
     pub cluster: Option<String>,
-    /// This member's ID: `RaftStore::FIRST_MEMBER` for the first member of a cluster, an allocated ID for the
-    /// others. `None`: read it from the data directory.
+    /// This member's ID: `RaftStore::FIRST_MEMBER` for the first member of a cluster, an allocated ID for the others.
+    /// If `None`, it is read from the data directory.
     pub id: Option<MemberId>,
-    /// `host:port` to listen on for the other members.
+    /// The address (`host:port`) on which to listen for connections from other members.
     pub listen: String,
     /// The address and metadata that are advertised to the other members. This member's certificate must contain the
     /// address.
     pub advertise: Member,
-    /// TLS configuration of the peer port. It must require client certificates signed by the peer CA.
+    /// TLS configuration for the peer port. It must require client certificates signed by the peer CA.
     pub tls_server: Arc<rustls::ServerConfig>,
-    /// TLS configuration of connections to other members. It must present this member's certificate.
+    /// TLS configuration for connections to other members. It must present this member's certificate.
     pub tls_client: Arc<rustls::ClientConfig>,
     /// Heartbeat interval and election timeouts.
     pub timing: ElectionTiming,
-    /// Size and age of the replay window.
+    /// Size and age limits for the replay window: the recent events from which watches can resume.
     pub retention: Retention,
-    /// Size of the log.
+    /// The size limit for the Raft log.
     pub log: LogLimits,
-    /// Disk space that new data must leave free.
+    /// The disk space to keep free. Writes that add data are refused if they would use it.
     pub reserve: DiskReserve,
     /// Measures free disk space: [`crate::disk_usage`], except in tests.
     pub disk_probe: DiskProbe,
@@ -139,7 +139,7 @@ pub enum StartError {
         /// The cause.
         source: std::io::Error,
     },
-    /// A value of the configuration is invalid.
+    /// A configuration value is invalid.
     #[error("invalid configuration: {0}")]
     Invalid(String),
     /// The data on disk is damaged.
@@ -161,14 +161,16 @@ impl Config {
             heartbeat_interval: millis(self.timing.heartbeat),
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
-            // Both settings count entries regardless of their size. The `purge` module limits the log by bytes instead.
+            // Disable openraft's own log compaction, which counts entries regardless of their size. The `purge` module
+            // limits the log by bytes instead.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A snapshot is one stream. The timeout allows a large state to be sent over a slow link.
+            // This timeout covers the whole snapshot, which is sent as one stream, so it must allow for a large state
+            // on a slow link.
             install_snapshot_timeout: 600_000,
             enable_pre_vote: Some(true),
             // A restarted leader must win a new election like any other member, so a term never spans a restart of its
-            // leader. `pending` relies on this to conclude that the proposals of a past term are lost.
+            // leader. The `pending` module relies on this to conclude that the proposals from a past term are lost.
             enable_leader_restore: Some(false),
             // A member whose disk was restored from an old image lacks entries that it has already acknowledged. This
             // lets the leader resend them. Otherwise replication to that member would fail until the next election.

@@ -18,7 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a request waits for a leader to be elected. Applies only to requests that have definitely not been sent.
+/// How long a request waits for a leader to be elected. Only a request that has definitely not been sent to any leader
+/// waits like this.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.
@@ -35,7 +36,7 @@ pub(crate) struct Leader {
 /// Destination of a request to the leader.
 #[derive(Debug)]
 pub(crate) enum Route {
-    /// This member is the leader of the given term.
+    /// This member is the leader, in the given term.
     Local(u64),
     /// Another member is the leader.
     Remote(Leader),
@@ -57,11 +58,11 @@ pub(crate) struct MemberContext {
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) data: Arc<DataHealth>,
-    /// True on a witness. See the `witness` module.
+    /// True on a witness: a member that votes but stores no objects. See the `witness` module.
     pub(crate) is_witness: bool,
     /// Handles the messages that servers send to a witness.
     pub(crate) message_handler: OnceLock<Arc<dyn MessageHandler>>,
-    /// True if the cluster has permanently refused to admit this member.
+    /// True if the cluster permanently refuses this member, for example because it has been removed.
     pub(crate) is_removed: AtomicBool,
     /// Serialises membership changes on the leader.
     pub(crate) membership: tokio::sync::Mutex<()>,

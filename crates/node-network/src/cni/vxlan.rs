@@ -1,5 +1,6 @@
-//! The overlay between nodes: one VXLAN device whose entries are derived from the Nodes, without learning or flooding.
-//! Nodes that share a link may use plain routes instead (`host-gw`).
+//! The overlay network between nodes: one VXLAN device per node. Its forwarding entries are derived from the Node
+//! objects, so it needs no MAC learning or flooding. Nodes on the same layer 2 network may use plain routes instead
+//! (`host-gw`).
 
 use crate::net::link::{Link, Links, VxlanConfig, destination};
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
@@ -31,11 +32,11 @@ pub enum Backend {
     /// Encapsulates packets in UDP. Works across any network.
     #[default]
     Vxlan,
-    /// Uses plain routes. All nodes must share a link.
+    /// Uses plain routes. All nodes must be on the same layer 2 network.
     HostGw,
 }
 
-/// A node of the overlay.
+/// A node in the overlay network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerNode {
     /// The node's podCIDRs.
@@ -75,7 +76,7 @@ struct NodeAddress {
 }
 
 impl PeerNode {
-    /// Reads a Node. Returns None while it has no podCIDR or address.
+    /// Extracts the podCIDRs and the address from a Node. Returns None if either is still missing.
     pub fn from_node(node: &Object) -> Option<Self> {
         let view: Node = node.deserialize().ok()?;
         let address = view.status.addresses.iter().find(|a| a.kind == "InternalIP")?.address.parse().ok()?;
@@ -95,8 +96,8 @@ impl PeerNode {
         self.pods.v4.network()
     }
 
-    /// Returns the IPv6 gateway to the node's pods, for both backends. It is a link-local address derived from the
-    /// node's IPv4 address, so nodes do not need a configured IPv6 address.
+    /// Returns the next hop for IPv6 routes to the node's pods, with either backend. It is a link-local address derived
+    /// from the node's IPv4 address, so nodes do not need a configured IPv6 address.
     fn link_local_address(&self) -> Ipv6Addr {
         let [a, b, c, d] = self.address.octets().map(u16::from);
         Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0x6b, a << 8 | b, c << 8 | d)
@@ -108,7 +109,7 @@ impl PeerNode {
     }
 }
 
-/// The overlay of a node.
+/// This node's end of the overlay: its device, and its routes to the pods on other nodes.
 #[derive(Debug)]
 pub struct Overlay {
     links: Links,
@@ -118,13 +119,14 @@ pub struct Overlay {
     device: Link,
     /// The nodes to which routes have been added, possibly only in part.
     peers: BTreeMap<String, PeerNode>,
-    /// The pending changes: routes that could not be added or removed, and routes that may have been lost.
+    /// The changes still to be applied, by node name: routes that could not be added or removed, and routes that may
+    /// have been lost. None means that the node's routes must be removed.
     pending: BTreeMap<String, Option<PeerNode>>,
     retry_timer: Interval,
 }
 
 impl Overlay {
-    /// Creates the overlay device of this node. A device from an earlier run of the agent is kept if it matches, and
+    /// Creates this node's overlay device. A device from an earlier run of the agent is kept if its settings match, and
     /// its routes stay in use until a server reports which nodes exist (see [`Overlay::remove_stale_routes`]).
     ///
     /// # Errors
@@ -141,7 +143,7 @@ impl Overlay {
             mac: this_node.mac(),
             mtu: underlay.mtu.saturating_sub(OVERHEAD),
         };
-        // The device has an address of the node's podCIDR. If the podCIDR has changed, the device is created again.
+        // The device's address comes from the node's podCIDR. If the podCIDR has changed, the device is recreated.
         let has_address =
             links.find_by_address(IpAddr::V4(this_node.overlay_address())).await.is_ok_and(|l| l.name == DEVICE);
         if backend == Backend::HostGw || !has_address || !links.has_vxlan(&config).await? {
@@ -156,7 +158,7 @@ impl Overlay {
         Ok(overlay)
     }
 
-    /// Creates an overlay without routes on an existing device.
+    /// Creates an overlay that uses an existing device and has no peers yet.
     fn with_device(links: Links, device: Link, this_node: PeerNode, backend: Backend) -> io::Result<Self> {
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -180,8 +182,9 @@ impl Overlay {
         if backend == Backend::Vxlan { underlay_mtu.saturating_sub(OVERHEAD) } else { underlay_mtu }
     }
 
-    /// Updates or removes a node. [`Overlay::repair`] retries failed changes. A node whose podCIDR overlaps another
-    /// node's podCIDR is rejected for as long as the other node exists.
+    /// Adds or updates the routes to the node called `name`, or removes them if `peer` is None. [`Overlay::repair`]
+    /// retries failed changes. A node whose podCIDR overlaps another node's podCIDR is rejected for as long as the
+    /// other node exists.
     ///
     /// # Errors
     /// Returns `InvalidInput` for an overlap (the node stays unreachable), or a netlink failure.
@@ -208,7 +211,7 @@ impl Overlay {
         Ok(())
     }
 
-    /// Removes the routes to nodes that were deleted while the agent was not running. `nodes` lists all nodes of the
+    /// Removes the routes to nodes that were deleted while the agent was not running. `nodes` lists all nodes in the
     /// cluster. With `host-gw`, routes may belong to other programs, so none are removed.
     ///
     /// # Errors
@@ -248,7 +251,7 @@ impl Overlay {
             }
         };
         self.links.add_route(new.pods.v4.into(), Some(next_hop), device, true).await?;
-        // A node without IPv6 pods needs no IPv6 routes to others.
+        // If this node has no IPv6 podCIDR, it needs no IPv6 routes to other nodes.
         let Some(range) = new.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
             self.links.add_neighbour(device, link_local_ip, new.mac()).await?;
@@ -274,8 +277,8 @@ impl Overlay {
         }
     }
 
-    /// Returns true if routes may have been lost. The kernel sends no event for a route that is removed with its link
-    /// or with the link's last address.
+    /// Returns true if `change` may have removed routes to other nodes. Link and address changes count too, because the
+    /// kernel sends no event for a route that disappears together with its link or with the link's last address.
     fn may_have_removed_routes(&self, change: &RouteNetlinkMessage) -> bool {
         match change {
             RouteNetlinkMessage::NewLink(link) => {
@@ -305,7 +308,7 @@ impl Overlay {
         }
         for (node, peer) in self.pending.clone() {
             if let Err(e) = self.set_peer(&node, peer).await {
-                tracing::debug!(node, "cannot set the route to the pods of this node yet: {e}");
+                tracing::debug!(node, "cannot update the routes to a node's pods yet: {e}");
             }
         }
         if self.pending.is_empty() {

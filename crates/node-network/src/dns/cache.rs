@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The TTL limit of CoreDNS in Kubernetes clusters. A change to an external name may go unnoticed for this long.
+/// The maximum TTL, the same as for CoreDNS in Kubernetes clusters. A change to a name outside the cluster may go
+/// unnoticed for this long.
 const MAX_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of answers in each of the cache's two generations.
 const GENERATION_SIZE: usize = 4096;
@@ -24,8 +25,8 @@ struct CacheEntry {
     expires_at: Instant,
 }
 
-/// Two generations of entries. The old generation is dropped when the young one is full or has reached `MAX_TTL`. This
-/// bounds the size without a scan for expired answers.
+/// Two generations of entries. When the young generation is full or `MAX_TTL` old, it replaces the old one, which is
+/// dropped. This bounds the size without a scan for expired answers.
 #[derive(Debug)]
 struct Generations {
     young: HashMap<CacheKey, CacheEntry>,
@@ -44,7 +45,8 @@ impl Default for Cache {
 }
 
 impl Cache {
-    /// Returns an answer that has not expired, with the remaining TTLs.
+    /// Returns the cached answer, unless it has expired. Its TTLs are reduced by the time that it has spent in the
+    /// cache.
     pub(super) fn get(&self, key: &CacheKey) -> Option<DnsReply> {
         let (now, generations) = (Instant::now(), self.0.lock());
         let entry =
@@ -72,8 +74,8 @@ impl Cache {
     }
 }
 
-/// Returns the time for which an answer may be cached: the shortest TTL of its records. For a negative answer, this
-/// includes the minimum in the SOA record.
+/// Returns the time for which an answer may be cached: the shortest TTL of its records. For a negative answer, the SOA
+/// record's TTL and its `minimum` field count too.
 fn ttl(question: &Question, reply: &DnsReply) -> Duration {
     if reply.truncated || !matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return Duration::ZERO;

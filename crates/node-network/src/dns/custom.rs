@@ -1,7 +1,7 @@
-//! Stub domains and hosts from a ConfigMap in Corefile syntax. Only a fixed set of plugins is supported.
+//! Parses stub domains and static hosts from a ConfigMap in Corefile syntax. Only a fixed set of plugins is supported.
 //!
-//! Keys that end in `.server` contain server blocks: zones and the plugins for their names. Keys that end in
-//! `.override` contain plugins for all other names.
+//! Keys that end in `.server` contain server blocks: each names some zones, and the plugins that handle queries for
+//! them. Keys that end in `.override` contain plugins for all other queries.
 
 use super::forward::Upstream;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +10,13 @@ use std::net::{IpAddr, SocketAddr};
 /// The stub domains and static hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CustomConfig {
-    /// Servers by zone. The empty zone stands for all other names.
+    /// The upstream servers, by zone. The empty string is the root zone, which matches any name.
     stub_domains: BTreeMap<String, Upstream>,
     addresses_by_name: BTreeMap<String, BTreeSet<IpAddr>>,
-    names: BTreeMap<IpAddr, BTreeSet<String>>,
+    names_by_address: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
-/// Plugins that need no configuration here: the nodes' DNS servers already do the same, or do not need it.
+/// Plugins that are accepted but ignored, because Kybern's DNS server has the feature built in or does not need it.
 const IGNORED_PLUGINS: [&str; 12] = [
     "errors",
     "log",
@@ -31,7 +31,7 @@ const IGNORED_PLUGINS: [&str; 12] = [
     "bufsize",
     "lameduck",
 ];
-/// Options of the `addresses_by_name` plugin, which are ignored. Names that are not listed always fall through.
+/// The options that may appear in a `hosts` block. All are ignored: a name that is not listed always falls through.
 const HOSTS_OPTIONS: [&str; 4] = ["fallthrough", "ttl", "reload", "no_reverse"];
 
 /// A line of a Corefile, with the nested lines between its braces.
@@ -57,17 +57,17 @@ impl CustomConfig {
         (custom, problems)
     }
 
-    /// Returns the addresses of a name, which is in lower case and has no final dot.
+    /// Returns the addresses of a static host. `name` must be in lower case, without a trailing dot.
     pub fn addresses(&self, name: &str) -> Option<&BTreeSet<IpAddr>> {
         self.addresses_by_name.get(name)
     }
 
-    /// Returns the names of an address.
+    /// Returns the names of the static hosts that have this address.
     pub fn names(&self, address: IpAddr) -> Option<&BTreeSet<String>> {
-        self.names.get(&address)
+        self.names_by_address.get(&address)
     }
 
-    /// Returns the servers of the longest zone that contains the name.
+    /// Returns the upstream servers for the most specific zone that contains `name`.
     pub fn upstream(&self, name: &str) -> Option<&Upstream> {
         let mut zone = name;
         loop {
@@ -113,7 +113,8 @@ impl CustomConfig {
         }
         let from = normalize_zone(from);
         for zone in zones {
-            // If `forward` names a zone, it is a subdomain of the block's zone.
+            // If `forward` names a zone other than `.`, that zone is used. It is assumed to lie within the block's
+            // zone.
             let domain = if from.is_empty() { zone } else { &from };
             self.stub_domains.insert(domain.clone(), Upstream::new(servers.clone()));
         }
@@ -130,14 +131,14 @@ impl CustomConfig {
             if name.is_empty() || !is_valid_name(&name) {
                 return Err(format!("{name} is not a host name"));
             }
-            self.names.entry(address).or_default().insert(name.clone());
+            self.names_by_address.entry(address).or_default().insert(name.clone());
             self.addresses_by_name.entry(name).or_default().insert(address);
         }
         Ok(())
     }
 }
 
-/// Returns a zone's name in lower case, without scheme, port and final dot. The root zone is the empty string.
+/// Returns a zone's name in lower case, without the scheme, port and trailing dot. The root zone is the empty string.
 fn normalize_zone(word: &str) -> String {
     let word = word.strip_prefix("dns://").unwrap_or(word);
     let name = word.rsplit_once(':').map_or(word, |(name, _)| name);
@@ -156,7 +157,7 @@ fn parse_server(word: &str) -> Option<SocketAddr> {
     word.parse().ok().or_else(with_default_port)
 }
 
-/// Parses the lines of a text with their blocks.
+/// Parses text in Corefile syntax into a tree of directives.
 fn parse_directives(text: &str) -> Result<Vec<Directive<'_>>, String> {
     let mut stack: Vec<Directive<'_>> = vec![Directive { args: Vec::new(), block: Vec::new() }];
     for line in text.lines() {

@@ -67,27 +67,28 @@ impl From<Message> for DnsReply {
     }
 }
 
-/// The servers for names outside the cluster, in the order in which they are tried. If there are none, queries for such
-/// names get REFUSED.
+/// The DNS servers that resolve names outside the cluster, in the order in which they are tried. If there are none,
+/// queries for such names are answered with REFUSED.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Upstream {
     servers: Vec<SocketAddr>,
 }
 
 impl Upstream {
-    /// Reads the servers in a `resolv.conf`. Loopback servers are skipped: they could be this server itself.
+    /// Reads the servers from the content of a `resolv.conf`. Loopback addresses are skipped, because they could lead
+    /// back to Kybern's own DNS server.
     pub fn from_resolv_conf(text: &str) -> Self {
         let nameservers = text.lines().filter_map(|l| l.trim().strip_prefix("nameserver"));
         let addresses = nameservers.filter_map(|a| a.trim().parse::<IpAddr>().ok()).filter(|a| !a.is_loopback());
         Self::from_addresses(&addresses.collect::<Vec<_>>())
     }
 
-    /// Uses the servers at these addresses.
+    /// Creates an upstream from server addresses, all with port 53.
     pub fn from_addresses(addresses: &[IpAddr]) -> Self {
         Self::new(addresses.iter().map(|a| (*a, 53).into()).collect())
     }
 
-    /// Uses these servers.
+    /// Creates an upstream from server addresses with explicit ports.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers }
     }
@@ -97,7 +98,7 @@ impl Upstream {
         self.servers.is_empty()
     }
 
-    /// Returns the first answer. None if no server answers.
+    /// Asks the servers in turn and returns the first answer, or None if no server answers.
     pub(super) async fn query(&self, question: &Question) -> Option<DnsReply> {
         for server in &self.servers {
             let query = question.message();
@@ -139,7 +140,8 @@ async fn query_tcp(server: SocketAddr, query: &Message) -> io::Result<Message> {
     parse_response(query, &buffer).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Parses a response if it belongs to this query. Error responses may omit the question.
+/// Parses a response. Returns None if it is malformed or does not belong to `query`. Error responses may omit the
+/// question.
 fn parse_response(query: &Message, bytes: &[u8]) -> Option<Message> {
     let response = Message::from_vec(bytes).ok()?;
     let id_matches =

@@ -1,5 +1,5 @@
-//! Cluster DNS on every node. It answers for Services and their endpoints directly from the watched objects, and
-//! forwards other names to the upstream servers.
+//! The cluster DNS server that runs on every node. It answers queries for Services and their endpoints directly from
+//! the watched objects, and forwards all other queries to the upstream servers.
 
 mod cache;
 mod custom;

@@ -1,4 +1,4 @@
-//! The DNS server on the cluster's DNS address, over UDP and TCP.
+//! The DNS server, which listens on the cluster's DNS address over UDP and TCP.
 
 use super::cache::Cache;
 use super::custom::CustomConfig;
@@ -41,7 +41,7 @@ pub enum DnsError {
     Socket(String),
 }
 
-/// Answers queries from the zone. Cheap to clone.
+/// A DNS server that answers from the cluster's zone and forwards other queries. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DnsServer {
     zone: Arc<RwLock<Zone>>,
@@ -52,12 +52,13 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    /// Creates a server for this zone. It forwards other names to `upstream`, or to the machine's own DNS servers.
+    /// Creates a server for this zone. It forwards queries for other names to `upstream` or, if that is None, to the
+    /// machine's own DNS servers.
     pub fn new(zone: Arc<RwLock<Zone>>, upstream: Option<Upstream>) -> Self {
         Self { zone, upstream, system_resolver: Arc::default(), custom: Arc::default(), cache: Arc::default() }
     }
 
-    /// Returns the stub domains and hosts, which can be replaced while the server runs.
+    /// Returns a handle through which the stub domains and static hosts can be replaced while the server is running.
     pub fn custom(&self) -> Arc<ArcSwap<CustomConfig>> {
         self.custom.clone()
     }
@@ -68,7 +69,8 @@ impl DnsServer {
     /// When the address cannot be bound, or a socket fails.
     ///
     /// # Panics
-    /// When the task of a socket panics, so that the caller's supervisor counts the panic and restarts the server.
+    /// When a task that serves a socket panics. The panic is propagated, so that the caller's supervisor counts it and
+    /// restarts the server.
     pub async fn serve(self, address: SocketAddr, cancel: CancellationToken) -> Result<(), DnsError> {
         let bind_error = |e| DnsError::Bind(address, e);
         let udp = UdpSocket::bind(address).await.map_err(bind_error)?;
@@ -104,7 +106,7 @@ impl DnsServer {
         Some((ResponseCode::NoError, answers))
     }
 
-    /// Returns the records of a name or address that the ConfigMap lists.
+    /// Looks up `name`, which may be a reverse name, in the static hosts from the ConfigMap. None if it is not listed.
     fn lookup_hosts(&self, name: &Name, record_type: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
         let text = name.to_lowercase().to_ascii();
         let (text, custom) = (text.trim_end_matches('.'), self.custom.load());
@@ -204,7 +206,7 @@ impl RequestHandler for DnsServer {
     }
 }
 
-/// Serves on both sockets until `cancel` fires or the task of either socket ends. Propagates a panic of these tasks.
+/// Serves on both sockets until `cancel` fires or either socket's task ends. If a task panics, the panic is propagated.
 async fn serve_on(
     handler: impl RequestHandler + Clone,
     udp: UdpSocket,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// The files that list DNS servers. With systemd-resolved, the first file only has the resolver's loopback address, and
 /// the second has the actual servers.
 const RESOLV_CONF_FILES: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
-/// The interval for reading the files. A network may appear or change after the agent has started.
+/// How often the files are re-read. A network may appear or change after the agent has started.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the content of the machine's `resolv.conf`. Prefers a file that names a server outside the machine, because

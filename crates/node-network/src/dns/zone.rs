@@ -1,5 +1,5 @@
-//! The cluster's DNS zone: Kubernetes' DNS specification (schema version 1.1.0) as a pure lookup over Services and
-//! EndpointSlices.
+//! The cluster's DNS zone. Implements the Kubernetes DNS specification (schema version 1.1.0) as in-memory lookups in
+//! Services and EndpointSlices.
 
 use kybern_api::endpoints::{EndpointSlice, Port, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
@@ -13,11 +13,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub enum Answer {
     /// The name's addresses.
     Addresses(Vec<IpAddr>),
-    /// Ports, with the names of their hosts.
+    /// The port and target host name for each SRV record.
     Srv(Vec<(u16, String)>),
     /// The target of an ExternalName Service.
     Cname(String),
-    /// The names of an address.
+    /// The names that a reverse lookup found for an address.
     Ptr(Vec<String>),
     /// The name exists, but has no records of this type.
     NoData,
@@ -75,8 +75,8 @@ pub struct Zone {
     services: HashMap<String, ServiceSpec>,
     slices: HashMap<String, BTreeMap<String, EndpointSlice>>,
     service_by_slice: HashMap<String, String>,
-    /// Services by cluster IP, for reverse lookups.
-    reverse: HashMap<IpAddr, String>,
+    /// Service keys (`name.namespace`) by cluster IP, for reverse lookups.
+    service_by_ip: HashMap<IpAddr, String>,
 }
 
 impl Zone {
@@ -88,7 +88,7 @@ impl Zone {
             services: HashMap::new(),
             slices: HashMap::new(),
             service_by_slice: HashMap::new(),
-            reverse: HashMap::new(),
+            service_by_ip: HashMap::new(),
         }
     }
 
@@ -97,24 +97,24 @@ impl Zone {
         &self.domain
     }
 
-    /// Applies a change of a Service.
+    /// Applies a watch event for a Service.
     ///
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
         for ip in self.services.remove(&key).iter().flat_map(ServiceSpec::addresses) {
-            self.reverse.remove(&ip);
+            self.service_by_ip.remove(&ip);
         }
         if event != EventType::Deleted {
             let spec = object.deserialize::<ServiceView>()?.spec;
-            self.reverse.extend(spec.addresses().map(|ip| (ip, key.clone())));
+            self.service_by_ip.extend(spec.addresses().map(|ip| (ip, key.clone())));
             self.services.insert(key, spec);
         }
         Ok(())
     }
 
-    /// Applies a change of an EndpointSlice.
+    /// Applies a watch event for an EndpointSlice.
     ///
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
@@ -140,7 +140,7 @@ impl Zone {
         Ok(())
     }
 
-    /// Looks up a name, which is in lower case and has no final dot.
+    /// Looks up `name`, which must be in lower case, without a trailing dot.
     pub fn lookup(&self, name: &str, query_type: QueryType) -> Answer {
         if let Some(address) = parse_reverse_name(name) {
             return self.lookup_ptr(address, query_type);
@@ -160,7 +160,8 @@ impl Zone {
         }
     }
 
-    /// Looks up the labels before `svc`: `name ns`, `host name ns` or `_port _proto name ns`.
+    /// Looks up a name under `svc`, given the DNS labels before `svc`: `<namespace>`, `<service>.<namespace>`,
+    /// `<host>.<service>.<namespace>` or `_<port>._<protocol>.<service>.<namespace>`.
     fn lookup_in_services(&self, labels: &[&str], query_type: QueryType) -> Answer {
         match labels {
             [namespace] => self.lookup_namespace(namespace),
@@ -245,7 +246,7 @@ impl Zone {
 
     fn lookup_ptr(&self, address: IpAddr, query_type: QueryType) -> Answer {
         let mut names: BTreeSet<String> = BTreeSet::new();
-        if let Some(key) = self.reverse.get(&address) {
+        if let Some(key) = self.service_by_ip.get(&address) {
             names.insert(format!("{key}.svc.{}", self.domain));
         }
         for (key, spec) in self.services.iter().filter(|(_, s)| s.is_headless()) {
@@ -265,7 +266,7 @@ fn address_answer(family: IpFamily, found: impl IntoIterator<Item = IpAddr>) -> 
     if set.is_empty() { Answer::NoData } else { Answer::Addresses(set.into_iter().collect()) }
 }
 
-/// Returns an endpoint's label: its host name, or its address with dashes.
+/// Returns an endpoint's DNS label: its host name or, if it has none, its address with dashes as separators.
 fn host_label(ip: IpAddr, hostname: &str) -> String {
     if hostname.is_empty() { ip.to_string().replace(['.', ':'], "-") } else { hostname.to_lowercase() }
 }
@@ -280,8 +281,8 @@ fn lookup_pod(label: &str, query_type: QueryType) -> Answer {
     }
 }
 
-/// Returns the address in a name for reverse lookups: `5.0.42.10.in-addr.arpa` is 10.42.0.5, and IPv6 addresses have
-/// 32 digits before `ip6.arpa`.
+/// Returns the address that a reverse lookup asks about: `5.0.42.10.in-addr.arpa` stands for 10.42.0.5. An IPv6 address
+/// is written as 32 hex digits before `ip6.arpa`.
 pub(super) fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(text) = name.strip_suffix(".in-addr.arpa") {
         let [d, c, b, a] = text.parse::<Ipv4Addr>().ok()?.octets();

@@ -1,4 +1,5 @@
-//! Parses the output of `iptables -S`. `nft` shows the same rules, but not the details of iptables' own conditions.
+//! Parses the output of `iptables -S`. `nft` lists the same rules, but omits the details of iptables-specific
+//! conditions.
 
 use super::rules::{Field, Match, Pattern, Rule, Table, Verdict};
 use ipnet::IpNet;
@@ -6,11 +7,12 @@ use kybern_api::net::IpFamily;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Match modules whose options are all supported here, or do not apply to TCP and UDP.
+/// The iptables match modules (`-m`) that this parser accepts. Their options are either supported or irrelevant to TCP
+/// and UDP.
 const SUPPORTED_MODULES: [&str; 9] =
     ["tcp", "udp", "icmp", "icmp6", "conntrack", "state", "multiport", "addrtype", "comment"];
 
-/// Parses the table `filter` of a family.
+/// Parses the `filter` table for one IP family.
 pub(super) fn parse(family: IpFamily, program: &'static str, text: &str) -> Table {
     let mut table =
         Table { family: Some(family), name: super::TABLE.into(), iptables: Some(program), chains: BTreeMap::new() };
@@ -46,7 +48,7 @@ fn split_words(line: &str) -> Vec<String> {
     words
 }
 
-/// Parses a rule after `-A CHAIN`. Returns None if it has no target and only counts packets.
+/// Parses the words that follow `-A CHAIN`. Returns None if the rule has no target, and so only counts packets.
 fn parse_rule(words: &[String]) -> Option<Rule> {
     let (mut matches, mut negated) = (Vec::new(), false);
     let mut words = words.iter().map(String::as_str);

@@ -11,13 +11,14 @@ use std::net::IpAddr;
 const NEUTRAL_STATEMENTS: [&str; 8] =
     ["counter", "log", "mangle", "notrack", "set", "ct helper", "ct timeout", "ct expectation"];
 
-/// The elements of the table's named sets and maps.
+/// The elements of each named set or map in the table, by name.
 type Sets<'a> = BTreeMap<&'a str, &'a Value>;
 
 /// The conditions of a rule. None stands for an unsupported condition.
 type Matches = Vec<Option<Match>>;
 
-/// Parses a table. Returns None if its family does not filter routed IP packets.
+/// Parses a table. Returns None unless its family is `ip`, `ip6` or `inet`: other families do not filter routed IP
+/// packets.
 pub(super) fn parse(listing: &Value) -> Option<Table> {
     let entries_of = |kind: &'static str| {
         listing["nftables"].as_array().into_iter().flatten().filter_map(move |entry| entry.get(kind))
@@ -49,7 +50,8 @@ fn parse_chain(chain: &Value) -> Option<(String, Chain)> {
     Some((chain["name"].as_str()?.into(), parsed))
 }
 
-/// Returns a rule for each verdict. Empty if the statements have no verdict.
+/// Converts the statements of one nftables rule into one `Rule` per verdict: several for a verdict map, and none if
+/// there is no verdict.
 fn parse_rules<'a>(statements: impl Iterator<Item = &'a Value>, sets: &Sets<'_>) -> Vec<Rule> {
     let mut matches = Matches::new();
     for (kind, body) in statements.filter_map(Value::as_object).flatten() {
@@ -63,7 +65,7 @@ fn parse_rules<'a>(statements: impl Iterator<Item = &'a Value>, sets: &Sets<'_>)
                 _ => matches.push(None),
             },
             "vmap" => return parse_verdict_map(body, sets, &matches),
-            // Actions and comments of iptables.
+            // Comments and non-terminating targets (such as LOG) that iptables added.
             "xt" if body["type"] == "target" || body["name"] == "comment" => {}
             action if NEUTRAL_STATEMENTS.contains(&action) => {}
             _ => matches.push(None),
@@ -91,7 +93,8 @@ fn parse_verdict(kind: &str, body: &Value) -> Option<Verdict> {
     }
 }
 
-/// Parses a verdict map as one rule for each element. An unsupported map is assumed to accept the packet.
+/// Converts a verdict map into one rule per element. If the map is unsupported, it is assumed that it may accept the
+/// packet.
 fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Match>]) -> Vec<Rule> {
     let branch = |element: &Value| {
         let (kind, argument) = element[1].as_object()?.iter().next()?;
@@ -116,7 +119,7 @@ fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, ou
     out.push(field.zip(patterns).map(|(field, patterns)| Match { field, patterns, negated }));
 }
 
-/// Returns the field of a condition, if it is supported, and the condition that it implies.
+/// Returns the field that a condition tests (None if unsupported), and any other condition that it implies.
 fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
     if let Some(payload) = left.get("payload") {
         let implied = match payload["protocol"].as_str() {

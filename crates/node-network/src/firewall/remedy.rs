@@ -8,13 +8,14 @@ use kybern_api::net::IpFamily;
 /// The packets that a new rule must accept.
 #[derive(Debug, Clone)]
 pub(super) struct AllowRule {
-    /// The source addresses. For outgoing packets, the destination addresses.
+    /// The remote addresses: the source of incoming and forwarded packets, or the destination of outgoing ones.
     pub(super) range: IpNet,
     /// The protocol and port. None means all.
     pub(super) port: Option<(&'static str, u16)>,
 }
 
-/// Returns the cause and the command for a packet that the table's chain blocks on this path.
+/// For a packet on `path` that `chain` in `table` blocks, returns a description of the cause and a command that fixes
+/// it.
 pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow: &AllowRule) -> (String, String) {
     let family = IpFamily::of(allow.range.addr());
     let is_ufw = table.chains.keys().any(|name| name.starts_with("ufw-"));
@@ -62,7 +63,8 @@ fn ufw_command(path: PacketPath, allow: &AllowRule) -> String {
     }
 }
 
-/// Returns the `firewall-cmd` command. A range without a port is added to the zone `trusted`, which accepts everything.
+/// Returns the `firewall-cmd` command. If the rule has no port, the command adds its range to the zone `trusted`, which
+/// accepts everything.
 fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
     if path == PacketPath::Output {
         // Outgoing traffic is only blocked by a policy that the administrator has created.

@@ -1,6 +1,6 @@
-//! Packet filter rules, reduced to conditions and verdicts, and their evaluation for a packet.
+//! A simplified model of packet filter rules (conditions and verdicts), used to simulate what happens to a packet.
 //!
-//! A chain's policy alone is not enough: firewalld's chains have the policy `accept` and end with `reject`.
+//! Checking only a chain's policy is not enough: firewalld's chains have the policy `accept`, but end with `reject`.
 
 use ipnet::IpNet;
 use kybern_api::net::IpFamily;
@@ -79,7 +79,7 @@ pub(crate) enum Pattern {
     Network(IpNet),
     Addresses(IpAddr, IpAddr),
     Ports(u16, u16),
-    /// A word. It may end in a wildcard, as in interface names.
+    /// A keyword or an interface name, which may end in a wildcard.
     Word(String),
 }
 
@@ -95,7 +95,7 @@ pub(crate) enum PacketPath {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Packet<'a> {
     pub(crate) path: PacketPath,
-    /// The names of the interfaces; empty if there is none.
+    /// The name of the input interface. It is empty if there is none, and so is `output`.
     pub(crate) input: &'a str,
     pub(crate) output: &'a str,
     pub(crate) source: IpAddr,
@@ -120,7 +120,7 @@ struct Outcomes<'a> {
     accepted: bool,
     /// The chain that drops the packet.
     dropped_by: Option<&'a str>,
-    /// The packet leaves the chain without a verdict.
+    /// True if the packet may leave the chain without a verdict.
     fell_through: bool,
 }
 
@@ -225,7 +225,8 @@ impl Table {
         depth: usize,
     ) -> Outcomes<'_> {
         let mut outcomes = Outcomes::default();
-        // A target that is not a chain is an action, such as logging.
+        // A jump target that is not a chain is an iptables action such as LOG. It has no rules, so the packet falls
+        // through.
         let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
         for rule in found.into_iter().flat_map(|(_, chain)| &chain.rules) {
             let applies = rule.applies_to(packet, unsupported);

@@ -1,4 +1,4 @@
-//! Tests with the rules of real firewalls: the output of `iptables -S` and `nft -j list table`, without counters,
+//! Tests that use rules from real firewalls: the output of `iptables -S` and `nft -j list table`, without counters,
 //! logging and empty chains.
 
 use super::*;
@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 const UFW: &str = include_str!("testdata/ufw.rules");
 const FIREWALLD: &str = include_str!("testdata/firewalld.json");
-/// The rules after the suggested commands have been run.
+/// firewalld's rules after the commands that `kybern net check` suggests have been run.
 const FIREWALLD_OPENED: &str = include_str!("testdata/firewalld-opened.json");
 const NFTABLES: &str = include_str!("testdata/nftables.json");
 
@@ -52,7 +52,7 @@ fn nftables(text: &str) -> Table {
     nftables::parse(&serde_json::from_str(text).unwrap()).unwrap()
 }
 
-/// A node that also serves the API.
+/// Returns the traffic required by a node that also serves the API.
 fn node() -> RequiredTraffic {
     RequiredTraffic {
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),

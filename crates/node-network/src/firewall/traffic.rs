@@ -1,4 +1,4 @@
-//! The traffic that Kybern needs on a node, and the report of firewalls that block it.
+//! Describes the traffic that Kybern needs on a node, and reports firewalls that block it.
 
 use super::remedy::{AllowRule, remedy};
 use super::rules::{Packet, PacketPath, Table, UnsupportedCondition};
@@ -8,14 +8,15 @@ use kybern_api::net::{ClusterCidrs, address_at};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// An arbitrary port. Only firewalls that block all pod traffic are reported.
+/// The port for simulated packets to pods. It is arbitrary, because only firewalls that block all pod traffic are
+/// reported.
 const POD_PORT: (&str, u16) = ("tcp", 8080);
 const DNS_PORT: u16 = 53;
 
 /// The properties of a node that determine which traffic it needs.
 #[derive(Debug, Clone)]
 pub(crate) struct RequiredTraffic {
-    /// The podCIDRs of the cluster.
+    /// The address ranges for all pods in the cluster.
     pub(crate) pod_cidrs: ClusterCidrs,
     /// The podCIDRs of this node.
     pub(crate) own_pod_cidrs: ClusterCidrs,
@@ -23,7 +24,7 @@ pub(crate) struct RequiredTraffic {
     pub(crate) dns: Vec<IpAddr>,
     /// The node's address.
     pub(crate) address: IpAddr,
-    /// The link with the node's address.
+    /// The name of the network interface that has the node's address.
     pub(crate) link: String,
     pub(crate) backend: Backend,
     /// The port of the API, if this node serves it.
@@ -47,8 +48,8 @@ pub(crate) fn api_port(servers: &[String], address: IpAddr) -> Option<u16> {
 }
 
 impl RequiredTraffic {
-    /// Reports the required traffic that these tables block, each in one line with the failed action, the cause and
-    /// the remedy.
+    /// Reports the required traffic that these tables block. Each line says who cannot reach what, why, and how to fix
+    /// it.
     pub(crate) fn report_blocked(&self, tables: &[Table]) -> Vec<String> {
         self.report(&self.required_packets(), tables)
     }
@@ -89,7 +90,7 @@ impl RequiredTraffic {
         pod_packets.chain(self.peers.iter().flat_map(|peer| self.peer_packets(*peer))).collect()
     }
 
-    /// Returns the packets that the pods in `node_cidr` need. `cluster_cidr` is the range of all pods.
+    /// Returns the packets that must get through for the pods in `node_cidr`. `cluster_cidr` is the range for all pods.
     fn pod_packets(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Vec<RequiredPacket<'_>> {
         let [gateway, pod, other] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
         let allow = AllowRule { range: cluster_cidr, port: None };
@@ -130,14 +131,14 @@ impl RequiredTraffic {
         packets
     }
 
-    /// Returns the packet with which another machine connects to the API on this one.
+    /// Returns the first packet of a connection from `peer` to the API on this node. None if this node serves no API.
     fn api_packet(&self, peer: IpAddr) -> Option<RequiredPacket<'_>> {
         let path = (PacketPath::Input, self.link.as_str(), "");
         let packet = packet(path, (peer, self.address), ("tcp", self.api_port?));
         Some(required_peer_packet("other nodes", "the API on this node", peer, packet))
     }
 
-    /// Returns the link to other nodes' pods.
+    /// Returns the name of the interface that leads to other nodes' pods.
     fn peer_link(&self) -> &str {
         if self.backend == Backend::Vxlan { OVERLAY } else { &self.link }
     }

@@ -1,5 +1,6 @@
-//! Links, addresses, routes and forwarding entries through rtnetlink. Unless stated otherwise, calls are idempotent:
-//! an object that already exists, or is already deleted, is not an error.
+//! Manages links (network interfaces), addresses, routes and forwarding entries through rtnetlink. Unless stated
+//! otherwise, calls are idempotent: it is not an error to add something that exists, or to delete something that does
+//! not.
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
@@ -132,7 +133,7 @@ impl Links {
         link.map(|m| to_link(&m)).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the link was deleted"))
     }
 
-    /// Creates a bridge and sets it up.
+    /// Creates a bridge and brings it up.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -154,8 +155,8 @@ impl Links {
         ignore_errors(self.handle.link().add(LinkVeth::new(name, peer).mtu(mtu).build()).execute().await, &[EEXIST])
     }
 
-    /// Creates a veth pair in one step. `name` is up and a port of `bridge`; `peer` is down and in another network
-    /// namespace.
+    /// Creates and attaches a veth pair in one step. The end called `name` is up and attached to `bridge`. The end
+    /// called `peer` is down and in the network namespace `netns`.
     ///
     /// # Errors
     /// When the bridge or namespace does not exist, when a name is in use, or on a netlink failure.
@@ -178,7 +179,7 @@ impl Links {
         self.handle.link().add(pair.build()).execute().await.map_err(to_io)
     }
 
-    /// Creates a VXLAN device without learning, and sets it up.
+    /// Creates a VXLAN device with MAC learning disabled, and brings it up.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -215,7 +216,7 @@ impl Links {
         }))
     }
 
-    /// Sets a link up.
+    /// Brings a link up.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -240,7 +241,8 @@ impl Links {
         self.change_link(name, |b| b.nocontroller()).await
     }
 
-    /// Lets a bridge port send frames back to their origin, so that a pod can reach itself through a Service.
+    /// Lets the bridge send frames back out of the port they arrived on, so that a pod can reach itself through a
+    /// Service.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -295,7 +297,7 @@ impl Links {
     /// Adds or replaces a route. Without a gateway, the destination is directly reachable through `device`.
     ///
     /// # Errors
-    /// On a netlink failure, or when the gateway belongs to another family.
+    /// On a netlink failure, or when the gateway and the destination are in different IP families.
     pub async fn add_route(&self, to: IpNet, gateway: Option<IpAddr>, device: &str, onlink: bool) -> io::Result<()> {
         let mut route = route_builder(to, self.get(device).await?.index)?;
         if let Some(next_hop) = gateway {

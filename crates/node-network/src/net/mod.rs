@@ -1,5 +1,5 @@
-//! Linux networking primitives: network namespaces, rtnetlink and netfilter's netlink. The CNI plugin, the VXLAN
-//! overlay, the packet rules and the dev clusters share them.
+//! Linux networking primitives: network namespaces, rtnetlink and netfilter's netlink interface. They are used by the
+//! CNI plugin, the VXLAN overlay, the nftables rules and local development clusters.
 
 pub mod link;
 pub(crate) mod netfilter;

@@ -1,4 +1,4 @@
-//! Netlink for the kernel's netfilter (connection tracking, nftables): sockets, messages, attributes.
+//! Sockets, messages and attributes for the netlink interface to netfilter (connection tracking and nftables).
 
 use kybern_api::net::IpFamily;
 use nix::sys::socket::sockopt::RcvBufForce;
@@ -50,8 +50,8 @@ impl Socket {
         Self::open_bound(0, SockFlag::SOCK_CLOEXEC)
     }
 
-    /// Subscribes to a multicast group, given by its bit. `buffer_size` is the size of the receive buffer in bytes. The
-    /// socket does not block.
+    /// Opens a non-blocking socket that is subscribed to a multicast group. `group` is a mask with the group's bit set,
+    /// and `buffer_size` is the size of the receive buffer in bytes.
     pub(crate) fn subscribe(group: u32, buffer_size: usize) -> io::Result<Self> {
         let socket = Self::open_bound(group, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK)?;
         setsockopt(&socket.0, RcvBufForce, &buffer_size)?;
@@ -64,7 +64,7 @@ impl Socket {
         Ok(Self(fd))
     }
 
-    /// Sends a request for an address family, or for all of them, with these attributes.
+    /// Sends a request with these attributes. It applies to `ip_family`, or to all families if that is None.
     pub(crate) fn send(&self, kind: u16, flags: u16, ip_family: Option<IpFamily>, attributes: &[u8]) -> io::Result<()> {
         let family = match ip_family {
             None => AddressFamily::Unspec,
@@ -113,7 +113,7 @@ fn parse_message(bytes: &[u8]) -> Option<(NetlinkMessage<'_>, &[u8])> {
     Some((NetlinkMessage { kind, port, body }, bytes.get(length.next_multiple_of(4)..).unwrap_or_default()))
 }
 
-/// Returns the result in a message of type [`ERROR`]. Error code 0 is an acknowledgement.
+/// Converts the body of an [`ERROR`] message to a result. Error code 0 is an acknowledgement.
 pub(crate) fn parse_ack(body: &[u8]) -> io::Result<()> {
     match body.first_chunk().map(|b| i32::from_ne_bytes(*b)) {
         Some(0) => Ok(()),

@@ -6,7 +6,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directory of named namespaces, shared with `ip netns`.
+/// The directory in which named namespaces are mounted. `ip netns` uses the same one.
 pub const NETNS_DIR: &str = "/run/netns";
 
 /// Returns the path of a named namespace.
@@ -20,7 +20,7 @@ pub fn exists(name: &str) -> bool {
         .is_ok_and(|m| m.lines().any(|l| l.split(' ').nth(4) == path(name).to_str()))
 }
 
-/// Creates a named namespace, which stays until [`delete`]. Does nothing if it exists.
+/// Creates a named namespace, which persists until [`delete`] is called. Does nothing if it already exists.
 ///
 /// # Errors
 /// When the process lacks root privileges, or the mount fails.
@@ -43,8 +43,8 @@ pub fn create(name: &str) -> io::Result<()> {
     mounted
 }
 
-/// Makes the directory a shared mount. Holds the lock that `ip netns add` takes: if that command finds no shared
-/// mount, it mounts one over the existing namespaces, which can then no longer be removed.
+/// Makes the directory a shared mount, while holding the lock that `ip netns add` takes. If that command found no
+/// shared mount, it would mount one over the existing namespaces, and they could then no longer be removed.
 fn make_shared(dir: &Path) -> io::Result<()> {
     let lock = std::fs::File::open(dir)?;
     lock.lock()?;
@@ -64,7 +64,7 @@ pub fn delete(name: &str) -> io::Result<()> {
     remove(&path(name))
 }
 
-/// Removes the namespace that is mounted on a file, and the file, if they exist.
+/// Unmounts the namespace at `target` and deletes the file. It is not an error if either is already gone.
 ///
 /// # Errors
 /// When the mount or the file cannot be removed.

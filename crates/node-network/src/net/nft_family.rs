@@ -2,11 +2,11 @@
 
 use kybern_api::net::IpFamily;
 
-/// The keywords that differ between the families.
+/// The nftables keywords that differ between IPv4 and IPv6.
 pub(crate) trait NftFamily {
-    /// Returns the family of a table, which is also the name of the IP header.
+    /// Returns `ip` or `ip6`. nftables uses this keyword both as a table's family and to match fields in the IP header.
     fn table_family(self) -> &'static str;
-    /// Returns the type of an address in a set.
+    /// Returns the nftables data type for addresses in sets and maps.
     fn address_type(self) -> &'static str;
     /// Returns the loopback addresses, which never occur in packets from other machines.
     fn loopback(self) -> &'static str;

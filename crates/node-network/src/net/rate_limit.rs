@@ -1,4 +1,4 @@
-//! Rate limits for the packets that a link sends, with the kernel's token bucket filter (`tbf`).
+//! Limits the rate at which a link sends, using the kernel's token bucket filter (`tbf`).
 
 use super::link::{Links, to_io};
 use futures::StreamExt;
@@ -9,14 +9,14 @@ use rtnetlink::packet_core::{
 };
 use std::io;
 
-/// The filter's options: its parameters, a rate that needs more than 32 bits, and the burst size.
+/// The netlink attributes for the filter's options: its parameters, the rate as a 64-bit value, and the burst size.
 const TCA_TBF_PARMS: u16 = 1;
 const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;
 /// Packet lengths include the Ethernet header.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
-/// The burst size is the traffic of a twentieth of a second, but at least the size of the largest packet that the
-/// kernel forwards unsegmented.
+/// A burst may contain a twentieth of a second's worth of traffic, but at least `MIN_BURST` bytes, which fits the
+/// largest packet that the kernel forwards unsegmented.
 const BURSTS_PER_SECOND: u64 = 20;
 const MIN_BURST: u64 = 72 << 10;
 

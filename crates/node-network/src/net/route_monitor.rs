@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The delay before a closed socket is reopened.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The notifications of the network namespace in which the monitor was opened.
+/// Receives link, address and route notifications from the network namespace in which it was opened.
 #[derive(Debug)]
 pub(crate) struct RouteMonitor(UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>);
 

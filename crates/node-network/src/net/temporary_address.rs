@@ -11,20 +11,20 @@ use std::net::IpAddr;
 const EADDRNOTAVAIL: i32 = 99;
 
 impl Links {
-    /// Adds an address to the link with this index for a number of seconds, or renews it. Outgoing connections do not
-    /// use it as their source address.
+    /// Adds an address with a lifetime of `seconds` to the link with index `link`, or renews the address if it exists.
+    /// Outgoing connections do not use it as their source address.
     ///
     /// # Errors
     /// On a netlink failure.
     pub async fn set_temporary_address(&self, link: u32, address: IpAddr, seconds: u32) -> io::Result<()> {
         let mut request = self.handle.address().add(link, address, IpNet::from(address).prefix_len()).replace();
         let mut lifetime = CacheInfo::default();
-        // An IPv6 address without a preferred lifetime is not chosen as a source.
+        // An IPv6 address with a preferred lifetime of 0 is not chosen as a source address.
         (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
         let attributes = &mut request.message_mut().attributes;
         attributes.push(AddressAttribute::CacheInfo(lifetime));
         if address.is_ipv6() {
-            // The previous owner may still have the address, so duplicate address detection would fail.
+            // The machine that had the address before may still have it, so duplicate address detection would fail.
             attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
         }
         ignore_errors(request.execute().await, &[])

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// The number of networks created. Tests run in parallel, and two may use the same name.
+/// Counts the networks created, to make namespace names unique: tests run in parallel, and two may pass the same name.
 static NETWORK_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// One uniquely named namespace for each simulated host. The namespaces are deleted on drop.
@@ -51,7 +51,7 @@ impl TestNetwork {
         result.unwrap();
     }
 
-    /// Enables forwarding, and applies the packet rules to bridged packets.
+    /// Enables IPv4 forwarding, and makes netfilter rules apply to bridged packets.
     pub(crate) fn enable_forwarding(&self, host: &str) {
         let set = || {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
@@ -60,7 +60,8 @@ impl TestNetwork {
         self.run(host, set).unwrap();
     }
 
-    /// Connects a host's `eth0`, which gets `address`, to a new `link` on the host `to`.
+    /// Connects two hosts with a veth pair. The end on `host` is called `eth0` and gets `address`. The end on `to` is
+    /// called `link`.
     pub(crate) fn connect(&self, host: &str, address: &str, to: &str, link: &str) {
         let peer = self.namespace(host);
         self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {peer}"));

@@ -16,21 +16,21 @@ use tokio_util::task::AbortOnDropHandle;
 /// The timeout for a response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ATTEMPTS: usize = 3;
-/// The number of bytes sent over TCP. It is too large for a single packet, whatever the MTU.
+/// The number of bytes that the responder sends over TCP. This is more than fits in one packet, whatever the MTU.
 const TCP_PAYLOAD_LEN: usize = 64 << 10;
 
 /// A connectivity check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NetworkCheck {
     kind: CheckKind,
-    /// The node that must answer, or the name to resolve.
+    /// The name of the node that must answer, the DNS name to resolve, or just a label for a port check.
     name: String,
     to: SocketAddr,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CheckKind {
-    /// Contacts the responder of another node, with a large payload over TCP and a small one over UDP.
+    /// Contacts another node's responder, which sends a large payload over TCP and a small one over UDP.
     Pod,
     /// Checks that a port accepts connections.
     Port,
@@ -52,7 +52,7 @@ impl NetworkCheck {
         Some(Self { kind, name: name.into(), to: to.parse().ok()? })
     }
 
-    /// Runs the check in a namespace. Returns the problem, or None.
+    /// Runs the check in a network namespace. Returns a description of the problem, or None if the check passed.
     pub(super) async fn run_in(self, netns: PathBuf) -> Option<String> {
         let task = tokio::task::spawn_blocking(move || netns::run_in(&netns, move || Ok(self.run())));
         match task.await.map_err(io::Error::other) {
@@ -121,7 +121,7 @@ fn describe_error(protocol: &str, e: &io::Error) -> String {
     match e.kind() {
         _ if is_timeout(e) => format!("{protocol}: no answer"),
         ErrorKind::ConnectionRefused => format!("{protocol}: refused"),
-        // The system's text, "no route to host", is misleading: firewalls send this error.
+        // The operating system's message, "no route to host", would be misleading: firewalls also cause this error.
         ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => {
             format!("{protocol}: rejected by a firewall or router")
         }

@@ -4,7 +4,7 @@ use crate::firewall::{self, RequiredTraffic};
 use crate::kernel;
 use std::io::ErrorKind::NotFound;
 
-/// Returns the problems, each in one line with the failed action, the cause and the remedy.
+/// Returns one line per problem, which says what fails, why, and how to fix it.
 pub(super) async fn find_problems(traffic: &RequiredTraffic) -> Vec<String> {
     let wrong_sysctls = kernel::wrong_sysctls(traffic.pod_cidrs.v6.is_some());
     let describe = |(name, value): (&str, &str)| {

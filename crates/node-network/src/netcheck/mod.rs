@@ -1,5 +1,6 @@
-//! The node's side of `kybern net check`: a network namespace that is connected like a pod. It answers the checks of
-//! other nodes, and runs checks against other nodes, Services, DNS and external addresses.
+//! The node's side of `kybern net check`. The node creates a network namespace that is connected like a pod. From
+//! there, it answers checks from other nodes, and runs checks against other nodes, Services, DNS and external
+//! addresses.
 
 mod check;
 mod host_checks;
@@ -21,27 +22,27 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-/// The port on which the namespaces answer each other, over TCP and UDP.
+/// The TCP and UDP port on which each node's check namespace answers checks from other nodes.
 pub const PORT: u16 = 10_999;
-/// The path prefix of the servers' requests.
+/// The URL path prefix for the check requests that servers send to a node.
 pub const PATH: &str = "/netcheck/";
 /// The time after which a namespace is removed if no `end` request arrives.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// The maximum number of concurrent checks, and of checks in one request.
+/// The maximum number of checks that run concurrently, and the maximum number in one request.
 const MAX_CONCURRENT: usize = 32;
 const MAX_CHECKS: usize = 4096;
 const CONTAINER_ID: &str = "net-check";
 /// The prefix of the namespaces' names.
 pub(crate) const NETNS_PREFIX: &str = "kybern-check-";
 
-/// The settings of a node's network check.
+/// The settings for a node's network check.
 #[derive(Debug, Clone)]
 pub struct NetCheckConfig {
     /// The node's name.
     pub node: String,
     /// The node's address.
     pub address: IpAddr,
-    /// The directories of the pods' CNI configuration.
+    /// The directories in which the CNI plugin and its configuration are installed.
     pub plugin_dirs: cni::PluginDirs,
     /// The cluster's pod CIDRs.
     pub pod_cidrs: ClusterCidrs,
@@ -55,7 +56,7 @@ pub struct NetCheckConfig {
     pub servers: watch::Receiver<Vec<String>>,
 }
 
-/// The network check of a node.
+/// Handles network check requests on a node.
 #[derive(Debug)]
 pub struct NetCheck {
     config: NetCheckConfig,
@@ -64,20 +65,21 @@ pub struct NetCheck {
 
 #[derive(Debug)]
 struct CheckNamespace {
-    /// One address of each family.
+    /// The namespace's addresses, one per IP family.
     addresses: Vec<IpAddr>,
     _responders: Vec<Responder>,
     _expiry: AbortOnDropHandle<()>,
 }
 
 impl NetCheck {
-    /// Creates the check without a namespace.
+    /// Creates the handler. The network namespace is not created until a `begin` request arrives.
     pub fn new(config: NetCheckConfig) -> Arc<Self> {
         Arc::new(Self { config, namespace: Mutex::new(None) })
     }
 
-    /// Handles a request below [`PATH`]: `begin?peer=ADDRESS&...` with the other nodes' addresses,
-    /// `call?check=KIND,NAME,ADDRESS:PORT&...`, or `end`.
+    /// Handles a request under [`PATH`]. `begin?peer=ADDRESS&...`, which lists the other nodes' addresses, creates the
+    /// namespace and inspects this node. `call?check=KIND,NAME,ADDRESS:PORT&...` runs checks. `end` removes the
+    /// namespace.
     ///
     /// # Errors
     /// When the request is invalid, or the namespace cannot be created.
@@ -94,8 +96,7 @@ impl NetCheck {
                 Ok(json!({ "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": problems }))
             }
             "call" => {
-                let checks =
-                    parse_checks(query).ok_or_else(|| Status::bad_request("the checks are invalid or too many"))?;
+                let checks = parse_checks(query).ok_or_else(|| Status::bad_request("too many or invalid checks"))?;
                 Ok(self.run_checks(checks).await.into())
             }
             "end" => {
@@ -113,7 +114,7 @@ impl NetCheck {
         format!("{NETNS_PREFIX}{}", self.config.node)
     }
 
-    /// Returns the traffic that the node's firewalls must accept in a cluster with the nodes `peers`.
+    /// Returns the traffic that this node's firewalls must accept. `peers` are the addresses of the cluster's nodes.
     pub(crate) async fn required_traffic(&self, peers: impl Iterator<Item = IpAddr>) -> io::Result<RequiredTraffic> {
         let NetCheckConfig { address, plugin_dirs, pod_cidrs, backend, dns, servers, .. } = &self.config;
         Ok(RequiredTraffic {
@@ -154,14 +155,14 @@ impl NetCheck {
         Ok(addresses)
     }
 
-    /// Removes the namespace of an earlier agent that was killed during a check.
+    /// Removes the namespace that was left behind if the agent was killed during a check.
     ///
     /// # Errors
     /// When the namespace cannot be removed.
     pub(crate) async fn remove_leftovers(&self) -> io::Result<()> {
         let namespace = self.namespace.lock().await;
         let conf = cni::read_installed(&self.config.plugin_dirs)?;
-        // The first pod or check creates the directory.
+        // The address store's directory does not exist until the first pod or check has been given an address.
         let allocations = ipam::allocations(&ipam::store_dir(&conf.data_dir)).unwrap_or_default();
         if namespace.is_none() && allocations.values().any(|allocation| allocation.pod == ipam::NODE_PSEUDO_POD) {
             self.remove_namespace().await?;
@@ -189,7 +190,7 @@ impl NetCheck {
         removal.await.map_err(io::Error::other)?
     }
 
-    /// Runs the checks, and returns for each an error message, or null if it passed.
+    /// Runs the checks, and returns one result per check: an error message, or null if it passed.
     async fn run_checks(&self, checks: Vec<NetworkCheck>) -> Vec<Value> {
         let path: PathBuf = netns::path(&self.netns());
         let results = stream::iter(checks).map(|check| check.run_in(path.clone()));

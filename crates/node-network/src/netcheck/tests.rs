@@ -45,8 +45,8 @@ fn install_plugin(dir: &Path) -> io::Result<()> {
     cni::install(&plugin_dirs_in(dir), Path::new("/nonexistent"), &conf)
 }
 
-/// Begins a check, runs it and ends it, in a namespace that represents the node. Returns the results, the results of a
-/// call after the end, and whether anything was left behind.
+/// Sends `begin`, `call` and `end` requests, from inside a namespace that represents the node. Returns the results of
+/// the `call`, the results of another `call` after `end`, and whether anything was left behind.
 async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
     install_plugin(&dir)?;
     let check = NetCheck::new(config(&node, plugin_dirs_in(&dir)));

@@ -33,7 +33,8 @@ impl NetworkTasks<'_> {
             let (dns, synced, cancel) = (dns.clone(), synced.clone(), self.cancel.clone());
             self.spawn("DNS", move |_| serve_dns(dns.clone(), address, true, (synced.clone(), cancel.clone())));
         }
-        // Also serve on the DNS Service's endpoint addresses, for other nodes and for proxies other than Kybern's.
+        // Also serve on the first address in each of the node's podCIDRs. These addresses are the DNS Service's
+        // endpoints, which other nodes and third-party service proxies use.
         let cancel = self.cancel.clone();
         self.spawn("DNS endpoint", move |(_, _, mut own_node)| {
             let (dns, synced, mut ready, cancel) = (dns.clone(), synced.clone(), ready.clone(), cancel.clone());
@@ -55,8 +56,8 @@ impl NetworkTasks<'_> {
     }
 }
 
-/// Keeps the zone in sync with Services and EndpointSlices. After a panic, the old zone stays in use until all objects
-/// have been read again.
+/// Keeps the zone in sync with Services and EndpointSlices. When this task is restarted after a panic, the old zone
+/// stays in use until all objects have been read again.
 async fn watch_zone(
     domain: String,
     informers: NetworkInformers,
@@ -84,7 +85,8 @@ async fn watch_zone(
     }
 }
 
-/// Serves DNS on an address once the zone has synced. A `is_cluster_ip` address is assigned to every node's loopback link.
+/// Serves DNS on `address` once the zone has synced. If `is_cluster_ip` is true, the address is first added to the
+/// loopback link, because every node answers on it.
 async fn serve_dns(
     dns: DnsServer,
     address: IpAddr,
@@ -108,7 +110,7 @@ async fn serve_dns(
     }
 }
 
-/// Applies the ConfigMap with stub domains and hosts.
+/// Keeps `custom` in sync with the ConfigMap that contains the stub domains and static hosts.
 async fn watch_custom_config(config_maps: Arc<Informer>, custom: Arc<ArcSwap<CustomConfig>>) {
     let mut deltas = config_maps.subscribe();
     while let Some(delta) = deltas.recv().await {

@@ -1,9 +1,11 @@
-//! The base rules of the network policy tables. They deny all traffic until a pod has its verdicts.
+//! The base rules in the network policy tables. They deny all of a pod's traffic until verdicts for its address have
+//! been added.
 //!
-//! A packet is matched by its connection: by the client (`ct original ip saddr`) and by the server behind any Service
-//! (`ct reply ip saddr`, `ct reply proto-src`). Both directions of a connection therefore have the same verdict,
-//! replies need no rule, and a change also applies to existing connections. For each direction, a map contains the
-//! verdict for each pod address. Traffic of an address without an entry is dropped.
+//! Rules match on a packet's connection rather than its headers: on the client (`ct original ip saddr`), and on the
+//! actual server after any Service translation (`ct reply ip saddr`, `ct reply proto-src`). Packets in both directions
+//! therefore get the same verdict, replies need no rule, and a change also applies to existing connections. The maps
+//! `ingress` and `egress` contain the verdict for each pod address. Traffic for a pod address without an entry is
+//! dropped.
 //!
 //! An accepted connection is marked with a number derived from the rules, and is not checked again until the rules
 //! change. Only its first packet is evaluated against the rules, however many rules there are. The chain `passed` sets
@@ -17,7 +19,7 @@ use std::fmt::Write;
 
 /// The name of the tables. Their families are `ip`, `bridge` and, in a dual-stack cluster, `ip6`.
 pub(crate) const TABLE: &str = "kybern-policy";
-/// The version of the base rules. Tables of another version are replaced.
+/// The version of the base rules. Existing tables with a different version are replaced.
 const FORMAT_VERSION: u32 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +29,7 @@ pub(super) enum Direction {
 }
 
 impl Direction {
-    /// Returns the name of the map with the direction's verdicts.
+    /// Returns the name of the verdict map for this direction.
     pub(super) fn map_name(self) -> &'static str {
         match self {
             Self::Ingress => "ingress",
@@ -64,7 +66,7 @@ pub(super) fn server_address(family: IpFamily) -> &'static str {
     }
 }
 
-/// Returns the set of allowed source addresses per link, in the table of family `bridge`.
+/// Returns the name of the set, in the `bridge` table, that lists the source addresses that each link may use.
 pub(super) fn source_set(family: IpFamily) -> &'static str {
     match family {
         IpFamily::V4 => "sources",
@@ -72,13 +74,14 @@ pub(super) fn source_set(family: IpFamily) -> &'static str {
     }
 }
 
-/// Returns the name of an empty chain that identifies the version and the podCIDRs.
+/// Returns the name of an empty marker chain. The name records the version and the podCIDRs for which the tables were
+/// created.
 pub(super) fn version_chain(pod_cidrs: ClusterCidrs) -> String {
     format!("form-{FORMAT_VERSION}-{pod_cidrs}").replace(['.', '/', ',', ':'], "-")
 }
 
-/// Returns the base rules for the node's podCIDRs, which deny all traffic and replace existing tables. `is_bridge_filtered` is
-/// true if the kernel applies the rules to bridged packets.
+/// Returns the base rules for the node's podCIDRs. They replace any existing tables, and deny all traffic.
+/// `is_bridge_filtered` is true if the kernel applies IP rules to bridged packets (br_netfilter).
 pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, is_bridge_filtered: bool) -> String {
     let mut out = String::new();
     let families = pod_cidrs.ranges().map(|r| IpFamily::of(r.addr()));
@@ -101,7 +104,8 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
          \x20 set judged {{ type mark; }}\n\
          \x20 chain passed {{ }}\n",
     );
-    // IPv6 neighbour discovery uses ICMPv6. IPv4 has ARP, which is not filtered here.
+    // IPv6 neighbour discovery uses ICMPv6, so it must be allowed explicitly. IPv4 uses ARP, which this table does not
+    // see.
     let neighbours = match family {
         IpFamily::V4 => "",
         IpFamily::V6 => "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n",
@@ -146,8 +150,8 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 ";
 
 /// Returns the bridge rules. A pod may only send from its own addresses. Pods on one node reach each other only over
-/// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all such
-/// traffic is dropped. Other bridges of the node are not affected.
+/// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all IP traffic
+/// between them is dropped. Other bridges on the node are not affected.
 fn bridge_table(dual_stack: bool, is_bridge_filtered: bool) -> String {
     let (ipv6_rules, ipv6_jump) = match dual_stack {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),

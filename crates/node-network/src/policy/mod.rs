@@ -1,9 +1,9 @@
 //! Network policies on this node. The servers send the policies for its pods, and the agent turns them into nftables
 //! rules.
 //!
-//! Pods start without network access. [`install_default_deny`] creates the tables before the first pod gets a
-//! network. A pod's address is allowed once the servers have sent its policies. The kernel keeps the rules while the
-//! agent or the servers are not running.
+//! Pods start without network access: [`install_default_deny`] creates the tables before the first pod is connected. A
+//! pod's traffic is allowed once the servers have sent its policies. The kernel keeps the rules while the agent or the
+//! servers are not running.
 
 mod base_rules;
 mod policy_state;
@@ -36,7 +36,8 @@ const QUEUE_LENGTH: usize = 16;
 const BRIDGE_NF_CALL_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 const BRIDGE_NF_CALL_IP6TABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
 
-/// Denies all traffic of the node's pods, unless an earlier agent has left tables that still apply.
+/// Denies all traffic to and from the node's pods, unless an earlier run of the agent has left tables that are still
+/// valid.
 ///
 /// # Errors
 /// When `nft` rejects the rules.
@@ -53,13 +54,13 @@ pub async fn install_default_deny(pod_cidrs: ClusterCidrs) -> Result<(), NftErro
     }
 }
 
-/// Returns true if the kernel applies the rules to bridged packets.
+/// Returns true if the kernel applies IP rules, and so network policies, to bridged packets.
 fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
     let is_enabled = |setting: &str| std::fs::read_to_string(setting).is_ok_and(|v| v.trim() == "1");
     is_enabled(BRIDGE_NF_CALL_IPTABLES) && (pod_cidrs.v6.is_none() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))
 }
 
-/// Keeps the rules in sync with the servers' updates, for the pods that have addresses in `directory`.
+/// Keeps the rules in sync with the servers' updates, for the pods whose address allocations are stored in `directory`.
 pub async fn run(api: &dyn ClusterConnection, pod_cidrs: ClusterCidrs, directory: &Path) {
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     // Both parts run in one task, so that a panic in either restarts both.
@@ -82,7 +83,7 @@ async fn enforce(pod_cidrs: ClusterCidrs, directory: &Path, updates: &mut mpsc::
     }
 }
 
-/// Forwards the servers' updates. Reconnects after a connection ends.
+/// Forwards the servers' updates to `out`. Reconnects whenever the stream ends.
 async fn receive_updates(api: &dyn ClusterConnection, out: mpsc::Sender<PolicyUpdate>) {
     loop {
         match api.policies().await {
@@ -105,9 +106,10 @@ struct Enforcer<'a> {
     address_dir: &'a Path,
     file_events: FileEvents,
     links: Links,
-    /// The last known owners of addresses.
+    /// The last known address allocations, by IPv4 address.
     allocations: BTreeMap<Ipv4Addr, Allocation>,
-    /// True while the rules of an earlier agent still apply, because no server has sent an update yet.
+    /// True while the rules from an earlier run of the agent are still in effect, because no server has sent an update
+    /// yet.
     has_old_rules: bool,
     /// The rules in the kernel, one `Ruleset` per family. None if unknown.
     committed: Option<Vec<Ruleset>>,
@@ -157,8 +159,8 @@ impl<'a> Enforcer<'a> {
         }
     }
 
-    /// Reads the owners of all addresses. If an address file was lost but its link still exists, the file is written
-    /// again, because the address could otherwise be allocated twice.
+    /// Reads all address allocations. If an allocation's file is missing but the pod's link still exists, the file is
+    /// restored, because the address could otherwise be allocated twice.
     async fn read_allocations(&mut self) -> io::Result<()> {
         let mut allocations = ipam::allocations(self.address_dir)?;
         for (address, allocation) in &self.allocations {
@@ -174,7 +176,7 @@ impl<'a> Enforcer<'a> {
         Ok(())
     }
 
-    /// Returns the owners of the addresses of a family.
+    /// Returns the allocations, keyed by each pod's address in `family`.
     fn family_allocations(&self, family: IpFamily) -> BTreeMap<IpAddr, &Allocation> {
         let address = |v4: &Ipv4Addr| match family {
             IpFamily::V4 => Some(IpAddr::V4(*v4)),
@@ -183,8 +185,8 @@ impl<'a> Enforcer<'a> {
         self.allocations.iter().filter_map(|(v4, allocation)| Some((address(v4)?, allocation))).collect()
     }
 
-    /// Applies the rules. Before the first update from a server, pods with existing verdicts keep them. All others
-    /// are only reachable from the node.
+    /// Applies the rules. Until the first update arrives from a server, pods that already have verdicts in the kernel
+    /// keep them, and all other pods are reachable only from the node.
     async fn sync(&mut self, state: &PolicyState) -> io::Result<()> {
         self.read_allocations().await?;
         self.has_old_rules &= !state.received;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// Addresses, with ports if the set has them.
+/// Pairs of address and port. The port is meaningful only if the set has `with_ports`.
 pub(super) type Members = BTreeSet<(IpAddr, u16)>;
 
 /// A set of pod addresses.
@@ -15,7 +15,7 @@ pub(super) struct MemberSet {
     pub(super) members: Arc<Members>,
 }
 
-/// The state after all updates.
+/// The result of applying all updates received so far.
 #[derive(Debug, Default)]
 pub(super) struct PolicyState {
     /// True after the first update from a server.
@@ -37,7 +37,7 @@ impl PolicyState {
         update.gone_sets.iter().for_each(|id| drop(self.sets.remove(id)));
         self.pods.extend(update.pods.into_iter().map(|p| (p.name, p.policies)));
         self.policies.extend(update.policies.into_iter().map(|p| (p.name.clone(), p)));
-        // The ID becomes part of a name in the ruleset, so it must be hexadecimal.
+        // A set's ID becomes part of an nftables set name, so sets whose ID is not hexadecimal are ignored.
         for change in update.sets.into_iter().filter(|s| s.id.bytes().all(|b| b.is_ascii_hexdigit())) {
             let set = self.sets.entry(change.id).or_default();
             set.with_ports = change.with_ports;

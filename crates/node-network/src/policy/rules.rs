@@ -1,4 +1,4 @@
-//! Converts a NetworkPolicy rule to as few nftables rules as possible. Parts that cannot be expressed accept nothing.
+//! Converts a NetworkPolicy rule to as few nftables rules as possible. Parts that cannot be expressed allow no traffic.
 
 use super::base_rules::{Direction, server_address};
 use super::policy_state::MemberSet;
@@ -14,7 +14,7 @@ type PortRange = (u16, u16);
 
 const ALL_PORTS: PortRange = (0, u16::MAX);
 
-/// Returns the rule's lines: one for each combination of peer and port match.
+/// Returns the nftables rules for a NetworkPolicy rule: one for each combination of a peer match and a port match.
 pub(super) fn rule_lines(direction: Direction, family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String> {
     let (peers, ports) = (peer_matches(direction, family, rule, sets), port_matches(family, rule, sets));
     peers.iter().flat_map(|peer| ports.iter().map(move |port| format!("{peer}{port}accept"))).collect()
@@ -34,7 +34,7 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
     peers
 }
 
-/// Returns the CIDRs of a family that the blocks cover, minus their exceptions and without overlaps.
+/// Returns non-overlapping CIDRs in `family` that cover the `ipBlock`s, minus their `except` ranges.
 fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock]) -> Vec<IpNet> {
     let parse_cidr =
         |text: &String| text.parse().ok().map(|net: IpNet| net.trunc()).filter(|n| IpFamily::of(n.addr()) == family);
@@ -47,7 +47,7 @@ fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock]) -> Vec<IpNet> {
     IpNet::aggregate(&cidrs)
 }
 
-/// Subtracts the exceptions from a block by splitting it into halves.
+/// Appends to `out` the parts of `cidr` that lie outside the `except` ranges, by recursively splitting it in half.
 fn subtract_blocks(cidr: IpNet, except: &[IpNet], out: &mut Vec<IpNet>) {
     if except.iter().any(|e| e.contains(&cidr)) {
         return;
@@ -90,7 +90,8 @@ fn port_matches(family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String>
     out
 }
 
-/// Matches the connection's protocol, not the packet's, because an ICMP error belongs to its connection.
+/// Returns a match on the connection's protocol rather than the packet's, so that ICMP errors for an allowed connection
+/// match too.
 fn protocol_match(protocol: &str) -> String {
     format!("ct original protocol {protocol} ")
 }

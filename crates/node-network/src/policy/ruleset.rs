@@ -1,5 +1,5 @@
-//! Pure functions that compute the policy rules on top of the [`base rules`](super::base_rules), and the difference
-//! between two states.
+//! Pure functions that compute the policy rules on top of the [`base rules`](super::base_rules), and the nftables
+//! transaction that turns one ruleset into another.
 
 use super::base_rules::Direction::{self, Egress, Ingress};
 use super::base_rules::{TABLE, source_set};
@@ -27,8 +27,8 @@ pub(super) struct Ruleset {
     verdicts: BTreeMap<(Direction, IpAddr), String>,
     /// The source addresses that each link may use.
     allowed_sources: BTreeSet<(String, IpAddr)>,
-    /// The mark of connections that these rules have accepted. It is derived from the rules, so the same rules have the
-    /// same mark even after a restart. 0 means no mark.
+    /// The conntrack mark for connections that these rules have accepted. It is derived from the rules, so the same
+    /// rules have the same mark even after a restart. 0 means no mark.
     connection_mark: u32,
 }
 
@@ -45,7 +45,7 @@ impl Ruleset {
         }
     }
 
-    /// Returns the rules of a family for pods with these addresses. Traffic of a pod stays denied until the servers
+    /// Returns the rules in one IP family for the pods in `allocations`. A pod's traffic stays denied until the servers
     /// have sent its policies.
     pub(super) fn from_state(
         family: IpFamily,
@@ -180,12 +180,13 @@ impl Ruleset {
     }
 }
 
-/// Adds or deletes an allowed source address of a link.
+/// Writes the commands that add or delete (depending on `verb`) a source address that a link may use.
 fn write_source(out: &mut String, verb: &str, (link, address): &(String, IpAddr)) {
     let set = source_set(IpFamily::of(*address));
     let _ = writeln!(out, "{verb} element bridge {TABLE} {set} {{ \"{link}\" . {address} }}");
     if let IpAddr::V6(address) = address {
-        // The same address as a raw field, for neighbour advertisements.
+        // The set `claims` holds the same address as a raw number, to match the target field in neighbour
+        // advertisements.
         let _ = writeln!(out, "{verb} element bridge {TABLE} claims {{ \"{link}\" . {:#034x} }}", u128::from(*address));
     }
 }

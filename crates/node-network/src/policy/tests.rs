@@ -1,4 +1,4 @@
-//! Tests the tables in a network namespace, with updates from servers and changing pod addresses.
+//! Tests the policy tables in a network namespace, while server updates arrive and pod addresses change.
 
 use super::*;
 use crate::cni::ipam::AddressStore;
@@ -45,7 +45,7 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
         addresses.allocate("c1\neth0", "d/p")?;
         nft("flush ruleset")?;
         let is_denied = |r: &str| r.contains("\" . 10.42.3.2") && !r.contains("10.42.3.2 : accept");
-        wait_for_rules("flushed before the first update: only the node is allowed", is_denied).await?;
+        wait_for_rules("the pod is denied after a flush before the first update", is_denied).await?;
         sender.send(full_update()).await.map_err(io::Error::other)?;
         let is_allowed = |r: &str| r.matches("10.42.3.2 : accept").count() == 2 && r.contains("\" . 10.42.3.2");
         wait_for_rules("an allocated address is allowed", is_allowed).await?;

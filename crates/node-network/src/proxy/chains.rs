@@ -1,9 +1,11 @@
-//! The rules of a Service port that are not shared with others: chains, sets and map elements.
+//! The chains, sets and map elements that belong to a single Service port.
 //!
-//! The chains are named by prefix. Traffic to the cluster IP only needs the chain `svc-` if the port has session
-//! affinity. Traffic from outside enters `ext-`, or `lb-` first if the load balancer restricts the source ranges. If
-//! `ext-` selects only local endpoints, `all-` selects among all endpoints. `ep-` leads to one endpoint, and the set
-//! `aff-` contains the clients with affinity to that endpoint.
+//! The prefix of a chain's or set's name shows its purpose:
+//! - `svc-` handles traffic to the cluster IP. It is only needed if the port has session affinity.
+//! - `ext-` handles traffic from outside the cluster.
+//! - `lb-` comes before `ext-` if the load balancer restricts the source ranges.
+//! - `all-` selects among all endpoints, for clients inside the cluster, if `ext-` selects only local ones.
+//! - `ep-` leads to one endpoint, and the set `aff-` contains the clients with affinity to that endpoint.
 
 use super::endpoints::Endpoint;
 use super::model::{ExternalTraffic, Frontend, ServicePort};
@@ -14,10 +16,10 @@ use sha2::{Digest, Sha256};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
 
-/// The mark of packets that are masqueraded (the same bit as in kube-proxy).
+/// The mark for packets that must be masqueraded (the same bit as in kube-proxy).
 pub(super) const MASQUERADE_MARK: u32 = 0x4000;
 
-/// The rules of a Service port in the kernel.
+/// The nftables rules for one Service port.
 #[derive(Debug, Default)]
 pub(super) struct PortRules {
     /// The name and the rules of each chain.
@@ -26,7 +28,7 @@ pub(super) struct PortRules {
     pub(super) sets: Vec<(String, u32)>,
     /// Elements of the table's maps.
     pub(super) elements: Vec<MapElement>,
-    /// The number of endpoints that a shared chain selects from.
+    /// The number of endpoints, if the port uses the shared chains to select one (see `shared_rules`).
     pub(super) endpoint_count: Option<usize>,
     /// The endpoints on this node. If one connects to itself through the Service, the packets must be masqueraded.
     pub(super) local_endpoints: Vec<IpAddr>,
@@ -69,7 +71,8 @@ impl PortRules {
         rules
     }
 
-    /// Adds a cluster IP without session affinity, which uses shared chains: see [`super::shared_rules`].
+    /// Adds the map elements for a cluster IP without session affinity. It uses shared chains: see
+    /// [`super::shared_rules`].
     fn add_cluster_ip(&mut self, port: &ServicePort, ip: IpAddr, number: u16) {
         let endpoints = if port.internal_policy_local { &port.local_endpoints } else { &port.cluster_endpoints };
         let verdict = match endpoints.len() {
@@ -120,7 +123,7 @@ impl PortRules {
                 rules.extend(dispatch_rules(key, port, &port.cluster_endpoints));
             }
             ExternalTraffic::Pod => {
-                // Replies could not return to the node's loopback address.
+                // Masquerade clients on the node's loopback address, because the pod could not reply to that address.
                 rules.push(format!("{nft_family} saddr {} {}", port.family.loopback(), masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.cluster_endpoints));
             }
@@ -146,8 +149,8 @@ impl PortRules {
             };
             self.chains.push((chain_name("lb", key), vec![source_filter, format!("goto {external_chain}")]));
         }
-        // Without endpoints, the packet continues to the rule that rejects unknown Service addresses, or to the
-        // node's closed port.
+        // Without endpoints, the chain is empty. The packet then continues to the rule that rejects unknown Service
+        // addresses, or reaches the node itself, where the port is closed.
         self.chains.push((external_chain, if port.cluster_endpoints.is_empty() { Vec::new() } else { rules }));
     }
 
@@ -236,7 +239,7 @@ fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) 
     (!in_primary_cidr).then(|| MapElement::new("unserved", map_key(), "goto refuse".to_owned()))
 }
 
-/// Returns a chain's name: a readable part, made unique by a digest.
+/// Returns a chain's name. It contains a shortened, readable form of `key`, and a digest that keeps the name unique.
 fn chain_name(prefix: &str, key: &str) -> String {
     let readable: String =
         key.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '-' }).take(60).collect();

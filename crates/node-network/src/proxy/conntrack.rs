@@ -1,6 +1,6 @@
-//! Removes stale connection tracking entries. Otherwise a UDP client that keeps sending would stay with its old
-//! endpoint, even if that endpoint no longer exists or the Service had none at first. And a client that started to
-//! connect to a Service before the rules existed would never reach it.
+//! Removes stale connection tracking entries. Without this, a UDP client that keeps sending would stay pinned to its
+//! old endpoint even after that endpoint is gone, or to no endpoint if the Service had none at first. Likewise, a
+//! client that started connecting to a Service before the rules existed would never reach it.
 
 use super::model::{Frontend, ServicePort};
 use super::rules::PortChange;
@@ -17,12 +17,12 @@ use std::net::IpAddr;
 /// Messages of netlink's connection tracking subsystem.
 const IPCTNL_MSG_CT_GET: u16 = (1 << 8) | 1;
 const IPCTNL_MSG_CT_DELETE: u16 = (1 << 8) | 2;
-/// Attributes of an entry, a tuple and its parts.
+/// The netlink attribute types for a conntrack entry, and for the tuples (addresses, protocol and ports) in it.
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_STATUS: u16 = 3;
 const CTA_ID: u16 = 12;
-/// The status bit of connections with packets in both directions.
+/// The status bit that is set once a connection has seen packets in both directions.
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
@@ -31,7 +31,7 @@ const UDP: u8 = 17;
 const SOURCE_ATTRIBUTES: [u16; 2] = [1, 3];
 const DESTINATION_ATTRIBUTES: [u16; 2] = [2, 4];
 
-/// A port with changed endpoints.
+/// A UDP Service port whose endpoints have changed.
 #[derive(Debug)]
 struct ChangedPort {
     family: IpFamily,
@@ -65,13 +65,13 @@ struct StaleFlows {
     ports: Vec<ChangedPort>,
     /// The cluster's DNS addresses. They are assigned to the node, but node ports do not apply to them.
     dns: Vec<IpAddr>,
-    /// The Service CIDRs, if they had no rules until now.
+    /// The Service CIDRs, if their rules have only just been installed.
     new_service_cidrs: Option<ClusterCidrs>,
 }
 
-/// Removes the stale entries. `new_service_cidrs` is set if the Service CIDRs may have had no rules until now; `dns`
-/// lists the cluster's DNS addresses. Errors are only logged: the new rules are already active, and old entries expire
-/// when their clients pause.
+/// Removes the stale entries. `new_service_cidrs` is set if the rules for the Service CIDRs may have been missing until
+/// now; `dns` lists the cluster's DNS addresses. Errors are only logged: the new rules are already active, and stale
+/// entries expire once their clients stop sending.
 pub(super) async fn clean_stale_entries(
     changes: &[PortChange],
     new_service_cidrs: Option<ClusterCidrs>,
@@ -91,7 +91,7 @@ pub(super) async fn clean_stale_entries(
     }
 }
 
-/// Returns the port of a change if its UDP endpoints have changed.
+/// Returns the port that `change` affects, if it is a UDP port and its endpoints have changed.
 fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
     let old_and_new = || change.old.iter().chain(&change.new);
     let targets = |p: &ServicePort| {
@@ -121,8 +121,8 @@ fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
 }
 
 impl ChangedPort {
-    /// Returns true if the flow goes to this port, but not to a current endpoint. A node port only matches on
-    /// `node_ips`, because other hosts use the same port numbers.
+    /// Returns true if the flow goes to this port, but not to a current endpoint. A node port only matches if the
+    /// destination is in `node_ips`, because other hosts use the same port numbers.
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let at_node = node_ips.contains(&flow.to.0) && self.node_ports.contains(&flow.to.1);
         let matches_port = at_node || self.addresses.contains(&flow.to);
@@ -151,7 +151,7 @@ impl StaleFlows {
 
     fn clean(&self) -> io::Result<()> {
         let (list_socket, delete_socket, node_ips) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
-        // Requests the entries of one family if all changes belong to it, else of both.
+        // If only one IP family is affected, list only its entries. Otherwise list those of both families.
         let only_family = self.ports.first().map(|p| p.family).filter(|f| self.ports.iter().all(|p| p.family == *f));
         list_socket.send(
             IPCTNL_MSG_CT_GET,
@@ -165,7 +165,7 @@ impl StaleFlows {
             identity.extend(encode_attribute(CTA_ID, flow.id));
             delete_socket.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &identity)?;
             match receive(&delete_socket, |_| Ok(())) {
-                // The entry has expired meanwhile.
+                // The entry has expired in the meantime.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
                 other => other,
             }
@@ -206,8 +206,8 @@ fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
     })
 }
 
-/// Returns an address and port of a tuple, given the types of the address attributes (IPv4, IPv6) and the port
-/// attribute.
+/// Reads one end of a connection from a tuple. `v4`, `v6` and `port` are the attribute types that hold its address and
+/// port.
 fn parse_address_port(tuple: &[u8], [v4, v6]: [u16; 2], port: u16) -> Option<AddressPort> {
     let addresses = find_attribute(tuple, CTA_TUPLE_IP)?;
     let ip = match find_attribute(addresses, v4) {
@@ -222,7 +222,7 @@ fn parse_address_port(tuple: &[u8], [v4, v6]: [u16; 2], port: u16) -> Option<Add
 mod tests {
     use super::*;
 
-    fn octets(address: IpAddr, kinds: [u16; 2]) -> Vec<u8> {
+    fn address_attribute(address: IpAddr, kinds: [u16; 2]) -> Vec<u8> {
         match address {
             IpAddr::V4(a) => encode_attribute(kinds[0], &a.octets()),
             IpAddr::V6(a) => encode_attribute(kinds[1], &a.octets()),
@@ -230,8 +230,8 @@ mod tests {
     }
 
     fn tuple(from: AddressPort, to: AddressPort) -> Vec<u8> {
-        let mut ip = octets(from.0, SOURCE_ATTRIBUTES);
-        ip.extend(octets(to.0, DESTINATION_ATTRIBUTES));
+        let mut ip = address_attribute(from.0, SOURCE_ATTRIBUTES);
+        ip.extend(address_attribute(to.0, DESTINATION_ATTRIBUTES));
         let mut protocol = encode_attribute(1, &[UDP]);
         protocol.extend(encode_attribute(2, &from.1.to_be_bytes()));
         protocol.extend(encode_attribute(3, &to.1.to_be_bytes()));
@@ -260,7 +260,7 @@ mod tests {
             assert_eq!(parse_flow(&entry[..entry.len() - 8]), None, "truncated");
         }
     }
-    /// If a pod uses the host port 53, connections of other pods to external DNS servers must stay.
+    /// If a pod uses host port 53, other pods' connections to external DNS servers must be kept.
     #[test]
     fn entries_to_node_ports_match_only_on_the_nodes_addresses() {
         let port_53 = |address: &str| (address.parse().unwrap(), 53);

@@ -17,7 +17,7 @@ pub struct Endpoint {
     pub local: bool,
 }
 
-/// The location of this node.
+/// The name and zone of this node, which topology hints are matched against.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NodeTopology {
     pub(super) node: String,
@@ -33,7 +33,7 @@ struct Candidate<'a> {
     hints: &'a Hints,
 }
 
-/// The usable endpoints of a port: ready ones, and terminating ones that still serve.
+/// The usable endpoints for a port: ready ones, and terminating ones that are still serving.
 #[derive(Debug)]
 pub(super) struct Candidates<'a> {
     topology: &'a NodeTopology,
@@ -77,8 +77,8 @@ impl<'a> Candidates<'a> {
         self.all.iter().filter(|c| c.ready && c.endpoint.local).map(|c| c.endpoint.ip)
     }
 
-    /// Returns the function that matches hints against this node. Hints only apply if every ready endpoint has them,
-    /// and at least one is for this node or zone.
+    /// Returns the function that tests whether an endpoint's hints name this node (or its zone), or None if hints do
+    /// not apply. Hints only apply if every ready endpoint has them, and at least one is for this node or zone.
     fn hint_matcher(&self) -> Option<MatchesHints> {
         let hint_types: [(HasHints, MatchesHints); 2] =
             [(|h| !h.for_nodes.is_empty(), is_for_node), (|h| !h.for_zones.is_empty(), is_for_zone)];
@@ -92,9 +92,9 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Returns true if there are hints of this type.
+/// A function that tests whether an endpoint has one type of hint: node hints or zone hints.
 type HasHints = fn(&Hints) -> bool;
-/// Returns true if the hints are for this node.
+/// A function that tests whether an endpoint's hints name this node or its zone.
 type MatchesHints = fn(&NodeTopology, &Hints) -> bool;
 
 fn is_for_node(topology: &NodeTopology, hints: &Hints) -> bool {
@@ -117,7 +117,7 @@ fn candidate<'a>(
     (ready || e.is_serving_terminating()).then_some(Candidate { endpoint, ready, hints: &e.hints })
 }
 
-/// Returns the ready endpoints or, if there are none, the terminating ones that still serve.
+/// Returns the ready endpoints or, if there are none, the terminating ones that are still serving.
 fn prefer_ready<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Vec<Endpoint> {
     let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
     for c in candidates {

@@ -1,4 +1,4 @@
-//! Serves `healthCheckNodePort`, on which load balancers check whether this node has endpoints of a Service.
+//! Serves `healthCheckNodePort`, on which load balancers check whether this node has endpoints for a Service.
 
 use super::health_server::{self, Reply};
 use super::model::HealthCheck;
@@ -34,7 +34,7 @@ impl HealthChecks {
         Self { served: BTreeMap::new(), proxy_health }
     }
 
-    /// Sets the health check of the Service `key`. None closes its port.
+    /// Starts or updates the health check for the Service `key`. If `check` is None, closes its port.
     pub fn set(&mut self, key: &str, check: Option<HealthCheck>) {
         let Some(check) = check else {
             self.served.remove(key);
@@ -94,7 +94,7 @@ mod tests {
 
     #[tokio::test]
     async fn health_check_reflects_local_endpoints_and_proxy_health() {
-        // A port in the range of node ports, which the kernel never assigns by itself.
+        // This port is in the node port range, so the kernel never assigns it as an ephemeral port.
         let port = 31_799;
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
         let proxy_health = ProxyHealth::new(None, false, clock.clone());

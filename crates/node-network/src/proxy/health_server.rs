@@ -1,4 +1,4 @@
-//! HTTP servers for health checks, which need no credentials.
+//! Unauthenticated HTTP servers for health checks.
 
 use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Request, Response, StatusCode};
@@ -17,14 +17,15 @@ use tokio::task::JoinSet;
 
 /// The timeout for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of simultaneous connections per server. Any host that reaches the node can connect.
+/// The maximum number of simultaneous connections per server. The limit is needed because any host that can reach the
+/// node can connect.
 const MAX_CONNECTIONS: usize = 64;
 /// The delay before binding a port is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A response.
+/// An HTTP response to a health check.
 pub(super) type Reply = Response<Full<Bytes>>;
 
 /// Binds the address, and serves requests with `respond`, which receives the path. Dropping the future closes all
@@ -43,7 +44,7 @@ where
     accept(&listener, respond).await;
 }
 
-/// Accepts connections.
+/// Accepts connections and answers their requests with `respond`, until the future is dropped.
 pub(super) async fn accept<R>(listener: &TcpListener, respond: R)
 where
     R: Fn(&str) -> Reply + Clone + Send + 'static,
@@ -81,7 +82,7 @@ async fn serve_connection(stream: TcpStream, respond: impl Fn(&str) -> Reply) {
     }
 }
 
-/// Returns a response with code 200 or 503.
+/// Returns a JSON response with status 200 if `healthy` is true, and 503 otherwise.
 pub(super) fn json_reply(healthy: bool, text: String) -> Reply {
     let mut reply = Response::new(Full::new(Bytes::from(text)));
     *reply.status_mut() = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

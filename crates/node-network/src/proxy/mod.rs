@@ -1,5 +1,6 @@
 //! The service proxy. It turns Services and EndpointSlices into nftables verdict maps. Each change is one atomic
-//! transaction, computed from the committed state in memory. Tables of other programs are not changed.
+//! transaction, computed as a difference from an in-memory copy of what is in the kernel. Other programs' tables are
+//! not changed.
 
 mod chains;
 mod conntrack;
@@ -28,7 +29,7 @@ use rules::PortChange;
 use shared_rules::SharedRules;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The name of the tables.
+/// The name of the proxy's nftables tables (one per IP family).
 pub const TABLE: &str = "kybern";
 
 /// Keeps the kernel's rules in sync with the model.
@@ -36,7 +37,7 @@ pub const TABLE: &str = "kybern";
 pub struct Proxy {
     model: Model,
     network: NetworkCidrs,
-    /// The rules in the kernel, by Service port.
+    /// The Service ports whose rules are in the kernel, by port key.
     committed: BTreeMap<String, ServicePort>,
     port_owners: PortOwners,
     shared_rules: SharedRules,
@@ -46,7 +47,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Creates a proxy for the node `node` with this network. Its table is [`TABLE`].
+    /// Creates a proxy for the node called `node`. `table` must have been opened with the name [`TABLE`].
     pub fn new(node: &str, network: NetworkCidrs, table: NftTable) -> Self {
         let model = Model::new(node, network.pod_cidrs.v6.is_some(), &network.dns);
         let (committed, port_owners, shared_rules) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
@@ -119,8 +120,8 @@ impl Proxy {
         self.dirty.extend(self.model.keys());
     }
 
-    /// Computes the changes. If two Services or pods request the same address and port, the current owner keeps it. The
-    /// other gets it when it is released.
+    /// Computes the port changes that bring the kernel in line with the model. If two Services or pods request the same
+    /// address and port, the current owner keeps it, and the other one gets it once it is released.
     fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
         let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
         let mut touched = self.dirty.clone();

@@ -1,5 +1,5 @@
-//! The model of the proxy's rules: an entry for each Service port and each host port of a pod, computed from
-//! Services, EndpointSlices and pods.
+//! The model from which the proxy's rules are generated. It has an entry for each Service port and each pod host port,
+//! computed from Services, EndpointSlices and pods.
 
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
 use super::view::{Pod, PodSpec, Port, Service, addresses, protocol};
@@ -25,21 +25,21 @@ pub enum Frontend {
     HostPort(u16),
 }
 
-/// The handling of traffic from outside.
+/// How traffic from outside the cluster is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExternalTraffic {
-    /// Any endpoint, with the node's address as the source.
+    /// Goes to any endpoint, with the node's address as the source.
     Cluster,
-    /// Endpoints on this node, with the client's address (`externalTrafficPolicy: Local`).
+    /// Goes to endpoints on this node, and keeps the client's address (`externalTrafficPolicy: Local`).
     Local,
-    /// A pod on this node, with the client's address (host port).
+    /// Goes to one pod on this node, and keeps the client's address (host port).
     Pod,
 }
 
-/// A port of a Service or pod.
+/// A Service port or a pod's host port, in one IP family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServicePort {
-    /// The family of all its addresses.
+    /// The IP family of all addresses in this entry.
     pub family: IpFamily,
     /// `tcp`, `udp` or `sctp`.
     pub protocol: &'static str,
@@ -51,20 +51,20 @@ pub struct ServicePort {
     pub local_endpoints: Vec<Endpoint>,
     /// True for `internalTrafficPolicy: Local`.
     pub internal_policy_local: bool,
-    /// The handling of traffic from outside.
+    /// How traffic from outside the cluster is routed.
     pub external_traffic: ExternalTraffic,
-    /// The timeout of the session affinity in seconds. None without affinity.
+    /// The session affinity timeout in seconds. None if there is no affinity.
     pub affinity_seconds: Option<u32>,
     /// The source ranges of the load balancer. None allows everyone.
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
-/// The health check of a load balancer on this node.
+/// The health check that this node serves for a Service's load balancer (`healthCheckNodePort`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     /// The port for the health check.
     pub port: u16,
-    /// The number of ready pods on this node.
+    /// The number of the Service's ready pods on this node.
     pub local_endpoints: usize,
 }
 
@@ -79,7 +79,7 @@ pub struct Model {
     services: BTreeMap<String, Service>,
     /// EndpointSlices by Service, then by name.
     slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
-    /// The Service of each EndpointSlice.
+    /// The key of the Service that each EndpointSlice belongs to.
     service_by_slice: BTreeMap<String, String>,
     /// Pods with host ports.
     pods: BTreeMap<String, Pod>,
@@ -92,7 +92,7 @@ pub struct Model {
 const API_SERVICE: &str = "default/kubernetes";
 /// The label with a node's zone.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// The default timeout of the session affinity in seconds.
+/// The default session affinity timeout in seconds.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// The DNS port.
 const DNS_PORT: u16 = 53;
@@ -100,8 +100,8 @@ const DNS_PORT: u16 = 53;
 const POD_KEY_PREFIX: &str = "pod:";
 
 impl Model {
-    /// Creates an empty model for the node `node`, which serves the addresses `dns` itself. `dual_stack` is true if
-    /// it also has IPv6 pods.
+    /// Creates an empty model for the node called `node`. `dual_stack` is true if it also has IPv6 pods. `dns` lists
+    /// the DNS addresses that the node serves itself.
     pub fn new(node: &str, dual_stack: bool, dns: &[IpAddr]) -> Self {
         let topology = NodeTopology { node: node.into(), zone: String::new() };
         Self { topology, dual_stack, dns: dns.to_vec(), ..Self::default() }
@@ -111,7 +111,7 @@ impl Model {
         if self.dual_stack { &IpFamily::ALL } else { &IpFamily::ALL[..1] }
     }
 
-    /// Applies a change of a Service.
+    /// Applies a watch event for a Service.
     ///
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
@@ -124,7 +124,7 @@ impl Model {
         Ok(())
     }
 
-    /// Applies a change of an EndpointSlice.
+    /// Applies a watch event for an EndpointSlice.
     ///
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
@@ -150,7 +150,7 @@ impl Model {
         Ok(())
     }
 
-    /// Applies a change of a pod. Pods of other nodes are ignored.
+    /// Applies a watch event for a pod. Pods on other nodes are ignored.
     ///
     /// # Errors
     /// When the object cannot be read as a Pod. It is then ignored.
@@ -164,10 +164,10 @@ impl Model {
         Ok(())
     }
 
-    /// Applies a change of a Node. This node's zone determines which topology hints apply.
+    /// Applies a watch event for a Node. This node's zone determines which topology hints apply.
     ///
     /// # Errors
-    /// Never fails. The signature matches the other methods.
+    /// Never fails. It returns a `Result` only to have the same signature as the other `apply_` methods.
     pub fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let zone = object.metadata.label(ZONE_LABEL).filter(|_| event != EventType::Deleted).unwrap_or_default();
         if object.metadata.name == self.topology.node && zone != self.topology.zone {
@@ -196,7 +196,8 @@ impl Model {
         self.services.keys().chain(self.pods.keys()).cloned().collect()
     }
 
-    /// Returns the ports of a Service or pod, by `key:port/protocol`. Empty for a headless Service.
+    /// Returns the ports of the Service or pod `key`, by port key (such as `namespace/name:80/tcp`). Empty for a
+    /// headless Service.
     pub fn ports(&self, key: &str) -> BTreeMap<String, ServicePort> {
         if let Some(pod) = self.pods.get(key) {
             return self.families().iter().flat_map(|family| host_ports(key, pod, *family)).collect();
@@ -218,7 +219,7 @@ impl Model {
         ports
     }
 
-    /// Returns the health check of a Service. Only load balancers with `externalTrafficPolicy: Local` have one.
+    /// Returns the health check for a Service. Only load balancers with `externalTrafficPolicy: Local` have one.
     pub fn health_check(&self, key: &str) -> Option<HealthCheck> {
         let service = self.services.get(key)?;
         let spec = &service.spec;
@@ -226,7 +227,7 @@ impl Model {
         if !is_local_balancer || spec.health_check_node_port == 0 {
             return None;
         }
-        // A pod has an address of each family, but counts once.
+        // A dual-stack pod has two addresses but must count only once, so only the Service's primary family is used.
         let family = spec.cluster_ips.first().and_then(|a| a.parse().ok()).map_or(IpFamily::V4, IpFamily::of);
         let ready: BTreeSet<IpAddr> =
             spec.ports.iter().flat_map(|p| self.candidates(key, p, family).ready_local().collect::<Vec<_>>()).collect();
@@ -285,7 +286,8 @@ pub(crate) fn replace_entry<T: PartialEq>(map: &mut BTreeMap<String, T>, key: &s
     true
 }
 
-/// Returns a port's key. IPv6 ports have a suffix. `port` is the port number, preceded by the host IP for a host port.
+/// Returns the key for a port of the Service or pod `key`. IPv6 ports get the suffix `6`. `port` is the port number or,
+/// for a host port, `hostIP:hostPort`.
 fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
     let suffix = if family == IpFamily::V6 { "6" } else { "" };
     format!("{key}:{port}/{protocol}{suffix}")
@@ -303,7 +305,7 @@ fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[Ip
     let mut all: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" {
-        // With the mode "Proxy", traffic must go through the load balancer itself.
+        // With `ipMode: Proxy`, traffic must go through the load balancer itself.
         let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
         let ingress = addresses(family, ingress.map(|i| i.ip.as_str()));
         all.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
@@ -421,7 +423,7 @@ pub(super) mod tests {
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         assert_eq!(model.take_changed().len(), 1);
         model.apply_service(EventType::Modified, &web("d", "10.43.0.7", 0)).unwrap();
-        assert!(model.take_changed().is_empty(), "an equal service is not a change");
+        assert!(model.take_changed().is_empty(), "an identical Service is not a change");
         model.apply_slice(EventType::Deleted, &slice("d", &[])).unwrap();
         assert!(model.take_changed().is_empty(), "an unknown slice is not a change");
     }

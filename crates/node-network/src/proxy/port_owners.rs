@@ -1,12 +1,13 @@
-//! Tracks the owners of the node's addresses and ports. Two Services, or a Service and a pod, may request the same
-//! one, but the kernel's map can only contain one of them.
+//! Tracks which Service port or host port owns each frontend (an address and port, or a port on the node). Two
+//! Services, or a Service and a pod, may request the same frontend, but the nftables map can hold only one entry for
+//! it.
 
 use super::model::{Frontend, ServicePort};
 use kybern_api::net::IpFamily;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// A key in one of the kernel's maps.
+/// A frontend's key in one of the nftables maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FrontendKey {
     Cluster(IpAddr, u16),
@@ -28,14 +29,15 @@ impl FrontendKey {
 
 type MapKey = (IpFamily, &'static str, FrontendKey);
 
-/// The owners, and the ports that wait for a release.
+/// For each frontend, the key of the port that owns it, and the keys of the ports that are waiting for it to be
+/// released.
 #[derive(Debug, Default)]
 pub(super) struct PortOwners {
     owners: BTreeMap<MapKey, String>,
     waiting: BTreeMap<MapKey, BTreeSet<String>>,
 }
 
-/// Returns the key of the Service or pod that a port's key belongs to: `namespace/name` for `namespace/name:port`.
+/// Given a port's key, returns the key of its Service or pod: `namespace/name` for `namespace/name:port`.
 pub(super) fn owner(key: &str) -> &str {
     let name_start = key.find('/').map_or(0, |i| i + 1);
     key[name_start..].find(':').map_or(key, |i| &key[..name_start + i])

@@ -1,5 +1,5 @@
-//! The health check of the service proxy, with kube-proxy's paths and responses. Cloud load balancers use it to choose
-//! nodes.
+//! The service proxy's own health check, with the same paths and responses as kube-proxy's. Cloud load balancers use it
+//! to choose nodes.
 
 use super::health_server::{self, Reply};
 use http::{Response, StatusCode};
@@ -26,7 +26,7 @@ const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 /// The health of the service proxy.
 pub struct ProxyHealth {
-    /// None if the health check is off.
+    /// The address to listen on. None if the health check is disabled.
     address: Option<SocketAddr>,
     families: &'static [IpFamily],
     clock: Arc<dyn Clock>,
@@ -35,9 +35,9 @@ pub struct ProxyHealth {
 
 #[derive(Debug, Default)]
 struct Updates {
-    /// The time of the last finished update, RFC 3339.
+    /// When the last update finished, in RFC 3339 format.
     finished: Option<String>,
-    /// The start of the oldest update that is not finished.
+    /// When the oldest unfinished update began.
     pending_since: Option<Instant>,
 }
 
@@ -70,7 +70,7 @@ impl ProxyHealth {
         pending_since.is_none_or(|since| self.clock.monotonic().duration_since(since) < UPDATE_TIMEOUT)
     }
 
-    /// Serves the health check of this node.
+    /// Serves the health check. `node` is this node's name.
     pub(crate) async fn serve(self: Arc<Self>, node: String, nodes: Arc<Informer>) {
         let Some(address) = self.address else { return };
         let name = NamespacedName::new("", node);
@@ -81,7 +81,7 @@ impl ProxyHealth {
         health_server::serve(address, respond).await;
     }
 
-    /// Returns kube-proxy's response. Only `/healthz` depends on the node.
+    /// Returns the same response as kube-proxy. Only `/healthz` takes the Node's state into account.
     fn respond(&self, path: &str, node: Option<&Object>) -> Reply {
         let is_eligible = match path {
             "/healthz" => Some(node.is_some_and(is_node_eligible)),
@@ -174,7 +174,7 @@ mod tests {
         let (code, body) = get_health(&health, "/healthz", Some(&this_node)).await;
         let time = "2026-01-01T00:00:00Z";
         let starting = json!({ "lastUpdated": time, "currentTime": time, "healthy": true, "nodeEligible": true });
-        assert_eq!((code, body), (200, starting), "it is still starting");
+        assert_eq!((code, body), (200, starting), "a proxy that is still starting is healthy");
         health.begin_update();
         health.finish_update();
         clock.advance(UPDATE_TIMEOUT * 2);

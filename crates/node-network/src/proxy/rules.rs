@@ -1,4 +1,4 @@
-//! The ruleset as text: pure functions that convert Service ports to nftables transactions.
+//! Pure functions that convert Service ports to the text of nftables transactions.
 //!
 //! There is one table, `kybern`, per family. A packet's destination is looked up in one verdict map, in constant time
 //! for any number of Services. Most Services consist only of map elements ([`super::shared_rules`]); the others have
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
-/// The networks that the rules distinguish.
+/// The address ranges and addresses that the rules depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkCidrs {
     /// The cluster's pod CIDRs.
@@ -39,8 +39,8 @@ pub struct PortChange {
     pub new: Option<ServicePort>,
 }
 
-/// Rejects a connection. TCP needs a reset, because a client that is sending its first packet ignores ICMP errors and
-/// would wait a second before it retries.
+/// Rejects a connection. TCP needs a reset, because a client that is still sending its first packet ignores ICMP
+/// errors, and would wait a second before retrying.
 const REJECT_RULE: &str = "meta l4proto tcp reject with tcp reset; reject;";
 
 /// Returns the base tables, one per family, with maps and hooks. They replace existing tables.
@@ -101,8 +101,8 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     ))
 }
 
-/// Returns true if packets that leave the cluster must be masqueraded. Only pods with public IPv6 addresses keep their
-/// source address.
+/// Returns true if this pod range is not routable outside the cluster, so that packets that leave the cluster must be
+/// masqueraded. Only pods with public IPv6 addresses keep their source address.
 fn is_private(pods: IpNet) -> bool {
     match pods {
         IpNet::V4(_) => true,
@@ -113,8 +113,8 @@ fn is_private(pods: IpNet) -> bool {
 /// Returns the transaction for these changes, which is empty if there are none. Updates `shared` to the state after the
 /// transaction.
 ///
-/// Old elements are deleted first, so that ports can change their owner in one transaction. Unused chains and sets
-/// are deleted last.
+/// Old elements are deleted first, so that a frontend can move to another Service or pod in one transaction. Unused
+/// chains and sets are deleted last.
 pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[PortChange]) -> String {
     let rules_for = |port: &Option<ServicePort>, key: &str| {
         port.as_ref().map(|p| PortRules::for_port(cidrs, key, p)).unwrap_or_default()
@@ -258,7 +258,8 @@ pub(super) mod tests {
         assert_eq!(text.lines().filter(|l| l.starts_with("delete element")).count(), 4, "{text}");
     }
 
-    /// This keeps the cost of a change independent of the number of Services.
+    /// Because an ordinary Service has no chains of its own, the cost of a change is independent of the number of
+    /// Services.
     #[test]
     fn a_plain_service_only_needs_elements_of_shared_maps() {
         let plain =

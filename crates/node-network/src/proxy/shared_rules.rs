@@ -2,8 +2,8 @@
 //! in existing maps. It needs no dedicated chain or set, so a change costs the same with ten thousand Services as with
 //! ten.
 //!
-//! `service-ips` leads to `of-N`, which selects one of N endpoints, and from there to `pick-I`, which looks up the
-//! Service's endpoint number I in `endpoints-I`.
+//! For a Service with N endpoints, the map `service-ips` leads to the chain `of-N`, which chooses a random index I and
+//! goes to the chain `pick-I`. That chain looks up the Service's endpoint with index I in the map `endpoints-I`.
 
 use super::chains::{PortRules, masquerade_rule};
 use super::rules::NetworkCidrs;
@@ -46,14 +46,15 @@ impl<K: Ord> RefCounts<K> {
 /// The shared rules in the kernel.
 #[derive(Debug, Default)]
 pub struct SharedRules {
-    /// The number of ports for each family and endpoint count. Each count N above one has a chain `of-N`.
+    /// How many ports there are with each combination of family and endpoint count. Each count N above one has a chain
+    /// `of-N`.
     endpoint_counts: RefCounts<(IpFamily, usize)>,
     /// The endpoints on this node.
     local_endpoints: RefCounts<IpAddr>,
 }
 
 impl SharedRules {
-    /// Returns the largest number of endpoints, which is the number of `pick-` chains.
+    /// Returns the largest number of endpoints that any port has, which is also the number of `pick-` chains.
     fn max_endpoints(&self, family: IpFamily) -> usize {
         self.endpoint_counts.0.range((family, 0)..=(family, usize::MAX)).next_back().map_or(0, |((_, count), _)| *count)
     }
@@ -106,7 +107,7 @@ impl SharedRules {
     }
 }
 
-/// Writes the chain for endpoint number `i`, and the map in which the endpoint is looked up.
+/// Writes the chain `pick-I` for endpoint index `i`, and the map `endpoints-I` that it uses.
 fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, i: usize) {
     let (nft_family, address_type) = (family.table_family(), family.address_type());
     let _ = writeln!(

@@ -15,7 +15,7 @@ fn proxy() -> std::io::Result<Proxy> {
     Ok(Proxy::new("n1", network(), NftTable::open(TABLE)?))
 }
 
-/// A proxy, and the kernel's rules after each step.
+/// Runs a proxy and records the kernel's rules after each step.
 struct Recorder {
     proxy: Proxy,
     listings: Vec<String>,
@@ -142,7 +142,7 @@ fn affinity_source_ranges_host_ports_and_conflicts_are_handled() {
     assert!(!listings[2].contains("10.43.0.7") && !listings[2].contains("udp . 53"), "{}", listings[2]);
 }
 
-/// Creates a client outside (`c`), a node (`n`), and its pod (`p`), which listens on port 8080.
+/// Creates an external client (`c`), a node (`n`), and a pod on that node (`p`), which listens on port 8080.
 fn three_hosts(name: &str) -> (TestNetwork, TcpListener) {
     let test_network = TestNetwork::new(name, &["n", "c", "p"]);
     test_network.connect("c", "198.51.100.9/24", "n", "out");

@@ -72,7 +72,7 @@ pub(super) struct Ingress {
     pub(super) ip_mode: String,
 }
 
-/// A pod of this node.
+/// A pod on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct Pod {
@@ -120,7 +120,7 @@ pub(super) struct PodIp {
     pub(super) ip: String,
 }
 
-/// Parses the texts and returns the addresses of this family.
+/// Parses the strings as IP addresses, and returns the valid ones that belong to `family`.
 pub(super) fn addresses<'a>(family: IpFamily, texts: impl IntoIterator<Item = &'a str>) -> Vec<IpAddr> {
     texts.into_iter().filter_map(|t| t.parse().ok()).filter(|a| IpFamily::of(*a) == family).collect()
 }

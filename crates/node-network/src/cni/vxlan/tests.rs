@@ -11,7 +11,8 @@ fn peer(i: u8) -> PeerNode {
     PeerNode { pods, address: [10, 89, 240, i].into() }
 }
 
-/// Creates two namespaces, connected by a veth pair, as nodes. Each has an address of its podCIDR on lo.
+/// Creates two network namespaces that act as nodes, connected by a veth pair. To simulate a pod, each has addresses
+/// from its podCIDRs on `lo`.
 fn two_nodes(tag: &str) -> [String; 2] {
     let names = [1, 2].map(|i| format!("kybern-v{tag}{i}-{}", std::process::id()));
     for n in &names {
@@ -55,7 +56,7 @@ fn wait_until_connected(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
     (0..20).map(|_| connected()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
 }
 
-/// Returns the addresses of the second node's pods, with listeners on them.
+/// Starts listeners on the second node's pod addresses. Returns the addresses and the listeners.
 fn listen(node: &str) -> (Vec<SocketAddr>, Vec<TcpListener>) {
     let targets: Vec<SocketAddr> = peer(2).pods.addresses_at(1).map(|a| (a, 7070).into()).collect();
     let bind = |to: SocketAddr| netns::run_in(&netns::path(node), move || TcpListener::bind(to)).unwrap();
@@ -106,7 +107,8 @@ fn pods_reach_each_other_through_plain_routes() {
     check_pods_reach_each_other("g", Backend::HostGw);
 }
 
-/// A server may take a long time to respond. Until then, the routes of the previous agent stay in use.
+/// After a restart, the agent may have to wait a long time for a server to respond. Until then, the routes from its
+/// previous run stay in use.
 #[test]
 fn pods_reach_other_nodes_while_the_agent_restarts() {
     let names = two_nodes("s");
@@ -150,7 +152,7 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
     let reached = |to: &SocketAddr| TcpStream::connect_timeout(to, Duration::from_millis(300)).is_ok();
     let repair_loop = async {
         while !targets.iter().all(reached) {
-            // Neighbour discovery takes time, so a failed connection need not mean a missing route.
+            // Neighbour discovery takes time, so a failed connection does not always mean that a route is missing.
             if tokio::time::timeout(Duration::from_millis(100), overlay.wait_for_repair()).await.is_ok() {
                 overlay.repair().await?;
             }
@@ -160,8 +162,8 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
     tokio::time::timeout(Duration::from_secs(5), repair_loop).await.map_or(Ok(false), |result| result.map(|()| true))
 }
 
-/// Routes are restored within seconds if they could not be added, or if another program removed them with or without
-/// their link.
+/// Checks that routes are in place again within seconds if they could not be added, if another program deleted them, or
+/// if their link went down.
 fn check_route_repair(tag: &str, backend: Backend) {
     let names = two_nodes(tag);
     let (targets, listeners) = listen(&names[1]);

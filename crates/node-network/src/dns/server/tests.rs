@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 
-/// A cluster's DNS server and its upstream. The upstream is another cluster DNS server, for the domain `example.org`.
+/// A cluster's DNS server and its upstream. The upstream is a second `DnsServer` that serves the domain `example.org`.
 struct TestServers {
     address: SocketAddr,
     upstream: SocketAddr,
@@ -60,7 +60,7 @@ impl TestServers {
         Message::from_vec(&buffer[..n]).unwrap()
     }
 
-    /// Returns the answers' data as text, and the code.
+    /// Sends a query, and returns the data of each answer record as text, and the response code.
     async fn query_data(&self, name: &str, record_type: RecordType) -> (Vec<String>, ResponseCode) {
         let message = self.query(name, record_type).await;
         (message.answers.iter().map(|r| r.data.to_string()).collect(), message.metadata.response_code)
@@ -180,7 +180,8 @@ async fn an_upstream_answer_is_cached() {
 }
 
 /// A handler that makes hickory's UDP task panic. Each query runs in a task of its own, so an ordinary panic would not
-/// reach the UDP task. That task does, however, drop the payload of such a panic when the next query arrives.
+/// reach the UDP task. However, the UDP task drops the panic's payload when the next query arrives, so this handler
+/// uses a payload that panics when dropped.
 #[derive(Clone, Default)]
 struct PanickingHandler {
     called: Arc<Notify>,

@@ -51,7 +51,7 @@ fn allocations() -> BTreeMap<Ipv4Addr, Allocation> {
     BTreeMap::from([(POD_A, allocation("a")), (POD_B, allocation("b"))])
 }
 
-/// Returns a state in which a policy selects `b`, with `rule` as its only ingress rule.
+/// Returns a state in which a policy selects pod `b`, with `rule` as its only ingress rule.
 fn state_with_rule(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicyState {
     let mut state = PolicyState::default();
     let policies = vec![PolicyRules {
@@ -79,7 +79,7 @@ fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     let node_check = BTreeMap::from([(POD_B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
     assert!(
         ipv4_ruleset(&state, &node_check).verdicts.values().eq(["accept", "accept"]),
-        "the network check is allowed"
+        "`kybern net check` is allowed"
     );
     assert_eq!(rules.chains["ingress-10-42-1-2"], ["ct original ip saddr 10.42.1.2 accept", "drop"]);
 }
