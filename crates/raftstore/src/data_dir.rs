@@ -67,7 +67,7 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
     if !data_dir.join("CURRENT").exists() {
         return Ok(None);
     }
-    let db = open_complete(data_dir, open_read_only)?;
+    let db = open_with_all_rows(data_dir, open_read_only)?;
     let Some(identity) = read_server_identity(&db, data_dir)? else { return Ok(None) };
     let damage = recorded_difference(&db).map_err(|error| damaged(data_dir, error))?;
     let (state, membership) = read_state(&db).map_err(|error| damaged(data_dir, error))?;
@@ -79,12 +79,15 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
 ///
 /// RocksDB first lists the SST files and then the write-ahead logs. If the owner flushes in between, it deletes a log
 /// whose rows are now only in a new SST file. Without this check, those rows would be silently missing.
-fn open_complete(data_dir: &Path, open: impl FnOnce(&Path) -> Result<DB, rocksdb::Error>) -> Result<DB, StartError> {
+fn open_with_all_rows(
+    data_dir: &Path,
+    open: impl FnOnce(&Path) -> Result<DB, rocksdb::Error>,
+) -> Result<DB, StartError> {
     let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
-    let logs = || write_ahead_logs(data_dir).map_err(|error| open_error(error.to_string()));
-    let before = logs()?;
+    let list_logs = || write_ahead_logs(data_dir).map_err(|error| open_error(error.to_string()));
+    let logs_before = list_logs()?;
     let db = open(data_dir).map_err(|error| open_error(error.to_string()))?;
-    if before.is_subset(&logs()?) {
+    if logs_before.is_subset(&list_logs()?) {
         Ok(db)
     } else {
         Err(open_error("its files changed while they were being read; try again".into()))
@@ -125,14 +128,14 @@ mod tests {
     fn a_flush_while_the_database_is_being_opened_is_detected() {
         let dir = TempDir::new().unwrap();
         // Each start flushes the previous run's rows from the write-ahead log to an SST file.
-        let run = || column_families::open(dir.path()).unwrap().put(meta::VOTE, b"1").unwrap();
-        run();
-        let db = open_complete(dir.path(), open_read_only).unwrap();
+        let run_member = || column_families::open(dir.path()).unwrap().put(meta::VOTE, b"1").unwrap();
+        run_member();
+        let db = open_with_all_rows(dir.path(), open_read_only).unwrap();
         assert_eq!(db.get(meta::VOTE).unwrap().as_deref(), Some(&b"1"[..]));
-        let while_running = |path: &Path| {
-            run();
+        let open_during_flush = |path: &Path| {
+            run_member();
             open_read_only(path)
         };
-        assert!(matches!(open_complete(dir.path(), while_running), Err(StartError::Open { .. })));
+        assert!(matches!(open_with_all_rows(dir.path(), open_during_flush), Err(StartError::Open { .. })));
     }
 }

@@ -42,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Interval at which all rows on disk are read.
-const READ_INTERVAL: Duration = Duration::from_secs(86_400);
+const VERIFY_DISK_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// A member that does not apply the compared revision within this time is skipped until the next comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -117,31 +117,31 @@ impl DataHealth {
                 tracing::warn!(%error, "cannot record that the data is damaged");
             }
         }
-        self.report(reason.clone());
+        self.report_damage(reason.clone());
         self.difference.send_replace(Some(reason));
     }
 
     /// Reads all rows on disk, and reports damaged ones. The state in memory is intact, so this member still serves it:
     /// it may be the only copy that can be saved.
-    async fn read_disk(&self) {
+    async fn verify_disk(&self) {
         let Some(disk) = self.disk.upgrade() else { return };
         // Reading takes a long time and keeps the database open, so it must stop when this task is aborted.
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
         if let Ok(Err(error)) = run_blocking(move || disk.verify(|| stop.is_cancelled())).await {
             tracing::error!(%error, "the store's disk returns damaged data: save a snapshot, then replace the disk");
-            self.report(format!("the store's disk returns damaged data: {error}"));
+            self.report_damage(format!("the store's disk returns damaged data: {error}"));
         }
     }
 
-    fn report(&self, problem: String) {
+    fn report_damage(&self, problem: String) {
         self.metrics.damaged.set(1);
         drop(self.health.send_replace(Err(problem)));
     }
 
     /// Sets the `damaged` metric if this member's data is damaged, or if `is_undecided` is true: this leader has found
     /// servers that differ without a majority.
-    fn set_undecided_metric(&self, is_undecided: bool) {
+    fn update_damaged_metric(&self, is_undecided: bool) {
         self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
     }
 }
@@ -154,17 +154,17 @@ pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
 
 /// Periodically compares the members' data (on the leader) and verifies the local disk. Runs until the member stops.
 pub(crate) async fn watch_data(context: Arc<MemberContext>) {
-    let mut next_disk_read = Instant::now() + READ_INTERVAL;
+    let mut next_verification = Instant::now() + VERIFY_DISK_INTERVAL;
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
         if !context.leads() {
-            context.data.set_undecided_metric(false);
+            context.data.update_damaged_metric(false);
         } else if let Err(error) = compare(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
-        if Instant::now() >= next_disk_read {
-            context.data.read_disk().await;
-            next_disk_read = Instant::now() + READ_INTERVAL;
+        if Instant::now() >= next_verification {
+            context.data.verify_disk().await;
+            next_verification = Instant::now() + VERIFY_DISK_INTERVAL;
         }
     }
 }
@@ -184,25 +184,26 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     // Servers that a majority has already found to be damaged are not compared again.
     let already_damaged = reports::current(context).damaged;
     let is_compared = |server: &MemberInfo| server.id != context.id && !already_damaged.contains(&server.id);
-    let others: Vec<MemberInfo> = servers(context).into_iter().filter(is_compared).collect();
+    let others: Vec<MemberInfo> = voting_servers(context).into_iter().filter(is_compared).collect();
     let requests = others.iter().map(|member| request_checksum(context, member, revision, None));
     let responses = futures::future::join_all(requests).await;
-    let responses = others.iter().zip(responses).filter_map(|(member, sum)| Some((member.id, sum?)));
-    let sums: Vec<(MemberId, u32)> = std::iter::once((context.id, own_checksum)).chain(responses).collect();
-    let Some(majority_checksum) = find_majority_checksum(&sums, others.len() + 1) else {
+    let responses = others.iter().zip(responses).filter_map(|(member, checksum)| Some((member.id, checksum?)));
+    let checksums: Vec<(MemberId, u32)> = std::iter::once((context.id, own_checksum)).chain(responses).collect();
+    let Some(majority_checksum) = find_majority_checksum(&checksums, others.len() + 1) else {
         return Ok(DataComparison {
-            undecided: report_undecided(context, revision, &sums),
+            undecided: report_undecided(context, revision, &checksums),
             ..DataComparison::default()
         });
     };
     context.reports.set_undecided(Vec::new());
-    context.data.set_undecided_metric(false);
-    let damaged: Vec<MemberId> = sums.iter().filter(|(_, sum)| *sum != majority_checksum).map(|(id, _)| *id).collect();
+    context.data.update_damaged_metric(false);
+    let damaged: Vec<MemberId> =
+        checksums.iter().filter(|(_, checksum)| *checksum != majority_checksum).map(|(id, _)| *id).collect();
     for member in others.iter().filter(|member| damaged.contains(&member.id)) {
         request_checksum(context, member, revision, Some(majority_checksum)).await;
     }
     if damaged.contains(&context.id) {
-        context.data.refuse_requests(&difference_at(revision)).await;
+        context.data.refuse_requests(&describe_difference(revision)).await;
     }
     if !damaged.is_empty() {
         tracing::error!(members = ?damaged, revision, "the data of some members is damaged");
@@ -211,18 +212,18 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
 }
 
 /// Returns the voting servers. Only their data is compared, because learners are still receiving theirs.
-fn servers(context: &MemberContext) -> Vec<MemberInfo> {
+fn voting_servers(context: &MemberContext) -> Vec<MemberInfo> {
     members(context).into_iter().filter(|member| member.voter && !member.member.is_witness()).collect()
 }
 
 /// Reports that the servers' checksums differ with no majority to decide which data is damaged. Returns those servers,
 /// or an empty list if all checksums are equal.
-fn report_undecided(context: &MemberContext, revision: Revision, sums: &[(MemberId, u32)]) -> Vec<MemberId> {
-    if sums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+fn report_undecided(context: &MemberContext, revision: Revision, checksums: &[(MemberId, u32)]) -> Vec<MemberId> {
+    if checksums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         // Too few servers responded to draw a conclusion.
         return Vec::new();
     }
-    let mut undecided: Vec<MemberId> = sums.iter().map(|(id, _)| *id).collect();
+    let mut undecided: Vec<MemberId> = checksums.iter().map(|(id, _)| *id).collect();
     undecided.sort_unstable();
     let names = undecided.iter().filter_map(|id| context.member(*id)).map(|member| member.name().to_owned());
     let names: Vec<String> = names.collect();
@@ -233,14 +234,14 @@ fn report_undecided(context: &MemberContext, revision: Revision, sums: &[(Member
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
     context.reports.set_undecided(undecided.clone());
-    context.data.set_undecided_metric(true);
+    context.data.update_damaged_metric(true);
     undecided
 }
 
 /// Returns the checksum that more than half of all servers have.
-fn find_majority_checksum(sums: &[(MemberId, u32)], servers: usize) -> Option<u32> {
-    let count = |sum: u32| sums.iter().filter(|(_, other)| *other == sum).count();
-    sums.iter().map(|(_, sum)| *sum).find(|sum| 2 * count(*sum) > servers)
+fn find_majority_checksum(checksums: &[(MemberId, u32)], server_count: usize) -> Option<u32> {
+    let count = |checksum: u32| checksums.iter().filter(|(_, other)| *other == checksum).count();
+    checksums.iter().map(|(_, checksum)| *checksum).find(|checksum| 2 * count(*checksum) > server_count)
 }
 
 /// Refuses all requests from now on if this member's checksum differs from the majority's checksum.
@@ -251,12 +252,12 @@ pub(crate) async fn check_majority_checksum(
     majority_checksum: u32,
 ) {
     // With only two servers, an older version also sends the leader's checksum, although that is not a majority.
-    if own_checksum != majority_checksum && servers(context).len() > 2 {
-        context.data.refuse_requests(&difference_at(revision)).await;
+    if own_checksum != majority_checksum && voting_servers(context).len() > 2 {
+        context.data.refuse_requests(&describe_difference(revision)).await;
     }
 }
 
-fn difference_at(revision: Revision) -> String {
+fn describe_difference(revision: Revision) -> String {
     format!("it differs from the other members' data at revision {revision}")
 }
 
@@ -268,7 +269,7 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
     if context.is_witness || compared_term.load(Ordering::Relaxed) >= leader.term {
         return;
     }
-    let is_alone = context.voters() == [context.id];
+    let is_only_voter = context.voters() == [context.id];
     let leader_entries: Vec<LogId> =
         request.prev_log_id.into_iter().chain(request.entries.iter().map(|e| e.log_id)).collect();
     let comparison = context.raft.with_raft_state(move |state| {
@@ -279,7 +280,7 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
         }
         // A member restored from a disk image that predates the other members has no record of them, so it elects
         // itself.
-        if is_alone && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
+        if is_only_voter && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
             return LogComparison::Different;
         }
         compare_log(&leader_entries, state.local_committed().copied(), |index| state.log_ids.get(index))
@@ -377,9 +378,9 @@ mod tests {
             (&[1, 1], 2, Some(1)),
             (&[1], 1, Some(1)),
         ];
-        for (sums, servers, expected) in cases {
-            let sums: Vec<(MemberId, u32)> = (1..).zip(sums.iter().copied()).collect();
-            assert_eq!(find_majority_checksum(&sums, servers), expected, "{sums:?} of {servers}");
+        for (checksums, server_count, expected) in cases {
+            let checksums: Vec<(MemberId, u32)> = (1..).zip(checksums.iter().copied()).collect();
+            assert_eq!(find_majority_checksum(&checksums, server_count), expected, "{checksums:?} of {server_count}");
         }
     }
 

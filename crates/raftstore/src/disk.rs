@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// Rows are merged into database writes of about this many bytes.
-const MERGE_LIMIT: usize = 8 << 20;
+const MAX_MERGED_BYTES: usize = 8 << 20;
 
 /// The size of a write batch's header, and the maximum overhead of a row: a tag, the family and two lengths.
 const BATCH_HEADER_BYTES: usize = 12;
@@ -223,7 +223,7 @@ impl Writer {
             let merged = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
             merged.add(job.rows);
             callbacks.extend(job.done);
-            if logged.bytes + applied.bytes < MERGE_LIMIT {
+            if logged.bytes + applied.bytes < MAX_MERGED_BYTES {
                 next = next_job();
             }
         }
@@ -236,7 +236,7 @@ impl Writer {
             write(&self.db, logged, &options);
             if sync {
                 self.metrics.record_sync(started.elapsed());
-                self.pending_drops.drop_tables(&self.db);
+                self.pending_drops.delete_sst_files(&self.db);
             }
         }
         // Written after the log: SST files must not hold a state whose entries a crash could lose.
@@ -283,7 +283,7 @@ fn write(db: &DB, batch: WriteBatch, options: &WriteOptions) {
 struct PendingDrops(HashMap<Family, Bytes>);
 
 impl PendingDrops {
-    fn drop_tables(&mut self, db: &DB) {
+    fn delete_sst_files(&mut self, db: &DB) {
         for (family, upto) in self.0.drain() {
             let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
             if let Some(Err(error)) = result {

@@ -193,7 +193,7 @@ impl DiskSpace {
     }
 
     /// Updates this member's health from its own disk and the leader's last report.
-    fn refresh(&self) {
+    fn refresh_health(&self) {
         let full_disks = self.full_disks.borrow().clone();
         self.update(full_disks);
     }
@@ -248,7 +248,7 @@ pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
         };
         match leader_since {
             Some((_, since)) => decide_as_leader(&context, since.elapsed()).await,
-            None => context.space.refresh(),
+            None => context.space.refresh_health(),
         }
         let stands_for_election = !context.avoids_elections() || must_stand_for_election(&context).await;
         context.raft.runtime_config().elect(stands_for_election);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_full_needs_more_than_the_reserve() {
+    fn a_full_disk_stays_full_until_well_above_the_reserve() {
         let reserve = DiskReserve { bytes: 800, percent: 10 };
         let is_full = |total, available, was_full| reserve.is_disk_full(DiskUsage { total, available }, was_full);
         assert!(is_full(100_000, 799, false) && !is_full(100_000, 800, false));
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn other_files_leave_space_for_new_data() {
+    fn spare_space_excludes_twice_the_reserve() {
         let reserve = DiskReserve { bytes: 800, percent: 10 };
         let spare = |total, available| reserve.spare(DiskUsage { total, available });
         assert_eq!((spare(100_000, 5_000), spare(1_000, 500), spare(1_000, 150)), (3_400, 300, 0));

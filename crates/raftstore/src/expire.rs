@@ -55,7 +55,7 @@ impl Deadlines {
                 heap.push(Reverse((at, kv.key.clone(), kv.mod_revision)));
             }
         }
-        self.drop_stale(&mut heap, view);
+        self.prune_stale(&mut heap, view);
         if heap.peek().map(|Reverse((at, _, _))| *at) != earliest {
             self.earliest_changed.notify_one();
         }
@@ -64,7 +64,7 @@ impl Deadlines {
     /// Drops the deadlines of overwritten values once the heap has doubled in size since it was last pruned. Only the
     /// leader removes expired keys, so a key that is renewed constantly would otherwise fill the memory of the other
     /// members.
-    fn drop_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
+    fn prune_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
         if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_PRUNE_SIZE) {
             return;
         }
@@ -72,7 +72,7 @@ impl Deadlines {
         self.live_count.store(heap.len(), Ordering::Relaxed);
     }
 
-    fn next(&self) -> Option<Instant> {
+    fn earliest_deadline(&self) -> Option<Instant> {
         self.heap.lock().peek().map(|Reverse((at, _, _))| *at)
     }
 
@@ -120,7 +120,7 @@ pub(crate) async fn run<S: Store>(
             }
         }
         // A follower ignores its deadlines until it becomes the leader.
-        let next = if current.leading { deadlines.next() } else { None };
+        let next = if current.leading { deadlines.earliest_deadline() } else { None };
         let next = next.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
             () = tokio::time::sleep_until(next) => {}

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// Maximum number of groups in flight to the leader. The leader writes one entry at a time, so one group can be in that
 /// entry while the other waits for the next. Proposals that arrive in the meantime form the next group.
-const IN_FLIGHT: usize = 2;
+const MAX_IN_FLIGHT: usize = 2;
 
 /// Limits the number of groups in flight. Each term has its own slots, so requests to an unresponsive former leader do
 /// not delay requests to its successor.
@@ -22,7 +22,7 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn new(term: u64) -> Self {
-        Self { term, semaphore: Arc::new(Semaphore::new(IN_FLIGHT)) }
+        Self { term, semaphore: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
     }
 
     /// Waits for a free slot in a term. Returns `None` if the term ends first.
@@ -118,7 +118,7 @@ mod tests {
         let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
         let mut slots = Slots::new(1);
         let mut occupied = Vec::new();
-        for _ in 0..IN_FLIGHT {
+        for _ in 0..MAX_IN_FLIGHT {
             occupied.push(slots.acquire(1, leadership.subscribe()).await.unwrap());
         }
         assert!(slots.acquire(1, leadership.subscribe()).now_or_never().is_none(), "all slots are occupied");

@@ -34,7 +34,7 @@ fn read_message<M: Message + Default, T, E: std::fmt::Display>(
     M::decode(bytes).map_or_else(|e| e.to_string(), |message| result_text(read(message)))
 }
 
-const APPEND: Reader = |bytes| {
+const READ_APPEND_REQUEST: Reader = |bytes| {
     read_message(bytes, |request: wire::AppendRequest| {
         let decoded = append_from_wire(request);
         // Decoded entries are applied later, which must not panic either.
@@ -46,7 +46,7 @@ const APPEND: Reader = |bytes| {
         decoded
     })
 };
-const BATCH: Reader = |bytes| decode_and_apply(&Batch(Bytes::copy_from_slice(bytes)));
+const READ_BATCH: Reader = |bytes| decode_and_apply(&Batch(Bytes::copy_from_slice(bytes)));
 
 fn decode_and_apply(batch: &Batch) -> String {
     let decoded = batch.decode();
@@ -57,7 +57,7 @@ fn decode_and_apply(batch: &Batch) -> String {
     result_text(decoded)
 }
 
-const CHUNK: Reader = |bytes| {
+const READ_SNAPSHOT_CHUNK: Reader = |bytes| {
     read_message(bytes, |chunk: wire::SnapshotChunk| {
         let header = chunk.header.unwrap_or_default();
         let membership = decode::<Membership>(&header.membership, "membership").map(drop);
@@ -94,7 +94,7 @@ fn seeds() -> Vec<Sample<Reader>> {
     let header = Some(wire::SnapshotHeader::default());
     let chunk = wire::SnapshotChunk { header, rows, last: true, checksum: Some(1) };
     let inputs: Vec<(&'static str, Reader, Vec<u8>)> = vec![
-        ("an append request", APPEND, append.encode_to_vec()),
+        ("an append request", READ_APPEND_REQUEST, append.encode_to_vec()),
         (
             "an append response",
             |b| read_message(b, append_response_from_wire),
@@ -110,8 +110,8 @@ fn seeds() -> Vec<Sample<Reader>> {
             |b| read_message(b, |m: wire::VoteResponse| vote_response_from_wire(&m)),
             wire::VoteResponse { vote: Some(ballot), ..Default::default() }.encode_to_vec(),
         ),
-        ("a snapshot", CHUNK, chunk.encode_to_vec()),
-        ("transactions", BATCH, batch.to_vec()),
+        ("a snapshot", READ_SNAPSHOT_CHUNK, chunk.encode_to_vec()),
+        ("transactions", READ_BATCH, batch.to_vec()),
         ("a log row", |b| result_text(decode_entry(4, b)), encode_entry(&entry).to_vec()),
         ("a state row", |b| result_text(decode_value(b"k", b)), encode_value(&value).to_vec()),
         ("an event row", |b| result_text(decode_events(b)), encode_events(&[event]).to_vec()),

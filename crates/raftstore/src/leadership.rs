@@ -66,12 +66,12 @@ pub(crate) async fn watch_leadership(
         }
     }
     context.leadership.send_replace(Leadership::default());
-    abort_after_failure(&context).await;
+    abort_if_raft_failed(&context).await;
 }
 
 /// Aborts the process if Raft has failed, for example after reading a damaged log. Without Raft this member would hang.
 /// The next start reads the disk again and reports the damage.
-async fn abort_after_failure(context: &MemberContext) {
+async fn abort_if_raft_failed(context: &MemberContext) {
     let running_state = context.raft.metrics().borrow_watched().running_state.clone();
     // Raft cannot publish the reason after a panic.
     let running_state = if running_state.is_ok() { context.raft.with_raft_state(|_| ()).await } else { running_state };
@@ -98,8 +98,8 @@ pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: im
     let metrics = context.raft.metrics().borrow_watched().clone();
     let config = &metrics.membership_config;
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
-    let is_other = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
-    let others = config.voter_ids().filter(|id| is_other(id) && is_server(id) && is_eligible(*id));
+    let is_other_live_member = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
+    let others = config.voter_ids().filter(|id| is_other_live_member(id) && is_server(id) && is_eligible(*id));
     let matched_log_id =
         |id: &MemberId| metrics.replication.as_ref().and_then(|replication| replication.get(id).copied().flatten());
     let Some(successor) = others.max_by_key(|id| matched_log_id(id).map(|log| log.index)) else { return };
@@ -130,12 +130,12 @@ fn leadership_from_metrics(
     let vote = roles.vote;
     let term = vote.leader_id.term;
     let leader = vote.committed.then_some(vote.leader_id.voted_for).filter(|_| roles.current_leader.is_some());
-    let first_committed = progress.cluster_committed.is_some_and(|id| id.leader_id.term == term);
+    let is_first_entry_committed = progress.cluster_committed.is_some_and(|id| id.leader_id.term == term);
     let is_only_voter = roles.membership_config.voter_ids().eq([roles.id]);
-    let remaining = progress.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
-    let has_lease = is_only_voter || remaining.is_some_and(|remaining_time| !remaining_time.is_zero());
-    let leading = leader == Some(roles.id) && roles.state.is_leader() && first_committed && has_lease;
+    let remaining_lease = progress.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
+    let has_lease = is_only_voter || remaining_lease.is_some_and(|remaining_time| !remaining_time.is_zero());
+    let leading = leader == Some(roles.id) && roles.state.is_leader() && is_first_entry_committed && has_lease;
     let lease_expiry =
-        remaining.filter(|_| leading && !is_only_voter).map(|remaining_time| Instant::now() + remaining_time);
+        remaining_lease.filter(|_| leading && !is_only_voter).map(|remaining_time| Instant::now() + remaining_time);
     (Leadership { term, leading, leader }, lease_expiry)
 }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 const CACHE_BYTES: usize = 8 << 20;
 
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
-const READ_BYTES: usize = 2 << 20;
+const MAX_READ_BYTES: usize = 2 << 20;
 
 /// A purge is triggered when the new entries reach this fraction (1/n) of the log's limit, or this size in bytes.
 const GROWTH_DIVISOR: u64 = 4;
@@ -44,9 +44,9 @@ struct State {
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     /// Entries up to this index are on disk.
-    flushed: u64,
+    synced_index: u64,
     /// Bytes of entries appended since the last purge was requested.
-    growth: u64,
+    growth_bytes: u64,
 }
 
 impl Log {
@@ -56,8 +56,8 @@ impl Log {
         let purged: Option<LogId> = read_meta(&disk, meta::PURGED)?;
         // Purged rows may still be in the database.
         let last = read_last_log_id(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
-        let flushed = last.map_or(0, |id| id.index);
-        let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, flushed, growth: 0 };
+        let synced_index = last.map_or(0, |id| id.index);
+        let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, synced_index, growth_bytes: 0 };
         Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, grown: Arc::default() })
     }
 
@@ -93,7 +93,7 @@ impl Log {
             let mut budget = limit;
             let is_within_limits = |entry: &&Entry| {
                 let fits = budget > 0;
-                budget = budget.saturating_sub(size(entry));
+                budget = budget.saturating_sub(entry_size(entry));
                 fits && entry.log_id.index < end
             };
             state.cache.range(skip..).take_while(is_within_limits).cloned().collect()
@@ -105,8 +105,8 @@ impl Log {
         if first_cached <= start {
             return Ok(cached);
         }
-        let (mut entries, complete) = self.read_disk((start, first_cached), limit)?;
-        if complete {
+        let (mut entries, is_complete) = self.read_disk((start, first_cached), limit)?;
+        if is_complete {
             entries.extend(cached);
         }
         Ok(entries)
@@ -137,15 +137,16 @@ impl Log {
 impl State {
     fn push(&mut self, entry: Entry) {
         self.last = Some(entry.log_id);
-        self.cache_bytes += size(&entry);
-        self.growth += size(&entry) as u64;
+        self.cache_bytes += entry_size(&entry);
+        self.growth_bytes += entry_size(&entry) as u64;
         self.cache.push_back(entry);
     }
 
     fn evict(&mut self) {
-        while self.cache_bytes > CACHE_BYTES && self.cache.front().is_some_and(|e| e.log_id.index <= self.flushed) {
+        while self.cache_bytes > CACHE_BYTES && self.cache.front().is_some_and(|e| e.log_id.index <= self.synced_index)
+        {
             if let Some(entry) = self.cache.pop_front() {
-                self.cache_bytes -= size(&entry);
+                self.cache_bytes -= entry_size(&entry);
             }
         }
     }
@@ -157,7 +158,7 @@ impl State {
 }
 
 /// Returns the size that an entry counts for in the cache and in a read: its payload plus a fixed overhead.
-fn size(entry: &Entry) -> usize {
+fn entry_size(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(batch) => batch.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -178,7 +179,7 @@ fn read_last_log_id(disk: &Database) -> io::Result<Option<LogId>> {
     Ok(Some(entry.log_id))
 }
 
-fn key(index: u64) -> Bytes {
+fn index_key(index: u64) -> Bytes {
     Bytes::copy_from_slice(&index.to_be_bytes())
 }
 
@@ -186,7 +187,7 @@ fn meta_row<T: serde::Serialize>(name: &'static [u8], record: &T) -> RowChange {
     RowChange::Put(Family::Meta, Bytes::from_static(name), encode(record).into())
 }
 
-fn half_open(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(at) => *at,
         Bound::Excluded(at) => at + 1,
@@ -205,7 +206,7 @@ impl RaftLogReader<Types> for Log {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read(half_open(&range), usize::MAX)
+        self.read(to_half_open_range(&range), usize::MAX)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -213,7 +214,7 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read((start, end), READ_BYTES)
+        self.read((start, end), MAX_READ_BYTES)
     }
 }
 
@@ -251,11 +252,11 @@ impl RaftLogStorage<Types> for Log {
             let mut state = self.state.lock();
             for entry in entries {
                 last = entry.log_id.index;
-                rows.push(RowChange::Put(Family::Log, key(last), encode_entry(&entry)));
+                rows.push(RowChange::Put(Family::Log, index_key(last), encode_entry(&entry)));
                 state.push(entry);
             }
-            if state.growth >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {
-                state.growth = 0;
+            if state.growth_bytes >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {
+                state.growth_bytes = 0;
                 self.grown.notify_one();
             }
         }
@@ -268,7 +269,7 @@ impl RaftLogStorage<Types> for Log {
         self.disk.write_synced(rows, move || {
             {
                 let mut state = state.lock();
-                state.flushed = state.flushed.max(last);
+                state.synced_index = state.synced_index.max(last);
                 state.evict();
             }
             callback.io_completed(Ok(()));
@@ -278,11 +279,13 @@ impl RaftLogStorage<Types> for Log {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first_removed = last.map_or(0, |id| id.index + 1);
-        self.disk.sync(vec![RowChange::DeleteRange(Family::Log, key(first_removed), key(u64::MAX))]).await?;
+        self.disk
+            .sync(vec![RowChange::DeleteRange(Family::Log, index_key(first_removed), index_key(u64::MAX))])
+            .await?;
         let mut state = self.state.lock();
         state.remove_entries(|index| index >= first_removed);
         state.last = state.last.min(last.or(state.purged));
-        state.flushed = state.flushed.min(first_removed.saturating_sub(1));
+        state.synced_index = state.synced_index.min(first_removed.saturating_sub(1));
         Ok(())
     }
 
@@ -292,12 +295,14 @@ impl RaftLogStorage<Types> for Log {
             state.purged = Some(upto);
             state.last = state.last.max(Some(upto));
             state.remove_entries(|index| index <= upto.index);
-            state.flushed = state.flushed.max(upto.index);
+            state.synced_index = state.synced_index.max(upto.index);
         }
         // openraft waits for this call in its main task, so a slow disk could cost a leader its lease. No sync
         // is needed: the write-ahead log keeps the order of writes.
-        self.disk
-            .write_unsynced(vec![meta_row(meta::PURGED, &upto), RowChange::DropUpTo(Family::Log, key(upto.index))]);
+        self.disk.write_unsynced(vec![
+            meta_row(meta::PURGED, &upto),
+            RowChange::DropUpTo(Family::Log, index_key(upto.index)),
+        ]);
         Ok(())
     }
 }

@@ -97,12 +97,12 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
 pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
-        if id == context.id { Some(context.pending.run()) } else { find_run(context, id, &member.peer).await };
+        if id == context.id { Some(context.pending.run()) } else { request_run_id(context, id, &member.peer).await };
     if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::Copied) } else { Ok(()) }
 }
 
 /// Returns the run ID of the member at an address, or `None` if it does not respond or does not support the request.
-async fn find_run(context: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
+async fn request_run_id(context: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
     let call = async {
         let mut client = context.peers.client(address, ChannelKind::Control, Some(id)).await?;
         client.identify(wire::IdentifyRequest {}).await
@@ -132,7 +132,7 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
     }
     if !is_voter {
         witness::check_join(&others, &member)?;
-        check_data(context, &member)?;
+        check_servers_agree(context, &member)?;
     }
     let required_index = if is_recorded {
         context.raft.metrics().borrow_watched().last_log_index.unwrap_or_default()
@@ -155,7 +155,7 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
 }
 
 /// Fails if a new server could get a copy of damaged data.
-fn check_data(context: &MemberContext, joining: &Member) -> Result<(), String> {
+fn check_servers_agree(context: &MemberContext, joining: &Member) -> Result<(), String> {
     if joining.is_witness() || context.reports.undecided(|id| context.has_member(id)).is_empty() {
         return Ok(());
     }
@@ -229,8 +229,8 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
         }
     }
     // The marker is a counter, because counter updates are accepted even when all disks are full.
-    let record = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
-    propose(context, &Txn { ops: vec![record], ..Txn::default() }).await.map_err(|error| error.to_string())?;
+    let mark_removed = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
+    propose(context, &Txn { ops: vec![mark_removed], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
         change_members(context, || ChangeMembers::RemoveVoters(ids.clone())).await?;
     } else {

@@ -137,12 +137,12 @@ impl Txn {
     /// Returns true if the transaction permanently needs more disk space. Deletions, counters and updates of existing
     /// keys do not, so nodes can renew their leases and pods can terminate while there is no space for new objects.
     pub(crate) fn adds_data(&self) -> bool {
-        let replaces = |key: &Bytes| {
+        let is_existing_key = |key: &Bytes| {
             self.guards
                 .iter()
                 .any(|g| matches!(g, Guard::Revision(guarded, _) | Guard::Present(guarded) if guarded == key))
         };
-        self.ops.iter().any(|op| matches!(op, Op::Put { key, .. } if !replaces(key)))
+        self.ops.iter().any(|op| matches!(op, Op::Put { key, .. } if !is_existing_key(key)))
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Pending {
 
 #[derive(Default)]
 struct Inner {
-    next: u64,
+    next_number: u64,
     waiting: HashMap<u64, PendingProposal>,
     /// The latest applied term. All proposals of earlier terms have been resolved.
     term: u64,
@@ -56,8 +56,8 @@ impl Pending {
     pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
         let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
-        let number = inner.next;
-        inner.next += 1;
+        let number = inner.next_number;
+        inner.next_number += 1;
         inner.waiting.insert(number, PendingProposal { sender, term: None });
         (ProposalId { run: self.run, number }, receiver)
     }

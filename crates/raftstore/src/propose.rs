@@ -176,10 +176,10 @@ impl ProposalGroup {
 
     /// Keeps the proposals of this member's callers: forwarded proposals are not forwarded again.
     fn retain_local(self) -> Option<Self> {
-        let (callers, others): (Vec<_>, Vec<_>) =
+        let (local_proposals, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| matches!(item.origin, Origin::Caller(_)));
         others.into_iter().for_each(Proposal::refuse);
-        (!callers.is_empty()).then_some(Self { items: callers })
+        (!local_proposals.is_empty()).then_some(Self { items: local_proposals })
     }
 
     /// Notifies the forwarding members that the group was committed. Local callers get their results when it is
@@ -195,9 +195,9 @@ impl ProposalGroup {
     /// Handles a group that was definitely not proposed: notifies the forwarding members and returns the local
     /// proposals for another attempt.
     pub(crate) fn unclaim(self, pending: &Pending) -> Option<Self> {
-        let callers = self.retain_local()?;
-        pending.mark_unproposed(callers.numbers());
-        Some(callers)
+        let local_group = self.retain_local()?;
+        pending.mark_unproposed(local_group.sequence_numbers());
+        Some(local_group)
     }
 
     /// Handles a group that could not be sent. Keeps only proposals whose callers still wait: the others would
@@ -233,7 +233,7 @@ impl ProposalGroup {
         }
     }
 
-    fn numbers(&self) -> impl Iterator<Item = u64> + '_ {
+    fn sequence_numbers(&self) -> impl Iterator<Item = u64> + '_ {
         self.items.iter().filter_map(|item| match item.origin {
             Origin::Caller(number) => Some(number),
             Origin::Member { .. } => None,
@@ -287,8 +287,8 @@ async fn propose_group(
                 };
                 // Proposals that arrived while all slots were occupied share this request.
                 current_group.fill(queue);
-                let Some(callers) = current_group.retain_local() else { return };
-                return Forwarder::new(context.clone()).forward(callers, leader, slot);
+                let Some(local_group) = current_group.retain_local() else { return };
+                return Forwarder::new(context.clone()).forward(local_group, leader, slot);
             }
             Err(error) => return current_group.fail(&context.pending, &error),
         }
@@ -330,7 +330,7 @@ async fn propose_locally(context: &MemberContext, group: ProposalGroup, term: u6
 mod tests {
     use super::*;
 
-    fn item(origin: Origin) -> Proposal {
+    fn proposal(origin: Origin) -> Proposal {
         Proposal { batch: Bytes::new(), queued_at: Instant::now(), origin }
     }
 
@@ -339,23 +339,23 @@ mod tests {
         let pending = Pending::new(1);
         let ((waiting, _receiver), (cancelled, _)) = (pending.register(), pending.register());
         pending.cancel(cancelled);
-        let items = [waiting, cancelled].map(|id| item(Origin::Caller(id.number))).into();
+        let items = [waiting, cancelled].map(|id| proposal(Origin::Caller(id.number))).into();
         let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one caller is still waiting");
-        assert_eq!(remaining.numbers().collect::<Vec<_>>(), [waiting.number]);
+        assert_eq!(remaining.sequence_numbers().collect::<Vec<_>>(), [waiting.number]);
         assert!(!pending.cancel(waiting), "it was definitely not proposed");
         assert!(remaining.retain_waiting(&pending, 1).is_none());
     }
 
     #[tokio::test]
-    async fn a_waiting_group_takes_later_proposals_up_to_its_limit() {
+    async fn fill_adds_later_proposals_up_to_the_group_limit() {
         let (queue, mut receiver) = queue();
-        queue.push(item(Origin::Caller(0))).await.unwrap();
+        queue.push(proposal(Origin::Caller(0))).await.unwrap();
         let mut group = ProposalGroup::next(&mut receiver).await.unwrap();
         for number in 1..=MAX_GROUP_PROPOSALS as u64 {
-            queue.push(item(Origin::Caller(number))).await.unwrap();
+            queue.push(proposal(Origin::Caller(number))).await.unwrap();
         }
         group.fill(&mut receiver);
-        assert!(group.numbers().eq(0..MAX_GROUP_PROPOSALS as u64));
+        assert!(group.sequence_numbers().eq(0..MAX_GROUP_PROPOSALS as u64));
         assert_eq!(receiver.len(), 1);
     }
 
@@ -363,10 +363,10 @@ mod tests {
     async fn a_proposal_times_out_if_the_queue_stays_full() {
         let (queue, _receiver) = queue();
         for number in 0..QUEUE_CAPACITY as u64 {
-            queue.push(item(Origin::Caller(number))).await.unwrap();
+            queue.push(proposal(Origin::Caller(number))).await.unwrap();
         }
         let start = Instant::now();
-        let result = queue.push_with_timeout(item(Origin::Caller(0))).await;
+        let result = queue.push_with_timeout(proposal(Origin::Caller(0))).await;
         assert!(matches!(result, Err(Error::NoLeader(_))), "definitely not proposed: {result:?}");
         assert!(start.elapsed() < RESULT_TIMEOUT + Duration::from_secs(1), "{:?}", start.elapsed());
     }

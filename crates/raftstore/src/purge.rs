@@ -17,10 +17,10 @@ use std::time::Duration;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval at which a witness checks whether servers have caught up.
-const REPLICATED_INTERVAL: Duration = Duration::from_secs(60);
+const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A witness purges its log each time all servers have received this many more entries.
-const REPLICATED_STEP: u64 = 1_000;
+const WITNESS_PURGE_STEP: u64 = 1_000;
 
 /// Purges the log at startup and whenever it has grown, until the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
@@ -37,9 +37,9 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
         return log.wait_for_growth().await;
     }
-    let target_index = context.reports.replicated().unwrap_or_default() + REPLICATED_STEP;
+    let target_index = context.reports.replicated().unwrap_or_default() + WITNESS_PURGE_STEP;
     let is_reached = || context.reports.replicated() >= Some(target_index);
-    while tokio::time::timeout(REPLICATED_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
+    while tokio::time::timeout(WITNESS_CHECK_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
 }
 
 async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
@@ -55,9 +55,9 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     let Some(upto) = upto else { return Ok(()) };
     // Raft only purges entries that a snapshot contains.
     context.raft.trigger().snapshot().await.map_err(io::Error::other)?;
-    let metrics = context.raft.wait(Some(SNAPSHOT_TIMEOUT));
+    let waiter = context.raft.wait(Some(SNAPSHOT_TIMEOUT));
     let snapshot_built =
-        metrics.metrics(|current| current.snapshot.index() >= Some(upto), "a snapshot to purge the log");
+        waiter.metrics(|current| current.snapshot.index() >= Some(upto), "a snapshot to purge the log");
     snapshot_built.await.map_err(io::Error::other)?;
     context.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
 }
@@ -92,9 +92,9 @@ fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
 }
 
 /// Returns the first log index in the newest SST files that together reach `limit`, or `None` if the log is smaller.
-fn first_kept_index<'a>(log: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
+fn first_kept_index<'a>(log_tables: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
     let mut tables = Vec::new();
-    for table in log {
+    for table in log_tables {
         let first = table.start_key.as_deref().map(parse_index).transpose()?;
         tables.extend(first.map(|first| (first, table.size as u64)));
     }

@@ -114,15 +114,15 @@ pub(crate) fn current(context: &MemberContext) -> MemberReports {
         return context.reports.cluster_reports.lock().clone();
     }
     let undecided = context.reports.undecided(|id| context.has_member(id));
-    let mut members = context.reports.received.lock().clone();
-    members.retain(|id, _| context.has_member(*id));
+    let mut reports_by_member = context.reports.received.lock().clone();
+    reports_by_member.retain(|id, _| context.has_member(*id));
     if context.data.is_damaged() {
-        members.insert(context.id, MemberReport { is_damaged: true, witness_log: None });
+        reports_by_member.insert(context.id, MemberReport { is_damaged: true, witness_log: None });
     }
     MemberReports {
-        damaged: members.iter().filter(|(_, report)| report.is_damaged).map(|(id, _)| *id).collect(),
+        damaged: reports_by_member.iter().filter(|(_, report)| report.is_damaged).map(|(id, _)| *id).collect(),
         undecided,
-        witness_log: members.values().find_map(|report| report.witness_log),
+        witness_log: reports_by_member.values().find_map(|report| report.witness_log),
     }
 }
 

@@ -227,18 +227,18 @@ async fn sst_files_of_dropped_rows_are_deleted_at_the_next_sync() {
         Database::start(column_families::open(dir.path()).unwrap(), Metrics::new(&mut Registry::default())).unwrap();
     let (db, family) = (disk.db(), disk.family(Family::Log).unwrap());
     let key = |index: u64| Bytes::copy_from_slice(&index.to_be_bytes());
-    let tables = || db.live_files().unwrap().iter().filter(|f| f.column_family_name == Family::Log.name()).count();
+    let table_count = || db.live_files().unwrap().iter().filter(|f| f.column_family_name == Family::Log.name()).count();
     for from in [0, 100, 200] {
         let rows = (from..from + 100).map(|index| RowChange::Put(Family::Log, key(index), vec![7; 100].into()));
         disk.sync(rows.collect()).await.unwrap();
         db.flush_cf(family).unwrap();
         db.compact_range_cf(family, Some(key(from)), Some(key(from + 99)));
     }
-    assert_eq!(tables(), 3);
+    assert_eq!(table_count(), 3);
     disk.write_unsynced(vec![RowChange::DropUpTo(Family::Log, key(150))]);
     disk.sync(Vec::new()).await.unwrap();
     // The callback of the sync runs after the files were deleted.
-    assert_eq!(tables(), 2, "only the file without needed rows is deleted");
+    assert_eq!(table_count(), 2, "only the file without needed rows is deleted");
 }
 
 /// Returns the newest write-ahead log of a closed database.

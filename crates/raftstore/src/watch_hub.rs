@@ -151,7 +151,7 @@ impl WatchHub {
         let from = if from == 0 || is_early { published + 1 } else { from };
         let mut items = VecDeque::new();
         for commit in inner.history.since(from)? {
-            items.extend(matching(commit, &prefix).map(|events| (commit.revision, events)));
+            items.extend(events_under_prefix(commit, &prefix).map(|events| (commit.revision, events)));
         }
         let limit = items.len() + QUEUE_LIMIT;
         let queue =
@@ -174,12 +174,12 @@ impl Inner {
     fn fan_out(&mut self, commit: &Commit) {
         let mut prefixes: Vec<&Bytes> = Vec::new();
         for event in commit.events.iter() {
-            prefixes_of(&self.watchers, &event.key, &mut prefixes);
+            collect_watched_prefixes(&self.watchers, &event.key, &mut prefixes);
         }
         prefixes.sort_unstable();
         prefixes.dedup();
         for prefix in prefixes {
-            let Some(events) = matching(commit, prefix) else { continue };
+            let Some(events) = events_under_prefix(commit, prefix) else { continue };
             for queue in self.watchers.get(prefix).into_iter().flatten() {
                 queue.push(commit.revision, events.clone());
             }
@@ -195,25 +195,30 @@ impl Inner {
 
 /// Collects the watched prefixes of a key, longest first. Each step either finds a prefix, or shortens the search key
 /// to the part that it has in common with the nearest smaller watched prefix.
-fn prefixes_of<'a>(watchers: &'a BTreeMap<Bytes, Vec<Arc<Queue>>>, key: &[u8], found: &mut Vec<&'a Bytes>) {
-    let mut bound = key;
-    while let Some((prefix, _)) = watchers.range::<[u8], _>((Bound::Unbounded, Bound::Included(bound))).next_back() {
-        let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
-        if common < prefix.len() {
-            bound = &key[..common];
+fn collect_watched_prefixes<'a>(
+    watchers: &'a BTreeMap<Bytes, Vec<Arc<Queue>>>,
+    key: &[u8],
+    found: &mut Vec<&'a Bytes>,
+) {
+    let mut search_key = key;
+    while let Some((prefix, _)) = watchers.range::<[u8], _>((Bound::Unbounded, Bound::Included(search_key))).next_back()
+    {
+        let common_len = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
+        if common_len < prefix.len() {
+            search_key = &key[..common_len];
         } else {
             found.push(prefix);
-            if common == 0 {
+            if common_len == 0 {
                 break;
             }
-            bound = &key[..common - 1];
+            search_key = &key[..common_len - 1];
         }
     }
 }
 
 /// Returns the events of a commit under a prefix, or `None` if there are none. If all events match, they are
 /// shared.
-fn matching(commit: &Commit, prefix: &[u8]) -> Option<Arc<[Event]>> {
+fn events_under_prefix(commit: &Commit, prefix: &[u8]) -> Option<Arc<[Event]>> {
     let events = commit.events.iter().filter(|event| event.key.starts_with(prefix));
     match events.clone().count() {
         0 => None,
@@ -323,12 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_of_returns_exactly_the_watched_prefixes_of_a_key() {
+    fn exactly_the_watched_prefixes_of_a_key_are_collected() {
         let prefixes = ["", "/", "/a", "/a/", "/a/b", "/a/b/c", "/ab", "/b", "a", "/a/a", "/a/b/d"];
         let watchers = watchers(&prefixes);
         for key in ["", "/", "/a", "/a/b", "/a/b/c/d", "/a/b/z", "/ab", "/abc", "/b", "/c", "a", "zz", "/a/"] {
             let mut found = Vec::new();
-            prefixes_of(&watchers, key.as_bytes(), &mut found);
+            collect_watched_prefixes(&watchers, key.as_bytes(), &mut found);
             let mut expected: Vec<&str> = prefixes.into_iter().filter(|prefix| key.starts_with(prefix)).collect();
             expected.sort_by_key(|prefix| std::cmp::Reverse(prefix.len()));
             assert_eq!(found, expected, "key {key:?}");

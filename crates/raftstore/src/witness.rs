@@ -98,7 +98,7 @@ pub(crate) async fn hand_over(context: Arc<MemberContext>) {
             continue;
         }
         let since = *leader_since.get_or_insert_with(Instant::now);
-        let successor = caught_up_server(&progress.borrow_and_update());
+        let successor = find_caught_up_server(&progress.borrow_and_update());
         let is_stopped = match successor {
             Some(id) => {
                 tracing::info!(to = id, "the witness hands leadership over");
@@ -121,7 +121,7 @@ pub(crate) async fn hand_over(context: Arc<MemberContext>) {
 }
 
 /// Returns a server that votes and has every entry of this leader.
-fn caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
+fn find_caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
     let (config, matched) = (&metrics.membership_config, metrics.replication.as_ref()?);
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
     let is_caught_up = |id: &MemberId| matched.get(id).copied().flatten().index() == metrics.last_log_index;
@@ -195,7 +195,11 @@ mod tests {
 
     #[test]
     fn a_witness_hands_over_to_a_server_with_every_entry() {
-        assert_eq!(caught_up_server(&metrics([None, Some(8), Some(9), Some(9)])), None, "the learner is not eligible");
-        assert_eq!(caught_up_server(&metrics([None, Some(9), Some(9), None])), Some(2));
+        assert_eq!(
+            find_caught_up_server(&metrics([None, Some(8), Some(9), Some(9)])),
+            None,
+            "the learner is not eligible"
+        );
+        assert_eq!(find_caught_up_server(&metrics([None, Some(9), Some(9), None])), Some(2));
     }
 }

@@ -61,7 +61,7 @@ pub(crate) trait Endpoint: Clone + Send + Sync + 'static {
 pub(crate) struct Client {
     recorder: Arc<Recorder>,
     random: Random,
-    marker: Bytes,
+    marker_key: Bytes,
     /// Number of transactions so far.
     txn_count: usize,
     /// The last known revision of each key.
@@ -71,37 +71,37 @@ pub(crate) struct Client {
     /// The member that responded to the last request.
     member: Option<MemberId>,
     /// Longest pause between two requests.
-    pause: Duration,
+    max_pause: Duration,
 }
 
 impl Client {
-    pub(crate) fn new(recorder: Arc<Recorder>, number: usize, seed: u64, pause: Duration) -> Self {
-        let marker = format!("{MARKERS}{number}").into();
+    pub(crate) fn new(recorder: Arc<Recorder>, number: usize, seed: u64, max_pause: Duration) -> Self {
+        let marker_key = format!("{MARKERS}{number}").into();
         let random = Random::new(seed ^ ((number as u64 + 1) << 32));
         Self {
             recorder,
             random,
-            marker,
+            marker_key,
             txn_count: 0,
             key_revisions: BTreeMap::new(),
             newest_revision: 1,
             member: None,
-            pause,
+            max_pause,
         }
     }
 
     /// Sends random requests until it is stopped. `members` returns the running members.
     pub(crate) async fn run<E: Endpoint>(mut self, members: impl Fn() -> Vec<E> + Send, stop: CancellationToken) {
         while !stop.is_cancelled() {
-            let pause = self.random.below(self.pause.as_micros() as usize) as u64;
-            tokio::time::sleep(Duration::from_micros(pause)).await;
+            let pause_micros = self.random.below(self.max_pause.as_micros() as usize) as u64;
+            tokio::time::sleep(Duration::from_micros(pause_micros)).await;
             let members = members();
             if members.is_empty() {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             let member = self.choose(&members).clone();
-            let request = self.request();
+            let request = self.random_request();
             let response = self.send(&member, request).await;
             self.member = response.is_some().then(|| member.member());
             if matches!(response, Some(Response::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE_ONE_IN) {
@@ -156,8 +156,8 @@ impl Client {
         }
     }
 
-    fn request(&mut self) -> Request {
-        let key = self.key();
+    fn random_request(&mut self) -> Request {
+        let key = self.random_key();
         let known_revision = self.key_revisions.get(&key).copied().unwrap_or(1);
         let prefix = if self.random.one_in(2) { key.clone() } else { Bytes::from_static(KEYS.as_bytes()) };
         match self.random.below(20) {
@@ -180,11 +180,11 @@ impl Client {
         }
     }
 
-    fn key(&mut self) -> Bytes {
+    fn random_key(&mut self) -> Bytes {
         format!("{KEYS}{}", self.random.below(SHARED_KEYS)).into()
     }
 
-    fn value(&mut self) -> String {
+    fn random_value(&mut self) -> String {
         let length = self.random.below(MAX_VALUE_BYTES);
         format!("{}-{}", self.txn_count, "v".repeat(length))
     }
@@ -200,20 +200,20 @@ impl Client {
             lease: 0,
             ttl: None,
         };
-        let ops = keys.iter().map(|key| put(key, self.value())).collect();
+        let ops = keys.iter().map(|key| put(key, self.random_value())).collect();
         self.transaction(guards, ops)
     }
 
     /// Returns a transaction that writes a new key with a TTL of one second.
     fn put_expiring_key(&mut self) -> Request {
-        let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker), self.txn_count);
-        let (key, value) = (key.into(), self.value().into());
+        let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker_key), self.txn_count);
+        let (key, value) = (key.into(), self.random_value().into());
         self.transaction(Vec::new(), vec![Op::Put { key, value, revision_offset: None, lease: 0, ttl: Some(1) }])
     }
 
     fn transaction(&mut self, guards: Vec<Guard>, mut ops: Vec<Op>) -> Request {
         self.txn_count += 1;
-        let (key, value) = (self.marker.clone(), self.txn_count.to_string().into());
+        let (key, value) = (self.marker_key.clone(), self.txn_count.to_string().into());
         ops.push(Op::Put { key, value, revision_offset: None, lease: 0, ttl: None });
         Request::Write(Txn { guards, ops, term: 0 })
     }
@@ -229,19 +229,19 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
     until: watch::Receiver<Revision>,
 ) {
     let mut watcher = Watcher { find_member, prefix, pause_random, recorder, until };
-    let mut next = 2;
-    while next <= *watcher.until.borrow() {
-        match watcher.watch(next, usize::MAX).await {
+    let mut next_revision = 2;
+    while next_revision <= *watcher.until.borrow() {
+        match watcher.watch(next_revision, usize::MAX).await {
             // Resume immediately, before the oldest revision is compacted too.
-            (None, Some(Error::Compacted(oldest))) if oldest > next => {
-                next = oldest;
+            (None, Some(Error::Compacted(oldest))) if oldest > next_revision => {
+                next_revision = oldest;
                 continue;
             }
-            (Some(last), _) => next = last + 1,
+            (Some(last), _) => next_revision = last + 1,
             (None, _) => {}
         }
         // Try a watch from a revision that may not exist yet.
-        watcher.watch(next + 2, 1).await;
+        watcher.watch(next_revision + 2, 1).await;
         // Revision 1 is always compacted. The member must have every event from the oldest revision that its error
         // reports.
         if let (None, Some(Error::Compacted(oldest))) = watcher.watch(1, 1).await {
@@ -274,7 +274,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
             Ok(watch) => self.read(watch, max_items, &mut record).await,
             Err(error) => record.error = Some(error),
         }
-        let (last, error) = (record.items.last().map(|(_, item)| revision(item)), record.error.clone());
+        let (last, error) = (record.items.last().map(|(_, item)| item_revision(item)), record.error.clone());
         self.recorder.watch(record);
         (last, error)
     }
@@ -296,7 +296,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
             };
             match item {
                 Ok(item) => {
-                    last_revision = revision(&item);
+                    last_revision = item_revision(&item);
                     record.items.push((self.recorder.now(), item));
                 }
                 Err(error) => {
@@ -305,8 +305,8 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
                 }
             }
             // Slow watchers stop pausing once the history's last revision is known.
-            let is_slow = *self.until.borrow() == Revision::MAX;
-            if let Some(random) = self.pause_random.as_mut().filter(|_| is_slow)
+            let may_pause = *self.until.borrow() == Revision::MAX;
+            if let Some(random) = self.pause_random.as_mut().filter(|_| may_pause)
                 && random.one_in(20)
             {
                 tokio::time::sleep(Duration::from_millis(random.below(MAX_WATCHER_PAUSE_MILLIS) as u64)).await;
@@ -316,7 +316,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
 }
 
 /// Returns the revision up to which a watch has delivered all events.
-fn revision(item: &WatchItem) -> Revision {
+fn item_revision(item: &WatchItem) -> Revision {
     match item {
         WatchItem::Events(revision, _) | WatchItem::Progress(revision) => *revision,
     }

@@ -10,10 +10,10 @@ use crate::store::Error;
 
 /// Returns true if some order of the operations explains all responses.
 pub(super) fn is_linearizable(operations: &[&Operation]) -> bool {
-    has_order(operations, &Keys::new(), FIRST_REVISION)
+    has_valid_order(operations, &Keys::new(), FIRST_REVISION)
 }
 
-fn has_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool {
+fn has_valid_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool {
     // An operation that ended before another one began must come first.
     let first_end =
         remaining.iter().filter(|operation| has_ended(operation)).map(|operation| operation.returned_at).min();
@@ -22,7 +22,8 @@ fn has_order(remaining: &[&Operation], keys: &Keys, revision: Revision) -> bool 
     remaining.iter().all(|operation| !has_ended(operation))
         || (0..remaining.len()).filter(|index| may_be_next(remaining[*index])).any(|index| {
             let others = [&remaining[..index], &remaining[index + 1..]].concat();
-            step(remaining[index], keys, revision).is_some_and(|(keys, revision)| has_order(&others, &keys, revision))
+            step(remaining[index], keys, revision)
+                .is_some_and(|(keys, revision)| has_valid_order(&others, &keys, revision))
         })
 }
 

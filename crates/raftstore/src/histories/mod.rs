@@ -156,7 +156,7 @@ impl Recorder {
         self.history.lock().operations.push(operation);
     }
 
-    pub(crate) fn watch(&self, watch: WatchRecord) {
+    pub(crate) fn record_watch(&self, watch: WatchRecord) {
         self.history.lock().watches.push(watch);
     }
 

@@ -130,10 +130,10 @@ fn check_write(
             if applied != Some(*revision) {
                 return Err(format!("durability: an acknowledged write is lost; the log has it at {applied:?}"));
             }
-            let states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
-                txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(key(op))).cloned()).collect()
+            let key_states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
+                txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(op_key(op))).cloned()).collect()
             };
-            if *changed != states(log.keys_at(*revision)) || *previous != states(log.keys_at(revision - 1)) {
+            if *changed != key_states(log.keys_at(*revision)) || *previous != key_states(log.keys_at(revision - 1)) {
                 return Err("linearizability: the response differs from the effect".to_owned());
             }
             Ok(Some(Position::Write(*revision)))
@@ -144,7 +144,7 @@ fn check_write(
             if applied.is_some() {
                 return Err(format!("atomicity: a refused write was applied at {applied:?}"));
             }
-            if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
+            if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.op_key()) {
                 return Err("linearizability: a guard that holds was reported as failed".to_owned());
             }
             Ok(Some(Position::Read(*revision)))
@@ -157,7 +157,7 @@ fn check_write(
     }
 }
 
-fn key(op: &Op) -> &Bytes {
+fn op_key(op: &Op) -> &Bytes {
     match op {
         Op::Put { key, .. } | Op::Delete(key) | Op::Add { key, .. } => key,
     }
@@ -192,13 +192,13 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
 
 /// Checks that no operation is ordered before one that ended before it began.
 fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
-    let mut by_call: Vec<_> = positions.iter().collect();
-    by_call.sort_by_key(|(operation, _)| operation.called_at);
+    let mut by_call_time: Vec<_> = positions.iter().collect();
+    by_call_time.sort_by_key(|(operation, _)| operation.called_at);
     let mut ended: Vec<_> = positions.iter().filter(|(operation, _)| has_ended(operation)).collect();
     ended.sort_by_key(|(operation, _)| operation.returned_at);
     let mut ended = ended.into_iter().peekable();
     let mut latest: Option<&(&Operation, Position)> = None;
-    for (operation, position) in by_call {
+    for (operation, position) in by_call_time {
         while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned_at < operation.called_at) {
             if latest.is_none_or(|(_, latest)| latest.rank() < earlier.1.rank()) {
                 latest = Some(earlier);
@@ -220,22 +220,23 @@ pub(super) fn has_ended(operation: &Operation) -> bool {
 
 /// Checks that no member returns an older state than it did before, even after a restart.
 fn check_stale_reads(history: &History, violations: &mut Vec<String>) {
-    let mut members: BTreeMap<MemberId, Vec<(&Operation, Revision)>> = BTreeMap::new();
+    let mut operations_by_member: BTreeMap<MemberId, Vec<(&Operation, Revision)>> = BTreeMap::new();
     for operation in &history.operations {
         if let Some(member_revision) = served_revision(operation) {
-            members.entry(operation.member).or_default().push((operation, member_revision));
+            operations_by_member.entry(operation.member).or_default().push((operation, member_revision));
         }
     }
-    for mut operations in members.into_values() {
+    for mut operations in operations_by_member.into_values() {
         operations.sort_by_key(|(operation, _)| operation.returned_at);
-        let mut highest: Vec<(Moment, Revision)> = Vec::with_capacity(operations.len());
+        let mut highest_revisions: Vec<(Moment, Revision)> = Vec::with_capacity(operations.len());
         for (operation, member_revision) in &operations {
-            let highest_so_far = highest.last().map_or(0, |(_, revision)| *revision);
-            highest.push((operation.returned_at, highest_so_far.max(*member_revision)));
+            let highest_so_far = highest_revisions.last().map_or(0, |(_, revision)| *revision);
+            highest_revisions.push((operation.returned_at, highest_so_far.max(*member_revision)));
         }
         for (operation, member_revision) in operations {
-            let earlier = highest.partition_point(|(returned_at, _)| *returned_at < operation.called_at);
-            let highest_so_far = earlier.checked_sub(1).map_or(0, |last| highest[last].1);
+            let earlier_count =
+                highest_revisions.partition_point(|(returned_at, _)| *returned_at < operation.called_at);
+            let highest_so_far = earlier_count.checked_sub(1).map_or(0, |last| highest_revisions[last].1);
             if member_revision < highest_so_far {
                 violations.push(format!(
                     "monotonic reads: the member had already returned revision {highest_so_far}: {operation:?}"

@@ -23,8 +23,8 @@ pub(crate) struct Session<F> {
     clients: JoinSet<()>,
     watches: JoinSet<()>,
     /// Number of clients so far.
-    count: usize,
-    pause: Duration,
+    client_count: usize,
+    max_pause: Duration,
     stop: CancellationToken,
     until: watch::Sender<Revision>,
 }
@@ -35,14 +35,14 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
     pub(crate) fn start(
         find_members: F,
         members: &[MemberId],
-        (count, pause): (usize, Duration),
+        (client_count, max_pause): (usize, Duration),
         random: &mut Random,
     ) -> Self {
         let recorder = Arc::new(Recorder::new());
         let (stop, until) = (CancellationToken::new(), watch::Sender::new(Revision::MAX));
         let (mut clients, mut watches) = (JoinSet::new(), JoinSet::new());
-        for number in 0..count {
-            let client = Client::new(recorder.clone(), number, random.number(), pause);
+        for number in 0..client_count {
+            let client = Client::new(recorder.clone(), number, random.number(), max_pause);
             clients.spawn(client.run(find_members.clone(), stop.clone()));
         }
         for id in members.iter().copied() {
@@ -59,7 +59,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
                 watches.spawn(watch_continuously(find, prefix, pause_random, recorder.clone(), until.subscribe()));
             }
         }
-        Self { recorder, find_members, clients, watches, count, pause, stop, until }
+        Self { recorder, find_members, clients, watches, client_count, max_pause, stop, until }
     }
 
     /// Stops the clients, makes a final write, and waits until every watch has reached that write's revision. Returns
@@ -68,14 +68,14 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         self.stop.cancel();
         self.clients.join_all().await;
         tokio::time::sleep(EXPIRY_WAIT).await;
-        let client = Client::new(self.recorder.clone(), self.count, 0, self.pause);
+        let client = Client::new(self.recorder.clone(), self.client_count, 0, self.max_pause);
         let write_result =
             tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
-        let last = write_result.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
-        self.until.send_replace(last);
+        let last_revision = write_result.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
+        self.until.send_replace(last_revision);
         let watch_result = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
-        watch_result.map_err(|_| format!("watch progress: a watch does not reach revision {last}"))?;
-        Ok((self.recorder.history(), last))
+        watch_result.map_err(|_| format!("watch progress: a watch does not reach revision {last_revision}"))?;
+        Ok((self.recorder.history(), last_revision))
     }
 }
 

@@ -17,14 +17,14 @@ struct HistoryBuilder {
     state: State,
     history: History,
     events: Vec<(Moment, WatchItem)>,
-    moments: u64,
+    clock_seconds: u64,
 }
 
 impl HistoryBuilder {
     /// Returns the next moment. Moments are ten seconds apart.
     fn next_moment(&mut self) -> Moment {
-        self.moments += 10;
-        Moment { order: self.moments, at: Duration::from_secs(self.moments) }
+        self.clock_seconds += 10;
+        Moment { order: self.clock_seconds, at: Duration::from_secs(self.clock_seconds) }
     }
 
     fn run(&mut self, request: Request) {
@@ -53,7 +53,7 @@ impl HistoryBuilder {
     }
 
     fn write(&mut self, guards: Vec<Guard>, mut ops: Vec<Op>) {
-        ops.push(put("marker/1", &self.moments.to_string(), None));
+        ops.push(put("marker/1", &self.clock_seconds.to_string(), None));
         self.run(Request::Write(Txn { guards, ops, term: 0 }));
     }
 
@@ -68,8 +68,8 @@ impl HistoryBuilder {
             let events: Arc<[Event]> = events.iter().filter(|event| event.key.starts_with(b"k/")).cloned().collect();
             (!events.is_empty()).then_some((*moment, WatchItem::Events(*revision, events)))
         };
-        let keys = self.events.iter().filter_map(client_key_events).collect();
-        for (prefix, items) in [("", self.events), ("k/", keys)] {
+        let client_key_items = self.events.iter().filter_map(client_key_events).collect();
+        for (prefix, items) in [("", self.events), ("k/", client_key_items)] {
             self.history.watches.push(WatchRecord { member: 1, prefix: prefix.into(), from: 2, items, error: None });
         }
         self.history
@@ -114,8 +114,8 @@ fn edit_events(history: &mut History, watch: usize, item: usize, edit: impl Fn(&
 
 #[test]
 fn every_kind_of_violation_is_found() {
-    type Change = fn(&mut History);
-    let changes: &[(&str, &str, Change)] = &[
+    type Corruption = fn(&mut History);
+    let cases: &[(&str, &str, Corruption)] = &[
         ("durability", "an acknowledged write is lost", |h| drop(h.watches[0].items.pop())),
         ("linearizability", "a read returns an old state", |h| {
             h.operations[5].response = h.operations[2].response.clone()
@@ -163,7 +163,7 @@ fn every_kind_of_violation_is_found() {
         }),
         ("watch order", "a watch begins too early", |h| h.watches[1].from = 4),
     ];
-    for (guarantee, description, change) in changes {
+    for (guarantee, description, add_violation) in cases {
         let mut history = correct_history();
         change(&mut history);
         match check(&history) {

@@ -36,9 +36,10 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
                 if *revision <= last_revision {
                     return Err(format!("watch order: events of revision {revision} follow revision {last_revision}"));
                 }
-                check_gap(watch, log, (last_revision, revision - 1))?;
+                check_nothing_skipped(watch, log, (last_revision, revision - 1))?;
                 let expected = log.after(revision - 1).next().filter(|(found, _)| found == revision);
-                let expected = expected.map(|(_, commit)| matching(commit, &watch.prefix)).unwrap_or_default();
+                let expected =
+                    expected.map(|(_, commit)| events_under_prefix(commit, &watch.prefix)).unwrap_or_default();
                 if !events.iter().eq(expected) {
                     return Err(format!("watch contents: these are not the events of revision {revision}: {events:?}"));
                 }
@@ -48,7 +49,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
                 if *revision < last_revision {
                     return Err(format!("watch progress: progress {revision} follows revision {last_revision}"));
                 }
-                check_gap(watch, log, (last_revision, *revision))?;
+                check_nothing_skipped(watch, log, (last_revision, *revision))?;
                 *revision
             }
         };
@@ -57,15 +58,15 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
 }
 
 /// Checks that the prefix has no events in the revisions `(after, upto]`.
-fn check_gap(watch: &WatchRecord, log: &Log, (after, upto): (Revision, Revision)) -> Result<(), String> {
+fn check_nothing_skipped(watch: &WatchRecord, log: &Log, (after, upto): (Revision, Revision)) -> Result<(), String> {
     let mut skipped = log.after(after).take_while(|(revision, _)| *revision <= upto);
-    match skipped.find(|(_, commit)| !matching(commit, &watch.prefix).is_empty()) {
+    match skipped.find(|(_, commit)| !events_under_prefix(commit, &watch.prefix).is_empty()) {
         Some((missing, _)) => Err(format!("watch completeness: the events of revision {missing} are missing")),
         None => Ok(()),
     }
 }
 
 /// Returns the events of a commit under a prefix.
-fn matching<'a>(commit: &'a Commit, prefix: &[u8]) -> Vec<&'a Event> {
+fn events_under_prefix<'a>(commit: &'a Commit, prefix: &[u8]) -> Vec<&'a Event> {
     commit.events.iter().filter(|event| event.key.starts_with(prefix)).collect()
 }

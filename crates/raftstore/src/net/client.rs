@@ -60,7 +60,7 @@ impl RaftNetworkFactory<Types> for Network {
 
 impl Network {
     fn link(&self, target: MemberId, node: &Member, channel_kind: ChannelKind) -> PeerLink {
-        let content = match (self.is_witness, node.is_witness()) {
+        let snapshot_content = match (self.is_witness, node.is_witness()) {
             (true, _) => SnapshotContent::Nothing,
             (false, true) => SnapshotContent::Position,
             (false, false) => SnapshotContent::State,
@@ -73,7 +73,7 @@ impl Network {
             target,
             address: node.peer.clone(),
             channel_kind,
-            content,
+            snapshot_content,
             single_requests: RequestStream::default(),
         }
     }
@@ -98,12 +98,12 @@ pub(crate) struct PeerLink {
     target: MemberId,
     address: String,
     channel_kind: ChannelKind,
-    content: SnapshotContent,
+    snapshot_content: SnapshotContent,
     /// The stream for requests that are sent one at a time, such as heartbeats.
     single_requests: RequestStream<wire::AppendRequest, wire::AppendResponse>,
 }
 
-fn unreachable(error: &NotConnected) -> RpcError {
+fn unreachable_error(error: &NotConnected) -> RpcError {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
@@ -122,7 +122,7 @@ impl PeerLink {
     }
 
     async fn client(&self, channel_kind: ChannelKind) -> Result<Client, RpcError> {
-        self.connect(channel_kind).await.map_err(|e| unreachable(&e))
+        self.connect(channel_kind).await.map_err(|e| unreachable_error(&e))
     }
 
     /// Drops the failed connection, so that the next request opens a new one. openraft only pauses before
@@ -191,12 +191,14 @@ impl PeerLink {
             membership: encode(&snapshot.meta.last_membership).into(),
             revision: snapshot.snapshot.revision,
         };
-        let first = wire::SnapshotChunk { header: Some(header), ..Default::default() };
-        let state = (self.content == SnapshotContent::State).then_some(snapshot.snapshot);
+        let first_chunk = wire::SnapshotChunk { header: Some(header), ..Default::default() };
+        let state = (self.snapshot_content == SnapshotContent::State).then_some(snapshot.snapshot);
         let rows = state.clone().into_iter().flat_map(snapshot_chunks);
         let rows = rows.map(|rows| wire::SnapshotChunk { rows, ..Default::default() });
-        let last = async { wire::SnapshotChunk { last: true, checksum: checksum(state).await, ..Default::default() } };
-        let chunks = futures::stream::iter(std::iter::once(first).chain(rows)).chain(futures::stream::once(last));
+        let last_chunk =
+            async { wire::SnapshotChunk { last: true, checksum: checksum(state).await, ..Default::default() } };
+        let chunks =
+            futures::stream::iter(std::iter::once(first_chunk).chain(rows)).chain(futures::stream::once(last_chunk));
         let response = client.snapshot(chunks).await.map_err(|s| self.handle_failure(ChannelKind::Bulk, &s))?;
         let vote = vote_from_wire(response.into_inner().vote).map_err(|e| network_error(&e))?;
         Ok(SnapshotResponse::new(vote))
@@ -260,7 +262,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         // A copy of damaged data would count towards the majority when the servers' data is compared.
         let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
-        let has_valid_state = match self.content {
+        let has_valid_state = match self.snapshot_content {
             SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),
             SnapshotContent::Position => !self.data.is_damaged(),
             SnapshotContent::Nothing => false,

@@ -77,13 +77,13 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
 
 /// Rejects requests from another cluster, and requests for the former owner of this address.
 fn check_target(metadata: &MetadataMap, cluster: &str, id: u64) -> Result<(), Status> {
-    let is_absent_or =
+    let is_absent_or_equals =
         |name, expected: &str| metadata.get(name).is_none_or(|value| value.as_bytes() == expected.as_bytes());
-    if metadata.get(CLUSTER).is_none() || !is_absent_or(CLUSTER, cluster) {
+    if metadata.get(CLUSTER).is_none() || !is_absent_or_equals(CLUSTER, cluster) {
         let reason = "this member belongs to another cluster, as after a recovery or a restore";
         return Err(Status::failed_precondition(reason));
     }
-    if !is_absent_or(TARGET, &id.to_string()) {
+    if !is_absent_or_equals(TARGET, &id.to_string()) {
         return Err(Status::failed_precondition("another member is at this address"));
     }
     Ok(())
@@ -162,7 +162,7 @@ impl Service {
                 break chunk.checksum.filter(|_| !self.context.is_witness);
             }
         };
-        let state = verify(assembler.finish(), checksum).await?;
+        let state = verify_checksum(assembler.finish(), checksum).await?;
         let meta = SnapshotMeta {
             last_log_id: header.applied.as_ref().map(log_id_from_wire),
             last_membership: decode(&header.membership, "membership").map_err(|_| malformed())?,
@@ -172,12 +172,12 @@ impl Service {
 }
 
 /// Returns the ID of the member that sent a request. Old versions do not send it.
-fn caller(metadata: &MetadataMap) -> Option<u64> {
+fn caller_id(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(CALLER)?.to_str().ok()?.parse().ok()
 }
 
 /// Returns the state if it matches the checksum. Old versions send no checksum.
-async fn verify(state: State, checksum: Option<u32>) -> Result<State, Status> {
+async fn verify_checksum(state: State, checksum: Option<u32>) -> Result<State, Status> {
     let Some(expected) = checksum else { return Ok(state) };
     let verification = run_blocking(move || (state.checksum() == expected).then_some(state));
     let verified_state = verification.await.map_err(unavailable_status)?;
@@ -251,7 +251,7 @@ impl Peer for Service {
     }
 
     async fn read_index(&self, request: Request<Streaming<wire::ReadIndexRequest>>) -> Reply<Self::ReadIndexStream> {
-        let (service, caller) = (self.clone(), caller(request.metadata()));
+        let (service, caller) = (self.clone(), caller_id(request.metadata()));
         let responses = request.into_inner().then(move |message| {
             let service = service.clone();
             async move {
@@ -263,7 +263,7 @@ impl Peer for Service {
     }
 
     async fn propose(&self, request: Request<wire::ProposeRequest>) -> Reply<wire::ProposeResponse> {
-        let is_callers_leader = self.is_leader_for(caller(request.metadata()));
+        let is_callers_leader = self.is_leader_for(caller_id(request.metadata()));
         let request = request.into_inner();
         if !is_callers_leader {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: false }));

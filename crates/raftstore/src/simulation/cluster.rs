@@ -129,7 +129,7 @@ impl Cluster {
             address: ([127, 0, 0, 1], 2380).into(),
             accept: move || UnboundedReceiverStream::new(incoming),
         };
-        let probe = disk.clone();
+        let probed_disk = disk.clone();
         let usage = |is_full| DiskUsage { total: DISK_SIZE, available: if is_full { 0 } else { DISK_SIZE / 2 } };
         let is_witness = self.witnesses.contains(&id);
         let advertise = Member { peer: address(id), ..Member::default() };
@@ -146,7 +146,7 @@ impl Cluster {
             retention: self.retention,
             log: if is_witness { LogLimits::for_witness(usage(false)) } else { SHORT_LOG },
             reserve: DiskReserve::default(),
-            disk_probe: Arc::new(move |_| Ok(usage(probe.is_full()))),
+            disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
         };
         let store = RaftStore::start_on(platform, config).await.expect("the member starts");
         let run = Run { id, is_witness, store, disk: disk.clone(), crash_token, is_ready: Arc::default() };
@@ -213,7 +213,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 output = &mut future => return output,
-                () = tokio::time::sleep(CHECK_INTERVAL) => self.check(),
+                () = tokio::time::sleep(CHECK_INTERVAL) => self.check_invariants(),
             }
         }
     }
@@ -235,7 +235,7 @@ impl Cluster {
         true
     }
 
-    fn check(&mut self) {
+    fn check_invariants(&mut self) {
         for run in self.running() {
             let metrics = run.store.context.raft.metrics().borrow_watched().clone();
             self.invariants.lock().check_metrics(&metrics, &self.disks);

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 thread_local! {
     /// The state of this thread's generator. Threads do not share it, because their scheduling is not deterministic.
-    static STATE: Cell<u64> = const { Cell::new(0) };
+    static BYTE_COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
 #[expect(unsafe_code, reason = "there is no other way to make hash maps and election timeouts repeatable")]
@@ -17,15 +17,15 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
         return unsafe { syscall(SYS_getrandom, buffer, length, flags) } as ssize_t;
     };
     for offset in 0..length {
-        let state = STATE.get().wrapping_add(1);
-        STATE.set(state);
+        let byte_count = BYTE_COUNT.get().wrapping_add(1);
+        BYTE_COUNT.set(byte_count);
         // SAFETY: the caller passes a buffer of this length.
-        unsafe { buffer.cast::<u8>().add(offset).write(mix(seed, state)) };
+        unsafe { buffer.cast::<u8>().add(offset).write(pseudorandom_byte(seed, byte_count)) };
     }
     length as ssize_t
 }
 
-/// Returns byte `number` of the pseudorandom sequence for a seed.
-fn mix(seed: u64, number: u64) -> u8 {
-    (kybern_fuzz::Random::new(seed.wrapping_mul(0x9e37_79b9) ^ (number << 20)).number() >> 32) as u8
+/// Returns byte `index` of the pseudorandom sequence for a seed.
+fn pseudorandom_byte(seed: u64, index: u64) -> u8 {
+    (kybern_fuzz::Random::new(seed.wrapping_mul(0x9e37_79b9) ^ (index << 20)).number() >> 32) as u8
 }

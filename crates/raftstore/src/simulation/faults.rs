@@ -11,20 +11,20 @@ use crate::types::MemberId;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::Duration;
 
-const MEMBERS: MemberId = 3;
-const CLIENTS: usize = 4;
+const MEMBER_COUNT: MemberId = 3;
+const CLIENT_COUNT: usize = 4;
 
 /// For one seed in this many, the last member is a witness.
 const WITNESS_ONE_IN: u64 = 4;
 
 /// Number of faults in a run. No kind is injected twice, so a run covers most kinds.
-const FAULTS: usize = 9;
+const FAULTS_PER_RUN: usize = 9;
 
 /// One fault in this many is not healed before the next fault is injected.
 const OVERLAP_ONE_IN: usize = 4;
 
 /// Longest pause between two requests of a client.
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Time within which a cluster without faults must recover.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,9 +43,9 @@ enum Fault {
     /// One member is cut off from another one, or from all.
     Partition,
     /// One member receives nothing, or the others receive nothing from it.
-    OneWay,
+    OneWayPartition,
     /// Connections break.
-    Loss,
+    ConnectionLoss,
     /// All messages are slow.
     Latency,
     /// One server is cut off until the others have purged the log entries that it lacks.
@@ -65,8 +65,8 @@ const ALL_FAULTS: [Fault; 12] = [
     Fault::CrashAll,
     Fault::Stop,
     Fault::Partition,
-    Fault::OneWay,
-    Fault::Loss,
+    Fault::OneWayPartition,
+    Fault::ConnectionLoss,
     Fault::Latency,
     Fault::Snapshot,
     Fault::OldMessages,
@@ -85,25 +85,25 @@ pub(super) struct Report {
 /// Runs a simulation.
 pub(super) async fn run(seed: u64) -> Result<Report, String> {
     let mut cluster = Cluster::new(seed);
-    for id in 1..=MEMBERS {
+    for id in 1..=MEMBER_COUNT {
         if let Some(first) = cluster.running().first() {
             let allocated_id = first.store.allocate_id().await.map_err(|error| error.to_string())?;
             assert_eq!(allocated_id, id);
         }
-        if id == MEMBERS && seed.is_multiple_of(WITNESS_ONE_IN) {
+        if id == MEMBER_COUNT && seed.is_multiple_of(WITNESS_ONE_IN) {
             cluster.witnesses.insert(id);
         }
         cluster.start(id, Rows::default()).await;
-        recover(&mut cluster).await?;
+        wait_for_recovery(&mut cluster).await?;
     }
     let runs = cluster.runs.clone();
     let serves_clients = |run: &&Run| run.is_ready() && !run.is_witness;
     let ready_members = move || runs.lock().values().filter(serves_clients).cloned().collect::<Vec<Run>>();
-    let members: Vec<MemberId> = (1..=MEMBERS).collect();
-    let session = Session::start(ready_members, &members, (CLIENTS, PAUSE), &mut cluster.random);
+    let members: Vec<MemberId> = (1..=MEMBER_COUNT).collect();
+    let session = Session::start(ready_members, &members, (CLIENT_COUNT, MAX_CLIENT_PAUSE), &mut cluster.random);
 
     let mut faults = ALL_FAULTS.to_vec();
-    for _ in 0..FAULTS {
+    for _ in 0..FAULTS_PER_RUN {
         let fault = faults.swap_remove(cluster.random.below(faults.len()));
         inject(&mut cluster, fault).await?;
         // Always heal if no member is running, because the next fault would have no effect.
@@ -115,9 +115,9 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
         cluster.wait(Duration::from_millis(pause)).await;
     }
     heal(&mut cluster).await;
-    recover(&mut cluster).await?;
-    let (history, last) = cluster.with_checks(session.finish()).await?;
-    compare(&mut cluster, last).await?;
+    wait_for_recovery(&mut cluster).await?;
+    let (history, last_revision) = cluster.with_checks(session.finish()).await?;
+    compare_servers(&mut cluster, last_revision).await?;
     let violations = std::mem::take(&mut cluster.invariants.lock().violations);
     if !violations.is_empty() {
         return Err(violations.join("\n"));
@@ -144,11 +144,11 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
             let cut_count = if cluster.random.one_in(3) { 1 } else { ids.len() };
             cluster.network.cut(others.take(cut_count).flat_map(|id| [(id, victim.id), (victim.id, id)]));
         }
-        Fault::OneWay => {
+        Fault::OneWayPartition => {
             let blocks_outgoing = cluster.random.one_in(2);
             cluster.network.cut(others.map(|id| if blocks_outgoing { (victim.id, id) } else { (id, victim.id) }));
         }
-        Fault::Loss => cluster.network.set_loss_rate(5 + cluster.random.below(15)),
+        Fault::ConnectionLoss => cluster.network.set_loss_rate(5 + cluster.random.below(15)),
         Fault::Latency => cluster.network.slow_down(10 + cluster.random.below(40)),
         Fault::Snapshot => {
             force_snapshots(cluster).await;
@@ -160,7 +160,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
             running.iter().filter(|run| affects_all || run.id == victim.id).for_each(|run| run.disk.slow_down(delay));
         }
         Fault::FullDisks => running.iter().take(2).for_each(|run| run.disk.set_full(true)),
-        Fault::Replacement => return replace(cluster, victim.id).await,
+        Fault::Replacement => return replace_member(cluster, victim.id).await,
     }
     cluster.wait(duration).await;
     if cluster.random.one_in(2) {
@@ -182,12 +182,12 @@ async fn force_snapshots(cluster: &mut Cluster) {
     let Some(victim) = servers.get(cluster.random.below(servers.len())) else { return };
     let purged = |run: &Run| run.store.context.raft.metrics().borrow_watched().purged.map(|id| id.index);
     for _ in 0..=cluster.random.below(2) {
-        let last = victim.store.context.raft.metrics().borrow_watched().last_log_index;
-        let is_ahead = |run: &Run| run.id == victim.id || purged(run) > last;
+        let victim_last_index = victim.store.context.raft.metrics().borrow_watched().last_log_index;
+        let has_purged_past_victim = |run: &Run| run.id == victim.id || purged(run) > victim_last_index;
         cluster.network.cut(cluster.running().iter().flat_map(|run| [(run.id, victim.id), (victim.id, run.id)]));
         // Without this, entries that are in flight would still arrive when the partition heals.
         disconnect(cluster, victim.id);
-        cluster.wait_for(PURGE_TIMEOUT, |cluster| cluster.servers().iter().all(is_ahead)).await;
+        cluster.wait_for(PURGE_TIMEOUT, |cluster| cluster.servers().iter().all(has_purged_past_victim)).await;
         cluster.network.heal();
         if cluster.random.one_in(4) {
             // With a slow disk, the crash often happens while the snapshot is being installed.
@@ -211,7 +211,7 @@ async fn heal(cluster: &mut Cluster) {
 }
 
 /// Waits until all running members are ready to serve clients.
-async fn recover(cluster: &mut Cluster) -> Result<(), String> {
+async fn wait_for_recovery(cluster: &mut Cluster) -> Result<(), String> {
     let is_ready = |cluster: &Cluster| cluster.running().iter().all(Run::is_ready);
     if cluster.wait_for(RECOVERY_TIMEOUT, is_ready).await {
         Ok(())
@@ -248,9 +248,9 @@ async fn send_old_messages(cluster: &mut Cluster) {
 }
 
 /// Replaces a member, and checks that the old member cannot rejoin.
-async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> {
+async fn replace_member(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> {
     heal(cluster).await;
-    recover(cluster).await?;
+    wait_for_recovery(cluster).await?;
     let Some(other) = cluster.servers().into_iter().find(|run| run.id != old_id) else { return Ok(()) };
     let Ok(id) = cluster.with_checks(other.store.allocate_id()).await else { return Ok(()) };
     if cluster.witnesses.contains(&old_id) {
@@ -261,7 +261,7 @@ async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> 
         cluster.witnesses.insert(id);
     }
     cluster.start(id, Rows::default()).await;
-    recover(cluster).await?;
+    wait_for_recovery(cluster).await?;
     if cluster.with_checks(other.store.remove_member(old_id)).await.is_err() {
         return Ok(());
     }
@@ -280,10 +280,10 @@ async fn replace(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> 
 }
 
 /// Compares the data of all members at the last revision.
-async fn compare(cluster: &mut Cluster, last: Revision) -> Result<(), String> {
+async fn compare_servers(cluster: &mut Cluster, last_revision: Revision) -> Result<(), String> {
     let servers = cluster.servers();
     for run in &servers {
-        let wait_result = cluster.with_checks(run.store.wait_for(last, RECOVERY_TIMEOUT)).await;
+        let wait_result = cluster.with_checks(run.store.wait_for(last_revision, RECOVERY_TIMEOUT)).await;
         wait_result.map_err(|error| format!("member {} did not catch up: {error}", run.id))?;
         cluster.invariants.lock().check_state(run.id, run.store.checksum());
     }

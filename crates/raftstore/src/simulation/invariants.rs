@@ -47,9 +47,11 @@ impl Invariants {
                 // A committed vote only identifies the leader: the member may have voted for another candidate.
                 let Some(vote) = decode::<Vote>(row, "meta").ok().filter(|vote| !vote.committed) else { return };
                 let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
-                let first = *self.votes.entry((member, term)).or_insert(candidate);
-                if first != candidate {
-                    self.add_violation(format!("member {member} votes for {first} and {candidate} in term {term}"));
+                let first_candidate = *self.votes.entry((member, term)).or_insert(candidate);
+                if first_candidate != candidate {
+                    self.add_violation(format!(
+                        "member {member} votes for {first_candidate} and {candidate} in term {term}"
+                    ));
                 }
             }
             _ => {}

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Uri;
 
 /// Maximum number of bytes in flight.
-const BUFFER: usize = 1 << 20;
+const BUFFER_BYTES: usize = 1 << 20;
 
 /// The connections that a member accepts.
 pub(super) type Incoming = mpsc::UnboundedReceiver<io::Result<DuplexStream>>;
@@ -79,7 +79,7 @@ impl Network {
     }
 
     /// Returns the token that ends all connections between two members.
-    fn link(&self, first: MemberId, second: MemberId) -> CancellationToken {
+    fn link_token(&self, first: MemberId, second: MemberId) -> CancellationToken {
         self.links.lock().entry((first.min(second), first.max(second))).or_default().clone()
     }
 
@@ -103,9 +103,9 @@ impl Network {
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
         let (delay, is_lost) = {
             let (mut random, loss_one_in) = (self.random.lock(), *self.loss_one_in.lock());
-            let max_delay = if random.one_in(50) { 60_000 } else { 8_000 };
+            let max_delay_micros = if random.one_in(50) { 60_000 } else { 8_000 };
             let is_lost = loss_one_in > 0 && random.one_in(loss_one_in);
-            let delay = 300 + random.below(max_delay * self.delay_factor.load(Ordering::Relaxed));
+            let delay = 300 + random.below(max_delay_micros * self.delay_factor.load(Ordering::Relaxed));
             (Duration::from_micros(delay as u64), is_lost)
         };
         tokio::time::sleep(delay).await;
@@ -128,24 +128,24 @@ impl Network {
             return Err(refused());
         }
         self.deliver(to, from).await;
-        let (near, near_end) = tokio::io::duplex(BUFFER);
-        let (far, far_end) = tokio::io::duplex(BUFFER);
-        listener.incoming.send(Ok(far)).map_err(|_| refused())?;
-        let link = self.link(from, to);
+        let (client_stream, client_relay_stream) = tokio::io::duplex(BUFFER_BYTES);
+        let (server_stream, server_relay_stream) = tokio::io::duplex(BUFFER_BYTES);
+        listener.incoming.send(Ok(server_stream)).map_err(|_| refused())?;
+        let link = self.link_token(from, to);
         tokio::spawn(async move {
-            let (near_read, near_write) = tokio::io::split(near_end);
-            let (far_read, far_write) = tokio::io::split(far_end);
+            let (from_client, to_client) = tokio::io::split(client_relay_stream);
+            let (from_server, to_server) = tokio::io::split(server_relay_stream);
             // Both directions end together, as after a reset.
             tokio::select! {
                 biased;
                 () = crash_token.cancelled() => {}
                 () = listener.crash_token.cancelled() => {}
                 () = link.cancelled() => {}
-                () = self.relay(near_read, far_write, (from, to)) => {}
-                () = self.relay(far_read, near_write, (to, from)) => {}
+                () = self.relay(from_client, to_server, (from, to)) => {}
+                () = self.relay(from_server, to_client, (to, from)) => {}
             }
         });
-        Ok(near)
+        Ok(client_stream)
     }
 
     /// Relays bytes until a message is lost or either end is closed.
@@ -155,7 +155,7 @@ impl Network {
         mut to: WriteHalf<DuplexStream>,
         (sender, receiver): (MemberId, MemberId),
     ) {
-        let mut buffer = vec![0; BUFFER];
+        let mut buffer = vec![0; BUFFER_BYTES];
         while let Ok(read @ 1..) = from.read(&mut buffer).await {
             if !self.deliver(sender, receiver).await {
                 // Half of the time, the whole link has failed, so the other connections break too.

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 /// Number of seeds that run with the regular tests.
-const SEEDS: u64 = 12;
+const SEED_COUNT: u64 = 12;
 
 /// The known bugs that the regular tests search for. One or two runs find each of them.
 const QUICK_BUGS: [KnownBug; 3] =
@@ -59,8 +59,8 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let output = String::from_utf8_lossy(&output);
     let report = output.split_once(REPORT_PREFIX).map_or(&*output, |(_, report)| report);
     // After a success, the remaining lines only contain the run's duration, which varies.
-    let lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
-    if child.status.success() { Ok(lines(1)) } else { Err(format!("{}: {}", child.status, lines(20))) }
+    let first_lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
+    if child.status.success() { Ok(first_lines(1)) } else { Err(format!("{}: {}", child.status, first_lines(20))) }
 }
 
 /// The results of many seeds.
@@ -72,11 +72,11 @@ struct Runs {
     failures: Vec<String>,
 }
 
-/// Runs seeds on all processors until `next` returns `None`.
-fn simulate_all(next: impl Fn() -> Option<u64> + Sync) -> Runs {
+/// Runs seeds on all processors until `next_seed` returns `None`.
+fn simulate_all(next_seed: impl Fn() -> Option<u64> + Sync) -> Runs {
     let runs = Mutex::new(Runs::default());
     let run = || {
-        while let Some(seed) = next() {
+        while let Some(seed) = next_seed() {
             let result = simulate(seed, None);
             let mut runs = runs.lock();
             runs.count += 1;
@@ -102,9 +102,9 @@ fn on_all_processors(job: impl Fn() + Copy + Send) {
 #[test]
 fn no_seed_breaks_a_guarantee() {
     let next = AtomicU64::new(1);
-    let runs = simulate_all(|| Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed <= SEEDS));
+    let runs = simulate_all(|| Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed <= SEED_COUNT));
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
-    assert!(runs.count == SEEDS as usize && runs.inconclusive <= runs.count / 4, "{runs:?}");
+    assert!(runs.count == SEED_COUNT as usize && runs.inconclusive <= runs.count / 4, "{runs:?}");
 }
 
 #[test]
@@ -116,16 +116,16 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 /// Returns the number of runs until a bug is found, and the finding.
-fn find(bug: KnownBug) -> Option<(u64, String)> {
+fn find_bug(bug: KnownBug) -> Option<(u64, String)> {
     let find_with = |seed| simulate(seed, Some(bug)).err().filter(|finding| !finding.contains(INCONCLUSIVE));
     (1..=MAX_RUNS).find_map(|seed| Some((seed, find_with(seed)?)))
 }
 
-fn find_all(bugs: &[KnownBug]) {
+fn assert_all_found(bugs: &[KnownBug]) {
     let (next, missed_bugs) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let search = || {
         while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            match find(*bug) {
+            match find_bug(*bug) {
                 Some((runs, finding)) => {
                     let (name, line) = (format!("{bug:?}"), finding.lines().next().unwrap_or_default());
                     println!("{name:<26} {runs:>4} runs   {line:.120}");
@@ -141,14 +141,14 @@ fn find_all(bugs: &[KnownBug]) {
 
 #[test]
 fn known_bugs_are_found() {
-    find_all(&QUICK_BUGS);
+    assert_all_found(&QUICK_BUGS);
 }
 
 /// For `cargo xtask soak known-bugs`.
 #[test]
 #[ignore = "takes several minutes"]
 fn every_known_bug_is_found() {
-    find_all(&KnownBug::ALL);
+    assert_all_found(&KnownBug::ALL);
 }
 
 /// For `cargo xtask soak simulation`.

@@ -32,7 +32,7 @@ use tokio::sync::watch;
 const MAX_ROUND_COMMITS: usize = 1_024;
 
 /// Rows of an installed snapshot are written in batches of about this many bytes.
-const INSTALL_BYTES: usize = 1 << 20;
+const INSTALL_BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<Types, State>;
 
@@ -127,7 +127,7 @@ impl Applier {
         if is_on(KnownBug::IndexWithoutData) {
             self.disk.write_applied(vec![self.applied_row()]);
         }
-        let rows = self.rows(&round.commits);
+        let rows = self.build_rows(&round.commits);
         self.disk.write_applied(rows);
         if !round.commits.is_empty() {
             self.replica.publish(self.state.clone(), &round.commits);
@@ -146,7 +146,7 @@ impl Applier {
         self.metrics.revision.set(self.state.revision as i64);
     }
 
-    fn rows(&mut self, commits: &[Commit]) -> Vec<RowChange> {
+    fn build_rows(&mut self, commits: &[Commit]) -> Vec<RowChange> {
         let generation = self.applied.generation;
         let mut rows = Vec::with_capacity(commits.len() * 2 + 2);
         for commit in commits {
@@ -183,7 +183,7 @@ impl Applier {
         for kv in state.map.values() {
             rows.push(RowChange::Put(Family::State, state_key(generation, &kv.key), encode_value(kv)));
             bytes += kv.value.len();
-            if bytes >= INSTALL_BYTES {
+            if bytes >= INSTALL_BATCH_BYTES {
                 bytes = 0;
                 self.disk.sync(std::mem::take(&mut rows)).await?;
             }

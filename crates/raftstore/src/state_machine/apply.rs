@@ -25,15 +25,15 @@ pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<T
         return (Err(Error::StaleTerm), None);
     }
     if let Some(index) = txn.guards.iter().position(|guard| !guard_holds(&state.map, guard)) {
-        return (Ok(guard_failed(state, index, txn.guards[index].key())), None);
+        return (Ok(guard_failed_outcome(state, index, txn.guards[index].key())), None);
     }
     let (staged, positions) = (Vec::new(), BTreeMap::new());
     let mut draft = Draft { map: &state.map, revision: state.revision + 1, modified: false, staged, positions };
     let mut changed = Vec::with_capacity(txn.ops.len());
     let mut previous = Vec::with_capacity(txn.ops.len());
     for (index, op) in txn.ops.iter().enumerate() {
-        let Ok((before, after)) = draft.run(op) else {
-            return (Ok(guard_failed(state, txn.guards.len() + index, op_key(op))), None);
+        let Ok((before, after)) = draft.stage_op(op) else {
+            return (Ok(guard_failed_outcome(state, txn.guards.len() + index, op_key(op))), None);
         };
         previous.push(before.map(|kv| KeyValue::clone(&kv)));
         changed.push(after.map(|kv| KeyValue::clone(&kv)));
@@ -60,7 +60,7 @@ fn commit(state: &mut State, staged: Vec<StagedChange>) -> Commit {
     Commit { revision: state.revision, events: events.into() }
 }
 
-fn guard_failed(state: &State, index: usize, key: &Bytes) -> TxnOutcome {
+fn guard_failed_outcome(state: &State, index: usize, key: &Bytes) -> TxnOutcome {
     let current = state.map.get(key).map(|kv| KeyValue::clone(kv));
     TxnOutcome::GuardFailed { index, current, revision: state.revision }
 }
@@ -77,14 +77,14 @@ fn guard_holds(map: &OrdMap<Bytes, Arc<KeyValue>>, guard: &Guard) -> bool {
         Guard::Present(key) => map.contains_key(key),
         Guard::Revision(key, revision) => map.get(key).is_some_and(|kv| kv.mod_revision == *revision),
         Guard::Below(key, delta, max) => {
-            counter(map.get(key)).and_then(|n| n.checked_add(*delta)).is_some_and(|sum| sum <= *max)
+            counter_value(map.get(key)).and_then(|n| n.checked_add(*delta)).is_some_and(|sum| sum <= *max)
         }
     }
 }
 
 /// Returns a counter's value, or 0 if it is absent. Returns `None` if the value is not a number; every check of its
 /// maximum then fails.
-fn counter(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
+fn counter_value(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
     kv.map_or(Some(0), |kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
 }
 
@@ -135,7 +135,7 @@ impl Draft<'_> {
     }
 
     /// Runs one operation and returns the key's state before and after it.
-    fn run(&mut self, op: &Op) -> Result<(Before, After), CounterExceeded> {
+    fn stage_op(&mut self, op: &Op) -> Result<(Before, After), CounterExceeded> {
         let before = self.current(op_key(op)).cloned();
         let after = match op {
             Op::Put { key, value, revision_offset: offset, lease, ttl } => {
@@ -151,7 +151,7 @@ impl Draft<'_> {
             Op::Delete(_) if before.is_none() => return Ok((None, None)),
             Op::Delete(_) => None,
             Op::Add { key, delta, max } => {
-                let old = counter(before.as_ref()).ok_or(CounterExceeded)?;
+                let old = counter_value(before.as_ref()).ok_or(CounterExceeded)?;
                 let new = old.checked_add(*delta).filter(|n| n <= max).ok_or(CounterExceeded)?.max(0);
                 if before.is_some() && new == old {
                     return Ok((before.clone(), before));

@@ -17,7 +17,7 @@ struct EventSegment {
     first_revision: Revision,
     bytes: usize,
     /// Time at which the newest row was written.
-    at: Instant,
+    written_at: Instant,
 }
 
 /// The event rows on disk, oldest first.
@@ -36,7 +36,7 @@ impl EventRetention {
 
     /// Counts the row of a commit.
     pub(crate) fn add(&mut self, commit: &Commit) {
-        let (at, bytes) = (Instant::now(), commit.events.iter().map(event_size).sum());
+        let (written_at, bytes) = (Instant::now(), commit.events.iter().map(event_size).sum());
         self.bytes += bytes;
         let has_room = |last: &&mut EventSegment| {
             commit.revision < last.first_revision + SEGMENT_REVISIONS
@@ -45,9 +45,9 @@ impl EventRetention {
         match self.segments.back_mut().filter(has_room) {
             Some(last) => {
                 last.bytes += bytes;
-                last.at = at;
+                last.written_at = written_at;
             }
-            None => self.segments.push_back(EventSegment { first_revision: commit.revision, bytes, at }),
+            None => self.segments.push_back(EventSegment { first_revision: commit.revision, bytes, written_at }),
         }
     }
 
@@ -57,7 +57,7 @@ impl EventRetention {
         // The newest segment stays, because rows are still added to it.
         while self.segments.len() > 1
             && let Some(oldest) = self.segments.front()
-            && (self.bytes > self.retention.bytes || now.duration_since(oldest.at) > self.retention.age)
+            && (self.bytes > self.retention.bytes || now.duration_since(oldest.written_at) > self.retention.age)
         {
             self.bytes -= oldest.bytes;
             self.segments.pop_front();

@@ -16,19 +16,19 @@ pub(crate) fn snapshot_chunks(state: State) -> impl Iterator<Item = Bytes> + Sen
     let mut last_sent_key: Option<Bytes> = None;
     std::iter::from_fn(move || {
         let mut chunk = BytesMut::new();
-        let rest = match &last_sent_key {
+        let unsent_rows = match &last_sent_key {
             Some(key) => state.map.range::<_, [u8]>((std::ops::Bound::Excluded(&key[..]), std::ops::Bound::Unbounded)),
             None => state.map.range::<_, [u8]>(..),
         };
-        let mut last = None;
-        for (key, kv) in rest {
+        let mut last_key = None;
+        for (key, kv) in unsent_rows {
             put_row(&mut chunk, kv);
-            last = Some(key.clone());
+            last_key = Some(key.clone());
             if chunk.len() >= CHUNK_BYTES {
                 break;
             }
         }
-        last_sent_key = Some(last?);
+        last_sent_key = Some(last_key?);
         Some(chunk.freeze())
     })
 }

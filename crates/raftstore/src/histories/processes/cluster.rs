@@ -28,10 +28,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Highest ID of a member.
-const MAX_MEMBERS: MemberId = 20;
+const MAX_MEMBER_ID: MemberId = 20;
 
 /// Size of a small disk in bytes.
-const SMALL_DISK: u64 = 400 << 20;
+const SMALL_DISK_BYTES: u64 = 400 << 20;
 
 /// A member that was started at least once.
 struct Member {
@@ -63,7 +63,7 @@ impl Cluster {
             random: Random::new(seed),
             hosts: Hosts::new(),
             directory: TempDir::new().expect("a directory"),
-            certificates: Certificates::new((1..=MAX_MEMBERS).map(address).collect()),
+            certificates: Certificates::new((1..=MAX_MEMBER_ID).map(address).collect()),
             members: BTreeMap::new(),
             ready: ReadyMembers::default(),
             mounted: Vec::new(),
@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     fn mount(&mut self, directory: &Path, image: &Path) {
-        File::create(image).and_then(|file| file.set_len(SMALL_DISK)).expect("an image");
+        File::create(image).and_then(|file| file.set_len(SMALL_DISK_BYTES)).expect("an image");
         let (image, directory_text) = (image.to_string_lossy(), directory.to_string_lossy());
         run("mkfs.ext4", &["-q", "-F", &image]);
         run("mount", &["-o", "loop", &image, &directory_text]);
@@ -130,14 +130,14 @@ impl Cluster {
     pub(super) fn start(&mut self, id: MemberId) {
         let peers: Vec<String> = self.members.values().map(|member| member.settings.address.clone()).collect();
         let peers = (peers.len() > 1).then_some(peers);
-        let (record, log) = (self.path(id, "syncs"), self.path(id, "log"));
+        let (sync_record, log) = (self.path(id, "syncs"), self.path(id, "log"));
         let Some(member) = self.members.get_mut(&id) else { return };
         let log = File::options().create(true).append(true).open(log).expect("a log");
         let settings = serde_json::to_string(&member.settings).expect("settings");
         let program = std::env::current_exe().expect("this program");
         let mut command = self.hosts.command(id, &program);
         command.args(["--ignored", "--exact", PROCESS_TEST_NAME, "--nocapture"]);
-        command.env(SETTINGS_ENV, settings).env(sync::RECORD_ENV, record);
+        command.env(SETTINGS_ENV, settings).env(sync::RECORD_ENV, sync_record);
         command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
         member.process = Some(command.spawn().expect("the `ip` command"));
         member.kill_token = CancellationToken::new();

@@ -11,14 +11,14 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const MEMBERS: usize = 3;
-const CLIENTS: usize = 8;
+const MEMBER_COUNT: usize = 3;
+const CLIENT_COUNT: usize = 8;
 
 /// Number of times that the fault is injected.
 const ROUNDS: usize = 3;
 
 /// Longest pause between two requests of a client.
-const PAUSE: Duration = Duration::from_millis(10);
+const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Minimum number of acknowledged writes in a conclusive history.
 const MIN_WRITES: usize = 100;
@@ -28,7 +28,7 @@ const MIN_WRITES: usize = 100;
 const MAX_PURGE_CHECKS: usize = 100;
 
 /// Free space left on a full disk, in bytes: less than the store's reserve, but enough for its log.
-const LEFT_ON_FULL_DISK: u64 = 25 << 20;
+const FULL_DISK_FREE_BYTES: u64 = 25 << 20;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,11 +98,11 @@ fn require_conclusive(summary: Summary, injected_faults: usize) -> Result<Summar
 }
 
 async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &mut usize) -> Result<History, String> {
-    for _ in 0..MEMBERS {
+    for _ in 0..MEMBER_COUNT {
         cluster.add(fault == Fault::FullDisk).await?;
     }
     let (find_members, members) = (cluster.find_members(), cluster.ids());
-    let session = Session::start(find_members, &members, (CLIENTS, PAUSE), &mut cluster.random);
+    let session = Session::start(find_members, &members, (CLIENT_COUNT, MAX_CLIENT_PAUSE), &mut cluster.random);
     for _ in 0..ROUNDS {
         pause(cluster, 500).await;
         let operations_before = session.recorder.history().operations.len();
@@ -116,8 +116,8 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
                 usize::from(operations[operations_before..].iter().any(|operation| is_refused(&operation.response)));
         }
     }
-    let (history, last) = session.finish().await?;
-    cluster.compare(last).await?;
+    let (history, last_revision) = session.finish().await?;
+    cluster.compare(last_revision).await?;
     Ok(history)
 }
 
@@ -180,7 +180,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
             cluster.add(false).await?;
             return Ok(cluster.remove(victim).await);
         }
-        Fault::SnapshotCatchUp => return catch_up(cluster, victim, &others).await,
+        Fault::SnapshotCatchUp => return force_snapshot(cluster, victim, &others).await,
     }
     Ok(true)
 }
@@ -207,8 +207,8 @@ async fn partition(
 }
 
 /// Partitions a member until the others have purged their logs. Returns true if it then received a snapshot.
-async fn catch_up(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) -> Result<bool, String> {
-    let before = oldest_revision(cluster, victim).await;
+async fn force_snapshot(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) -> Result<bool, String> {
+    let oldest_before = oldest_revision(cluster, victim).await;
     for other in others {
         cluster.hosts.cut(*other, victim);
         cluster.hosts.cut(victim, *other);
@@ -224,15 +224,15 @@ async fn catch_up(cluster: &mut Cluster, victim: MemberId, others: &[MemberId]) 
     }
     cluster.recover().await?;
     pause(cluster, 3_000).await;
-    Ok(oldest_revision(cluster, victim).await > before)
+    Ok(oldest_revision(cluster, victim).await > oldest_before)
 }
 
 /// Returns true if all other members have purged entries that the victim does not have.
 async fn needs_snapshot(cluster: &Cluster, victim: MemberId, others: &[MemberId]) -> bool {
-    let range = async |id| cluster.remote(id).send::<(Option<u64>, Option<u64>)>(&Command::LogRange).await;
-    let Some((_, last)) = range(victim).await else { return false };
+    let log_range = async |id| cluster.remote(id).send::<(Option<u64>, Option<u64>)>(&Command::LogRange).await;
+    let Some((_, last)) = log_range(victim).await else { return false };
     for other in others {
-        if range(*other).await.is_none_or(|(purged, _)| purged <= last) {
+        if log_range(*other).await.is_none_or(|(purged, _)| purged <= last) {
             return false;
         }
     }
@@ -251,7 +251,7 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
         ids.iter().map(|id| cluster.directory.path().join(format!("{id}.disk")).join("filler")).collect();
     for path in &files {
         let usage = crate::disk_space::disk_usage(path.parent().unwrap_or(path)).map_err(|error| error.to_string())?;
-        let size = usage.available.saturating_sub(LEFT_ON_FULL_DISK).to_string();
+        let size = usage.available.saturating_sub(FULL_DISK_FREE_BYTES).to_string();
         super::hosts::run("fallocate", &["--length", &size, &path.to_string_lossy()]);
     }
     pause(cluster, 5_000).await;

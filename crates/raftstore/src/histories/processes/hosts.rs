@@ -37,13 +37,13 @@ impl Hosts {
         delete_leftovers();
         let prefix = format!("{PREFIX}{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let mut hosts = Self { prefix, namespaces: Vec::new() };
-        let hub = hosts.create("hub");
+        let hub = hosts.create_namespace("hub");
         run("ip", &["-n", &hub, "link", "add", "hosts0", "type", "bridge"]);
         run("ip", &["-n", &hub, "link", "set", "hosts0", "up"]);
         hosts
     }
 
-    fn create(&mut self, name: &str) -> String {
+    fn create_namespace(&mut self, name: &str) -> String {
         let namespace = format!("{}-{name}", self.prefix);
         run("ip", &["netns", "add", &namespace]);
         self.namespaces.push(namespace.clone());
@@ -52,7 +52,7 @@ impl Hosts {
 
     /// Adds the host of a member.
     pub(super) fn add(&mut self, id: MemberId) {
-        let namespace = self.create(&id.to_string());
+        let namespace = self.create_namespace(&id.to_string());
         let (hub, port) = (self.namespaces[0].clone(), format!("port{id}"));
         let peer = ["type", "veth", "peer", "name", "eth0", "netns", &namespace];
         run("ip", &[&["-n", &hub, "link", "add", &port][..], &peer].concat());

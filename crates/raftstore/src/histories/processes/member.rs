@@ -215,7 +215,7 @@ async fn receive<T: DeserializeOwned>(stream: &mut Framed<UnixStream, LengthDeli
     decode(&stream.next().await?.ok()?, "response").ok()
 }
 
-async fn open(socket: &Path, command: &Command) -> Option<Framed<UnixStream, LengthDelimitedCodec>> {
+async fn connect_and_send(socket: &Path, command: &Command) -> Option<Framed<UnixStream, LengthDelimitedCodec>> {
     let mut stream = Framed::new(UnixStream::connect(socket).await.ok()?, LengthDelimitedCodec::new());
     stream.send(Bytes::from(encode(command))).await.ok()?;
     Some(stream)
@@ -224,7 +224,7 @@ async fn open(socket: &Path, command: &Command) -> Option<Framed<UnixStream, Len
 impl Remote {
     /// Sends a command. Returns `None` if no response arrives.
     pub(super) async fn send<T: DeserializeOwned>(&self, command: &Command) -> Option<T> {
-        receive(&mut open(&self.socket, command).await?).await
+        receive(&mut connect_and_send(&self.socket, command).await?).await
     }
 }
 
@@ -238,7 +238,7 @@ impl Endpoint for Remote {
     }
 
     async fn watch(&self, prefix: Bytes, from: Revision) -> Option<Result<Box<dyn Watch>, Error>> {
-        let mut stream = open(&self.socket, &Command::Watch(prefix, from)).await?;
+        let mut stream = connect_and_send(&self.socket, &Command::Watch(prefix, from)).await?;
         let open_result: Result<(), Error> = receive(&mut stream).await?;
         Some(open_result.map(|()| Box::new(RemoteWatch(stream)) as Box<dyn Watch>))
     }

@@ -35,7 +35,7 @@ unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
 }
 
 #[expect(unsafe_code, reason = "the functions above replace the C library's wrappers")]
-fn sync(call: c_long, file: c_int) -> c_int {
+fn sync(syscall_number: c_long, file: c_int) -> c_int {
     // The disks of a simulation are in memory.
     if crate::simulation::is_running() {
         return 0;
@@ -47,9 +47,9 @@ fn sync(call: c_long, file: c_int) -> c_int {
     std::thread::sleep(Duration::from_millis(DELAY.load(Ordering::Relaxed)));
     // Only data that was written before the call is guaranteed to be on disk after it.
     let record_and_metadata =
-        record().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));
+        record_file().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));
     // SAFETY: the call only takes a file descriptor, and checks it.
-    let result = unsafe { syscall(call, file) } as c_int;
+    let result = unsafe { syscall(syscall_number, file) } as c_int;
     if let Some((mut record, metadata)) = record_and_metadata.filter(|_| result == 0) {
         let line = format!("{} {}\n", metadata.ino(), metadata.len());
         record.write_all(line.as_bytes()).expect("the record of syncs");
@@ -58,7 +58,7 @@ fn sync(call: c_long, file: c_int) -> c_int {
 }
 
 /// Returns the file in which syncs are recorded, if this process has one.
-fn record() -> Option<&'static File> {
+fn record_file() -> Option<&'static File> {
     static FILE: OnceLock<Option<File>> = OnceLock::new();
     let open = || File::options().create(true).append(true).open(std::env::var_os(RECORD_ENV)?).ok();
     FILE.get_or_init(open).as_ref()

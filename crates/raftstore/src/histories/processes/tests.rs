@@ -61,7 +61,7 @@ fn record_outcome(row: &mut Row, fault: Fault, seed: u64, outcome: Outcome) {
     }
 }
 
-fn violated(table: &BTreeMap<String, Row>) -> usize {
+fn violated_count(table: &BTreeMap<String, Row>) -> usize {
     table.values().map(|row| row.violated).sum()
 }
 
@@ -94,7 +94,7 @@ async fn many_histories() {
     let minutes = std::env::var("KYBERN_SOAK_MINUTES").ok().and_then(|text| text.parse().ok()).unwrap_or(10);
     let end = Instant::now() + Duration::from_secs(60 * minutes);
     let table = run_many(&ALL_FAULTS, |_| Instant::now() >= end).await;
-    assert_eq!(violated(&table), 0, "see the reports above");
+    assert_eq!(violated_count(&table), 0, "see the reports above");
     assert!(table.values().any(|row| row.inconclusive < row.histories), "all histories are inconclusive");
     for (fault, row) in &table {
         assert!(row.histories < 3 || row.inconclusive < row.histories, "all {fault} histories are inconclusive");
@@ -110,10 +110,10 @@ async fn power_losses() {
     let is_enough = |table: &BTreeMap<String, Row>| {
         conclusive_count(table) >= MIN_CONCLUSIVE_HISTORIES
             || sum(table, |row| row.histories) >= MAX_HISTORIES
-            || violated(table) > 0
+            || violated_count(table) > 0
     };
     let table = run_many(&[Fault::PowerLoss, Fault::PowerLossOfMajority], is_enough).await;
-    assert_eq!(violated(&table), 0, "acknowledged writes were lost, or other guarantees broken");
+    assert_eq!(violated_count(&table), 0, "acknowledged writes were lost, or other guarantees broken");
     assert!(
         conclusive_count(&table) >= MIN_CONCLUSIVE_HISTORIES,
         "only {} histories are conclusive",
