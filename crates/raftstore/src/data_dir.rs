@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Number of attempts to read the directory. A running member may replace files before they are opened here; the next
-/// attempt then finds the new files.
+/// Number of attempts to read the directory. An attempt fails if a running member replaces files before they are opened
+/// here; the next attempt then finds the new files.
 const ATTEMPTS: usize = 5;
 
-/// All keys of one member, and the cluster that it belongs to.
+/// All keys that one member stores, together with its addresses and the ID of its cluster.
 pub struct MemberData {
     /// The cluster's ID.
     pub cluster: String,
@@ -40,7 +40,7 @@ impl MemberData {
     /// other members have are missing.
     ///
     /// # Errors
-    /// `Open`, `NewerFormat`, `Damaged`, or `WrongRole` for a witness.
+    /// `Open`, `NewerFormat` or `Damaged`. `WrongRole` if the directory belongs to a witness, a member without keys.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
         let mut data = read_once(data_dir);
         for _ in 1..ATTEMPTS {
@@ -75,10 +75,10 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
     Ok(Some(MemberData { cluster: identity.cluster, member, damage, state }))
 }
 
-/// Opens a database whose owner may be running, and fails if rows are missing.
+/// Opens a database that a running member may be writing to. Fails if the opened copy might be missing rows.
 ///
-/// RocksDB first lists the SST files and then the write-ahead logs. If the owner flushes in between, it deletes a log
-/// whose rows are now only in a new SST file. Without this check, those rows would be silently missing.
+/// RocksDB first lists the SST files and then the write-ahead logs. If the member flushes in between, it deletes a log
+/// whose rows are now only in a new SST file. Without a check for deleted logs, those rows would be silently missing.
 fn open_with_all_rows(
     data_dir: &Path,
     open: impl FnOnce(&Path) -> Result<DB, rocksdb::Error>,

@@ -1,19 +1,20 @@
 //! Detects damaged data.
 //!
-//! The leader periodically compares the checksums of all servers at one revision. A member that differs from the
-//! majority records this on its disk and refuses all requests, even after a restart, until its data is replaced. Its
-//! log is intact, so it still votes, and it replicates entries that no other member has.
+//! The leader periodically compares the checksums of the data on all servers (the members that are not witnesses) at
+//! one revision. A member that differs from the majority records this on its disk and refuses all requests, even after
+//! a restart, until its data is replaced. Its log is intact, so it still votes, and it can still pass on log entries
+//! that no other member has.
 //!
-//! Without a majority, for example with two servers, the leader's data is as likely to be damaged as any other
-//! server's. No server stops in that case. All of them are reported as undecided, and no server receives a snapshot
-//! until it is known which data is correct.
+//! If no checksum has a majority, for example when two servers differ, the leader's data is as likely to be damaged as
+//! any other server's. All servers keep serving requests in that case. They are reported as "undecided", and no server
+//! receives a snapshot until it is known which data is correct.
 //!
-//! A member reads its whole state at startup, but afterwards only the rows that it needs. It therefore also reads all
-//! rows once a day; otherwise damage would go unnoticed until the rows are needed.
+//! A member reads its whole state at startup, but afterwards only the rows that it needs. Damage to the other rows
+//! could go unnoticed for a long time, so the member also reads all rows once a day.
 //!
-//! A disk that was restored from an old image lacks entries that its member has acknowledged. The cluster may continue
-//! without those entries although other members have applied them. Raft assumes that applied entries match the
-//! leader's, so each member checks this once for every new leader.
+//! A disk that was restored from an old image lacks entries that its member has acknowledged. The cluster may then
+//! continue without those entries although other members have already applied them. Raft simply assumes that applied
+//! entries match the leader's log, so each member verifies this once for every new leader.
 
 use crate::blocking::run_blocking;
 use crate::column_families::{Family, meta};
@@ -41,13 +42,13 @@ use tokio_util::sync::CancellationToken;
 /// Interval between comparisons. Each comparison costs a pass over all keys in memory.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Interval at which all rows on disk are read.
+/// Interval at which all rows on disk are read to detect damage.
 const VERIFY_DISK_INTERVAL: Duration = Duration::from_secs(86_400);
 
 /// A member that does not apply the compared revision within this time is skipped until the next comparison.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of a request for a checksum.
+/// Timeout for requesting a checksum from another member.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a comparison of the servers' data.
@@ -63,11 +64,11 @@ pub struct DataComparison {
 pub(crate) struct DataHealth {
     disk: Weak<Database>,
     metrics: Metrics,
-    /// Set if this member's data differs from the others' data. Contains the reason that refused requests receive.
+    /// Set if this member's data differs from the others' data. Contains the reason given when a request is refused.
     difference: watch::Sender<Option<String>>,
     /// An error if the data differs, or if the disk returns damaged rows.
     health: watch::Sender<Result<(), String>>,
-    /// The last term whose leader's log has been compared with this member's applied entries. 0 after a start.
+    /// The last term in which this member compared its applied entries with the leader's log. 0 at startup.
     compared_term: AtomicU64,
 }
 
@@ -104,7 +105,8 @@ impl DataHealth {
         reason.ok().flatten().unwrap_or_default()
     }
 
-    /// Refuses all requests from now on. `difference` describes how the data differs from the other members' data.
+    /// Makes this member refuse all requests from now on. `difference` describes how its data differs from the other
+    /// members' data.
     pub(crate) async fn refuse_requests(&self, difference: &str) {
         let reason = format!("this member's data is damaged ({difference}): remove it and join again");
         tracing::error!(reason, "refusing all requests");
@@ -121,8 +123,8 @@ impl DataHealth {
         self.difference.send_replace(Some(reason));
     }
 
-    /// Reads all rows on disk, and reports damaged ones. The state in memory is intact, so this member still serves it:
-    /// it may be the only copy that can be saved.
+    /// Reads all rows on disk, and reports damaged ones. Even if there are any, this member keeps serving its state in
+    /// memory, which is intact and may be the only copy that can still be saved.
     async fn verify_disk(&self) {
         let Some(disk) = self.disk.upgrade() else { return };
         // Reading takes a long time and keeps the database open, so it must stop when this task is aborted.
@@ -139,14 +141,14 @@ impl DataHealth {
         drop(self.health.send_replace(Err(problem)));
     }
 
-    /// Sets the `damaged` metric if this member's data is damaged, or if `is_undecided` is true: this leader has found
-    /// servers that differ without a majority.
+    /// Sets the `damaged` metric to 1 if this member's data is damaged or `is_undecided` is true, and to 0 otherwise.
+    /// `is_undecided` means that this leader has found servers whose data differs, with no majority among them.
     fn update_damaged_metric(&self, is_undecided: bool) {
         self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
     }
 }
 
-/// Returns the reason why the owner of a database refuses all requests, if it has recorded one.
+/// Returns the reason why the member that owns this database refuses all requests, if it has recorded one.
 pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
     let row = db.get(meta::DAMAGED).map_err(io::Error::other)?;
     Ok(row.map(|text| String::from_utf8_lossy(&text).into_owned()))
@@ -211,7 +213,7 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     Ok(DataComparison { damaged, ..DataComparison::default() })
 }
 
-/// Returns the voting servers. Only their data is compared, because learners are still receiving theirs.
+/// Returns the voting servers. Only their data is compared, because learners are still receiving their copy of it.
 fn voting_servers(context: &MemberContext) -> Vec<MemberInfo> {
     members(context).into_iter().filter(|member| member.voter && !member.member.is_witness()).collect()
 }
@@ -220,7 +222,7 @@ fn voting_servers(context: &MemberContext) -> Vec<MemberInfo> {
 /// or an empty list if all checksums are equal.
 fn report_undecided(context: &MemberContext, revision: Revision, checksums: &[(MemberId, u32)]) -> Vec<MemberId> {
     if checksums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
-        // Too few servers responded to draw a conclusion.
+        // The checksums agree, but too few servers responded to form a majority.
         return Vec::new();
     }
     let mut undecided: Vec<MemberId> = checksums.iter().map(|(id, _)| *id).collect();
@@ -244,14 +246,14 @@ fn find_majority_checksum(checksums: &[(MemberId, u32)], server_count: usize) ->
     checksums.iter().map(|(_, checksum)| *checksum).find(|checksum| 2 * count(*checksum) > server_count)
 }
 
-/// Refuses all requests from now on if this member's checksum differs from the majority's checksum.
+/// Makes this member refuse all requests from now on if its checksum differs from the majority's checksum.
 pub(crate) async fn check_majority_checksum(
     context: &MemberContext,
     revision: Revision,
     own_checksum: u32,
     majority_checksum: u32,
 ) {
-    // With only two servers, an older version also sends the leader's checksum, although that is not a majority.
+    // With only two servers, a leader running an older version sends its own checksum as the majority's. Ignore it.
     if own_checksum != majority_checksum && voting_servers(context).len() > 2 {
         context.data.refuse_requests(&describe_difference(revision)).await;
     }
@@ -278,8 +280,8 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
             // Raft refuses the entries of a former leader.
             return LogComparison::Incomplete;
         }
-        // A member restored from a disk image that predates the other members has no record of them, so it elects
-        // itself.
+        // Two leaders in one term: this member was restored from a disk image taken before the others joined, so it had
+        // no record of them and elected itself.
         if is_only_voter && vote.committed && leader.term == vote.leader_id.term && leader != vote.leader_id {
             return LogComparison::Different;
         }
@@ -307,8 +309,8 @@ enum LogComparison {
     Incomplete,
 }
 
-/// Compares consecutive entries from a leader with this member's log. `local_entry` looks up an entry of this member by
-/// index, and `applied` is its last applied entry.
+/// Compares consecutive entries from a leader with this member's log. `local_entry` looks up an entry in this member's
+/// log by index, and `applied` is the last entry that this member has applied.
 fn compare_log(
     leader_entries: &[LogId],
     applied: Option<LogId>,
@@ -322,7 +324,7 @@ fn compare_log(
             Some(local_entry) if local_entry != *entry && entry.index <= applied.index => {
                 return LogComparison::Different;
             }
-            // Entries that a snapshot has replaced are unknown.
+            // This entry decides nothing. For example, it cannot be compared if a snapshot has replaced it locally.
             _ => {}
         }
     }
@@ -336,8 +338,9 @@ pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> 
     run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
 }
 
-/// Requests the checksum of a member's state. If it differs from `majority_checksum`, the member refuses all requests
-/// from then on. Returns `None` if the member does not respond or does not support the request.
+/// Requests the checksum of a member's state. If `majority_checksum` is given and the member's checksum differs from
+/// it, the member refuses all requests from then on. Returns `None` if the member does not respond or does not support
+/// the request.
 async fn request_checksum(
     context: &MemberContext,
     member: &MemberInfo,
@@ -366,7 +369,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_all_servers_decides_which_data_is_damaged() {
-        // The first checksum is the leader's.
+        // (checksums with the leader's first, number of servers, expected majority checksum)
         let cases: [(&[u32], usize, Option<u32>); 9] = [
             (&[1, 1, 2], 3, Some(1)),
             (&[2, 1, 1], 3, Some(1)),
@@ -387,7 +390,7 @@ mod tests {
     #[test]
     fn applied_entries_are_compared_with_the_leaders_entries() {
         use LogComparison::{Different, Equal, Incomplete};
-        // Entries 0 to 3 are purged, and entries up to 6 are applied.
+        // Pairs are (index, term). Entries 0 to 3 are purged, and entries up to 6 are applied.
         let local_entry =
             |index: u64| [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(at, _)| *at == index);
         let local_entry = |index| local_entry(index).map(|(index, term)| log_id(term, index));
@@ -398,7 +401,8 @@ mod tests {
             (&[(4, 1), (5, 2), (6, 2), (7, 3)], Equal),
             (&[(7, 2)], Equal),
             (&[(4, 1), (5, 1), (6, 1)], Different),
-            // Raft overwrites unapplied entries, and makes the leader send earlier entries.
+            // These mismatches are in unapplied entries. Raft overwrites those, and makes the leader send earlier
+            // entries.
             (&[(7, 3)], Incomplete),
             (&[(9, 3)], Incomplete),
         ];

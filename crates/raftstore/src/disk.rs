@@ -1,8 +1,8 @@
-//! The database's only writer thread. It writes jobs in order and syncs all waiting jobs in one batch.
+//! The only thread that writes to the database. It writes jobs in order, and syncs all waiting jobs in one batch.
 //!
-//! Votes and log entries are synced before their callbacks run. Rows of the state machine stay in memory until RocksDB
-//! flushes all families together: they can be derived from the Raft log, and would triple the size of the write-ahead
-//! log. `purge` keeps the entries that may be needed again after a crash.
+//! Votes and log entries are synced before their callbacks run. Rows of the state machine skip the write-ahead log,
+//! whose size they would triple, and stay in memory until RocksDB flushes all column families together. After a crash
+//! they are derived again from the Raft log, and the `purge` module keeps the entries needed for that.
 
 use crate::column_families::Family;
 use crate::metrics::Metrics;
@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Rows are merged into database writes of about this many bytes.
+/// The rows of waiting jobs are merged into one database write until it reaches about this many bytes.
 const MAX_MERGED_BYTES: usize = 8 << 20;
 
 /// The size of a write batch's header, and the maximum overhead of a row: a tag, the family and two lengths.
@@ -28,13 +28,13 @@ pub(crate) enum RowChange {
     Delete(Family, Bytes),
     /// Deletes the rows from the first key (inclusive) to the second (exclusive).
     DeleteRange(Family, Bytes, Bytes),
-    /// Drops the rows up to this key (inclusive), which are no longer read. SST files that hold only such rows are
-    /// deleted without being read. Other files stay until all of their rows are dropped.
+    /// Discards the rows up to this key (inclusive), which nothing reads any more. This only deletes whole SST files,
+    /// without reading them, so a file stays on disk until all of its rows have been discarded.
     DropUpTo(Family, Bytes),
 }
 
 impl RowChange {
-    /// Returns an upper bound of the row's size in a write batch.
+    /// Returns an upper bound on the row's size in a write batch.
     fn size(&self) -> usize {
         let content_bytes = match self {
             RowChange::Put(_, key, value) => key.len() + value.len(),
@@ -50,11 +50,11 @@ type Callback = Box<dyn FnOnce() + Send>;
 /// When a job's rows become safe from a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
-    /// Immediately.
+    /// Immediately: the rows are written to the write-ahead log and synced.
     Synced,
-    /// With the next synced job.
+    /// With the next synced job: the rows are written to the write-ahead log, but not synced.
     Logged,
-    /// With the next flush.
+    /// With the next flush: the rows result from applying log entries, and skip the write-ahead log.
     Applied,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Database {
     db: Arc<DB>,
     jobs: Option<JobQueue>,
     thread: Option<JoinHandle<()>>,
-    /// Called after a flush, in simulations.
+    /// A callback that simulations set to be told about each flush.
     #[cfg(test)]
     pub(crate) flushed: Option<Box<dyn Fn() + Send + Sync>>,
 }
@@ -96,7 +96,7 @@ impl Database {
         Ok(database)
     }
 
-    /// Returns a database that passes its jobs to `jobs`, and the writer that executes them.
+    /// Returns a database that passes each write job to the closure `jobs`, and a writer that can execute those jobs.
     pub(crate) fn with_queue(
         db: DB,
         metrics: Metrics,
@@ -181,7 +181,8 @@ impl Database {
         Ok(())
     }
 
-    /// Reads a small record from the SST files, so the result survives a crash.
+    /// Reads a small record from the SST files only, ignoring unflushed writes. The value returned would survive a
+    /// crash.
     pub(crate) fn read_persisted(&self, key: &[u8]) -> std::io::Result<Option<Vec<u8>>> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
@@ -239,7 +240,8 @@ impl Writer {
                 self.pending_drops.delete_sst_files(&self.db);
             }
         }
-        // Written after the log: SST files must not hold a state whose entries a crash could lose.
+        // State rows are written after log rows: SST files must never hold a state whose log entries a crash could
+        // lose.
         if !applied.is_empty() {
             let mut options = WriteOptions::default();
             options.disable_wal(true);
@@ -277,8 +279,8 @@ fn write(db: &DB, batch: WriteBatch, options: &WriteOptions) {
     }
 }
 
-/// For each family, the key up to which rows are dropped after the next sync. If they were dropped earlier, a power
-/// failure could lose the record of the purge and leave a gap in the log.
+/// For each family, the key up to which rows will be dropped after the next sync. If they were dropped earlier, a power
+/// failure could lose the record that they were purged, which would leave an unexplained gap in the log.
 #[derive(Default)]
 struct PendingDrops(HashMap<Family, Bytes>);
 
@@ -287,7 +289,7 @@ impl PendingDrops {
         for (family, upto) in self.0.drain() {
             let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
             if let Some(Err(error)) = result {
-                tracing::warn!(%error, family = family.name(), "cannot delete old files of the store: they stay until the next attempt");
+                tracing::warn!(%error, family = family.name(), "cannot delete the store's old files; will try again later");
             }
         }
     }

@@ -1,10 +1,13 @@
 //! Free space on the members' disks.
 //!
-//! New data must leave a reserve free: deletions need some space before they free any, and a write that fails for lack
-//! of space aborts the process (see `disk`). The leader refuses new data unless a quorum of the members has more free
-//! space than the reserve. Every member reports the state of its disk in each response to the leader, and receives the
-//! state of the other disks from the leader. A member with a full disk transfers leadership, and stands for election
-//! only if no other member does. The same applies to a member with damaged data and to a witness.
+//! Part of each disk, the reserve, is kept free of new data: deletions need some space before they free any, and a
+//! write that fails for lack of space aborts the process (see the `disk` module). A disk counts as full when only the
+//! reserve is left. The leader refuses new data if full disks leave no quorum of members with free space. Every member
+//! reports the state of its disk in each response to the leader, and receives the state of the other disks from the
+//! leader.
+//!
+//! A member with a full disk gives up leadership, and stands for election only if no other member does. The same is
+//! true of a member with damaged data, and of a witness.
 
 use crate::context::MemberContext;
 use crate::leadership::{DEAD_AFTER, transfer_leadership};
@@ -29,12 +32,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// long as the other members need to elect a leader among themselves.
 const FORCED_ELECTION_DELAY: Duration = Duration::from_secs(3);
 
-/// Disk space that new data must leave free. The smaller of the two limits applies.
+/// Disk space that is kept free of new data. It is given in bytes and as a percentage; the smaller amount applies.
 #[derive(Debug, Clone, Copy)]
 pub struct DiskReserve {
-    /// The limit in bytes.
+    /// The reserve in bytes.
     pub bytes: u64,
-    /// The limit as a percentage of the disk's size.
+    /// The reserve as a percentage of the disk's size.
     pub percent: u64,
 }
 
@@ -53,13 +56,13 @@ impl DiskReserve {
         disk.available < if was_full { reserve.saturating_add(reserve / 8) } else { reserve }
     }
 
-    /// Returns the space that other files may take on the store's disk. The store claims twice the reserve: the reserve
-    /// itself, and the same amount again for new data.
+    /// Returns the number of bytes that other files may use on the store's disk. Twice the reserve is left for the
+    /// store: the reserve itself, and the same amount again for new data.
     pub fn spare(self, disk: DiskUsage) -> u64 {
         disk.available.saturating_sub(self.size(disk).saturating_mul(2))
     }
 
-    /// Returns the reserve of a disk in bytes.
+    /// Returns the size of the reserve on this disk, in bytes.
     pub fn size(self, disk: DiskUsage) -> u64 {
         self.bytes.min(disk.total / 100 * self.percent)
     }
@@ -74,10 +77,10 @@ pub struct DiskUsage {
     pub available: u64,
 }
 
-/// Measures the disk that a directory is on.
+/// A function that measures the disk that a directory is on.
 pub type DiskProbe = Arc<dyn Fn(&Path) -> std::io::Result<DiskUsage> + Send + Sync>;
 
-/// Measures the file system of a directory.
+/// Measures the file system that contains a directory.
 ///
 /// # Errors
 /// If the directory cannot be accessed.
@@ -92,7 +95,7 @@ pub fn disk_usage(dir: &Path) -> std::io::Result<DiskUsage> {
 pub struct FullDisks {
     /// Their IDs, in ascending order.
     pub members: Vec<MemberId>,
-    /// True while the cluster refuses new data, because no quorum of the members has free space.
+    /// True while the cluster refuses new data, because the members with free space do not form a quorum.
     pub refuses_data: bool,
 }
 
@@ -115,7 +118,7 @@ impl FullDisks {
     }
 }
 
-/// The free space of this member's disk, and the reported state of the others.
+/// Tracks the free space on this member's disk, and the reported state of the other members' disks.
 pub(crate) struct DiskSpace {
     dir: PathBuf,
     reserve: DiskReserve,
@@ -124,7 +127,7 @@ pub(crate) struct DiskSpace {
     /// True while this member's disk is full.
     full: AtomicBool,
     full_disks: watch::Sender<FullDisks>,
-    /// An error while this member's disk is full and others have free space.
+    /// Holds an error while this member's disk is full and others have free space.
     health: watch::Sender<Result<(), String>>,
     /// For every other member, the time of its last report and whether its disk was full.
     reports: Mutex<HashMap<MemberId, (Instant, bool)>>,
@@ -165,8 +168,8 @@ impl DiskSpace {
         self.full_disks.subscribe()
     }
 
-    /// Returns a receiver for the state of this member's disk. It is an error while the disk is full and others have
-    /// free space.
+    /// Returns a receiver for the health of this member's disk. It holds an error while the disk is full and others
+    /// have free space.
     pub(crate) fn health(&self) -> watch::Receiver<Result<(), String>> {
         self.health.subscribe()
     }
@@ -179,11 +182,11 @@ impl DiskSpace {
         }
     }
 
-    /// Stores the state of the members' disks, as received from the leader or as determined by it.
+    /// Stores which members' disks are full. The leader determines this itself; the others receive it from the leader.
     pub(crate) fn update(&self, full_disks: FullDisks) {
         self.full_disks.send_if_modified(|current| std::mem::replace(current, full_disks.clone()) != full_disks);
-        // If a quorum of the disks is full, this member is no worse than any other: it still serves reads and
-        // deletions.
+        // If the whole cluster refuses new data, this member is no worse than any other, so it counts as healthy: it
+        // still serves reads and deletions.
         let health = if self.is_full() && !full_disks.refuses_data {
             Err(format!("the disk of {} is full", self.dir.display()))
         } else {
@@ -326,7 +329,7 @@ mod tests {
         let is_full = |total, available, was_full| reserve.is_disk_full(DiskUsage { total, available }, was_full);
         assert!(is_full(100_000, 799, false) && !is_full(100_000, 800, false));
         assert!(is_full(100_000, 899, true) && !is_full(100_000, 900, true));
-        assert!(is_full(1_000, 99, false) && !is_full(1_000, 100, false), "a tenth of a small disk");
+        assert!(is_full(1_000, 99, false) && !is_full(1_000, 100, false), "10% of a small disk");
     }
 
     #[test]

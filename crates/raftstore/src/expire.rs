@@ -2,7 +2,7 @@
 //!
 //! The log contains no timestamps. Each member starts a key's timer when it applies the write, which is never earlier
 //! than the write itself. A key therefore never expires early, whichever member is the leader, and a leader change does
-//! not extend its lifetime. A restart or an installed snapshot restarts the timers.
+//! not extend its lifetime. The timers start over when a member restarts or installs a snapshot.
 
 use crate::model::{Guard, KeyValue, Op, Revision, Txn};
 use crate::store::{Error, Leadership, Store, View};
@@ -22,15 +22,15 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of deletions proposed at a time.
 const BATCH_SIZE: usize = 256;
 
-/// The task checks the deadlines at least this often.
+/// The expiry task checks the deadlines at least this often.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
-/// Number of deadlines below which it is not worth pruning stale ones.
+/// Number of deadlines below which it is not worth pruning stale ones, whose keys were overwritten or deleted.
 const MIN_PRUNE_SIZE: usize = 1_024;
 
 type Deadline = Reverse<(Instant, Bytes, Revision)>;
 
-/// The deadlines of all keys with a time to live, by this member's clock.
+/// The expiry times of all keys with a time to live, according to this member's clock.
 #[derive(Default)]
 pub(crate) struct Deadlines {
     heap: Mutex<BinaryHeap<Deadline>>,

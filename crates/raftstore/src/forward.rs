@@ -1,4 +1,4 @@
-//! Forwards proposals to the leader.
+//! Forwards proposals to the leader. They are sent in groups, one request per group.
 
 use crate::context::{Leader, MemberContext};
 use crate::known_bugs::{KnownBug, is_on};
@@ -9,8 +9,9 @@ use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Maximum number of groups in flight to the leader. The leader writes one entry at a time, so one group can be in that
-/// entry while the other waits for the next. Proposals that arrive in the meantime form the next group.
+/// Maximum number of groups in flight to the leader. The leader writes one log entry at a time, so one group can be in
+/// the entry being written while a second waits for the next entry. Proposals that arrive in the meantime form the next
+/// group.
 const MAX_IN_FLIGHT: usize = 2;
 
 /// Limits the number of groups in flight. Each term has its own slots, so requests to an unresponsive former leader do
@@ -66,7 +67,8 @@ impl Forwarder {
     }
 
     /// Sends a group, and returns it if it was definitely not proposed. If the outcome is unknown, nothing more is done
-    /// here: the callers get their result when the entry, or the next leader's first entry, is applied.
+    /// here: the callers get their result when this member applies the group's log entry or, if that entry was lost,
+    /// the next leader's first entry.
     #[tracing::instrument(name = "forward", level = "debug", skip_all, fields(leader = leader.id, count = group.len()))]
     async fn send(&self, group: ProposalGroup, leader: &Leader) -> Option<ProposalGroup> {
         let context = &self.context;
@@ -78,8 +80,8 @@ impl Forwarder {
             }
         };
         let mut group = group;
-        // If the leader refuses new data, the remaining proposals are sent again immediately and separately: in
-        // the queue they would be grouped with new data again, and refused with it.
+        // If the leader refuses the group because the disks are full, the proposals that add data fail, and the others
+        // are sent again right away. In the queue they would be grouped with new data again, and refused with it.
         for _ in 0..2 {
             group = group.claim(&context.pending, leader.term)?;
             context.metrics.record_forward();

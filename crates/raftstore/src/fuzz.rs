@@ -1,5 +1,6 @@
-//! Checks that malformed input from other members and from the disk is either decoded or rejected. None of it comes
-//! from unauthenticated clients, but a member may run a newer version, and a disk may return damaged data.
+//! Checks that malformed input from other members and from the disk is either decoded or rejected, without a panic.
+//! None of this input comes from unauthenticated clients, but a member may run a newer version, and a disk may return
+//! damaged data.
 
 use crate::batch::{Batch, ProposalId, encode};
 use crate::column_families::{

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use tokio::task::AbortHandle;
 
-/// The unfinished TLS handshakes of a port.
+/// The TLS handshakes in progress on a port.
 ///
-/// At the limit, a new connection replaces the oldest one. If it waited instead, anybody could block the port with a
-/// few connections that send nothing.
+/// When the limit is reached, a new connection replaces the oldest one. If new connections had to wait instead, anybody
+/// could block the port with a few connections that send nothing.
 #[derive(Debug)]
 pub struct PendingHandshakes {
     limit: usize,
@@ -58,7 +58,7 @@ mod tests {
         let mut pending = PendingHandshakes::new(2);
         let (_stalled, oldest) = start(&mut pending);
         let slow = start(&mut pending);
-        // Finished handshakes do not count, so only the first of these reaches the limit.
+        // Finished handshakes do not count, so only the first of these three evicts another handshake.
         for _ in 0..3 {
             finish(start(&mut pending)).await;
         }

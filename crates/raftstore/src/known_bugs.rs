@@ -1,15 +1,16 @@
-//! Bugs that other stores have had. Tests switch them on, one at a time, to prove that the simulation finds them.
+//! Bugs that other stores have had, deliberately built into this one. Tests switch them on, one at a time, to prove
+//! that the simulation finds them.
 //!
-//! Outside test builds, [`is_on`] is a constant, and the compiler removes the bugs.
+//! Outside test builds, [`is_on`] always returns false, and the compiler removes the buggy code.
 
-/// A bug, with the issue that described it first.
+/// A known bug. Where there is one, the comment names the issue that first described it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KnownBug {
     /// Log entries are acknowledged before they are synced (etcd#14370).
     AcknowledgedBeforeSync,
-    /// The applied index reaches the disk without its data (etcd#13766).
+    /// The index of the last applied entry reaches the disk without that entry's changes (etcd#13766).
     IndexWithoutData,
-    /// Progress is reported before the events that it includes (etcd#15220).
+    /// A watch reports progress to a revision before it has delivered the events up to that revision (etcd#15220).
     ProgressBeforeEvents,
     /// A watch continues although a snapshot has skipped some of its events (etcd#15271).
     WatchOutlivesSnapshot,
@@ -19,7 +20,7 @@ pub(crate) enum KnownBug {
     RevisionOfNewestKey,
     /// A watch from the oldest revision misses a deletion (etcd#18089).
     CompactionDropsDeletion,
-    /// The outcome of a transaction depends on how far the member has compacted (etcd#18667).
+    /// The outcome of a transaction depends on how much history the member has compacted (etcd#18667).
     CompactionDecidesGuards,
     /// A watch from a future revision begins with earlier events (etcd#20221).
     FutureWatchBeginsEarly,
@@ -33,7 +34,7 @@ pub(crate) enum KnownBug {
     VoteNotSynced,
     /// A write with an unknown outcome is sent again.
     UnknownOutcomeRetried,
-    /// A write that was refused for lack of space is applied nevertheless (as etcd documents).
+    /// A write that was refused for lack of space is applied anyway (documented behaviour in etcd).
     RefusedWriteApplied,
 }
 
@@ -58,7 +59,7 @@ impl KnownBug {
     ];
 }
 
-/// The environment variable that selects the bug of a test process.
+/// The environment variable that selects which bug is switched on in a test process.
 #[cfg(test)]
 pub(crate) const KNOWN_BUG_ENV: &str = "KYBERN_TEST_KNOWN_BUG";
 

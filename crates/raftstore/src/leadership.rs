@@ -1,4 +1,4 @@
-//! The current leader, derived from Raft's metrics. One task keeps it up to date.
+//! Tracks the current leader. One task derives it from Raft's metrics and keeps it up to date.
 
 use crate::context::MemberContext;
 use crate::membership::members;
@@ -16,23 +16,23 @@ use tokio::time::Instant;
 /// A member that has acknowledged nothing for this long counts as dead.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
 
-/// Follows Raft's metrics until the member stops. `lease` is the time for which a quorum's acknowledgement is
-/// valid.
+/// Keeps the leadership and the list of members up to date from Raft's metrics, until the member stops. `lease` is how
+/// long a quorum's acknowledgement of the leader stays valid.
 pub(crate) async fn watch_leadership(
     context: Arc<MemberContext>,
     members_sender: watch::Sender<Arc<Vec<MemberInfo>>>,
     lease: Duration,
 ) {
-    // `roles` changes with votes, roles and members. `progress` changes with every entry, and is never older than
-    // `roles`.
+    // `roles` changes whenever the vote, this member's role or the membership changes. `progress` changes with every
+    // log entry, and is never older than `roles`.
     let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.data_metrics());
     let mut config = roles.borrow_watched().membership_config.clone();
     publish_members(&context, &members_sender);
     loop {
         let (leadership, lease_expiry) =
             leadership_from_metrics(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
-        // This member is elected but does not count as the leader yet, or has lost its lease. The next entry or
-        // heartbeat may change that.
+        // True if this member has been elected but does not count as the leader yet, or has lost its lease. The next
+        // entry or heartbeat may change that.
         let is_unconfirmed_leader = !leadership.leading && leadership.leader == Some(context.id);
         context.metrics.term.set(leadership.term as i64);
         context.metrics.leading.set(i64::from(leadership.leading));
@@ -73,7 +73,7 @@ pub(crate) async fn watch_leadership(
 /// The next start reads the disk again and reports the damage.
 async fn abort_if_raft_failed(context: &MemberContext) {
     let running_state = context.raft.metrics().borrow_watched().running_state.clone();
-    // Raft cannot publish the reason after a panic.
+    // After a panic, Raft cannot update its metrics. Only a call into Raft then reveals the failure.
     let running_state = if running_state.is_ok() { context.raft.with_raft_state(|_| ()).await } else { running_state };
     if let Err(fatal @ (Fatal::StorageError(_) | Fatal::Panicked)) = running_state {
         tracing::error!(%fatal, "Raft has failed: aborting the process");
@@ -81,7 +81,7 @@ async fn abort_if_raft_failed(context: &MemberContext) {
     }
 }
 
-/// Returns true if a member has acknowledged this leader recently.
+/// Returns true if member `id` has acknowledged this leader recently, or is this leader itself.
 pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
     let since_last_ack =
         metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(&id)?.as_ref().map(|at| at.elapsed()));
@@ -117,8 +117,8 @@ fn publish_members(context: &MemberContext, members_sender: &watch::Sender<Arc<V
     members_sender.send_replace(Arc::new(members));
 }
 
-/// Returns the leadership according to the metrics, and the time at which it must be checked again if they do
-/// not change.
+/// Returns the leadership according to the metrics. On a leader, also returns the time at which its lease expires: the
+/// leadership must be checked again then, even if the metrics have not changed.
 ///
 /// A member counts as the leader if its vote is committed, the first entry of its term is committed (so it has applied
 /// all earlier entries), and a quorum has acknowledged it within the lease.

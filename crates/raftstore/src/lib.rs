@@ -1,17 +1,17 @@
 //! A replicated key-value store with revisions, like etcd, built on openraft and RocksDB.
 //!
-//! The store never parses an object: it handles only keys, values and the offset at which a revision's digits are
-//! inserted.
+//! The store never parses a Kubernetes object. It handles only keys and opaque values. To embed the resource version in
+//! a value, the caller passes an offset at which the store inserts the revision's digits.
 //!
-//! Entry points: [`store::Store`] (the trait), [`node::RaftStore`] (a member that starts, creates or joins a
-//! cluster), [`memory::MemoryStore`] (reference model of the same trait), [`backup`] (snapshots, and new clusters
-//! from them), [`recovery`] (a new cluster from the data of one member).
+//! Entry points: [`store::Store`] (the trait), [`node::RaftStore`] (a member, which creates or joins a cluster),
+//! [`memory::MemoryStore`] (an in-memory reference implementation of the trait), [`backup`] (saves snapshots and
+//! creates new clusters from them), [`recovery`] (creates a new cluster from the data of one member).
 //!
 //! Invariants:
-//! - A write is acknowledged only after the fsync on a quorum.
+//! - A write is acknowledged only after a quorum of members has synced it to disk.
 //! - The revision increases by one with every committed transaction that modifies a key, and never decreases.
-//! - `state_machine` is deterministic: no clock, no randomness, no hash order.
-//! - A watch delivers every event of its prefix once and in order, or ends with an error.
+//! - `state_machine` is deterministic: it depends on no clock, randomness or hash map order.
+//! - A watch delivers every event under its prefix exactly once and in order, or ends with an error.
 //! - A transaction whose outcome is unknown is never proposed again.
 
 pub mod backup;

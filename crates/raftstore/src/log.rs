@@ -17,13 +17,14 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Maximum total size, in bytes, of the flushed entries that stay in memory to be replicated and applied.
+/// Entries stay in memory to be replicated and applied. Above this many bytes, those already on disk are evicted.
 const CACHE_BYTES: usize = 8 << 20;
 
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
 const MAX_READ_BYTES: usize = 2 << 20;
 
-/// A purge is triggered when the new entries reach this fraction (1/n) of the log's limit, or this size in bytes.
+/// A purge is triggered when the entries appended since the last one reach 1/`GROWTH_DIVISOR` of the log's size limit,
+/// or `MAX_GROWTH_BYTES` if that is less.
 const GROWTH_DIVISOR: u64 = 4;
 const MAX_GROWTH_BYTES: u64 = 8 << 20;
 
@@ -71,7 +72,7 @@ impl Log {
         self.disk.clone()
     }
 
-    /// Returns the number of bytes that are kept on disk for members that fall behind.
+    /// Returns the log's size limit: how many bytes of entries are kept on disk for members that fall behind.
     pub(crate) fn limit(&self) -> u64 {
         self.limits.bytes
     }
@@ -84,7 +85,7 @@ impl Log {
     /// Reads a range of entries, up to about `limit` bytes.
     fn read(&self, range: (u64, u64), limit: usize) -> io::Result<Vec<Entry>> {
         let (mut start, end) = range;
-        // Entries leave the cache only after they are written, so any entry missing from this copy is on disk.
+        // Entries leave the cache only after they are written, so any entry missing from `cached` is on disk.
         let cached: Vec<Entry> = {
             let state = self.state.lock();
             // Purged entries may remain on disk for a moment.
@@ -153,11 +154,11 @@ impl State {
 
     fn remove_entries(&mut self, should_remove: impl Fn(u64) -> bool) {
         self.cache.retain(|entry| !should_remove(entry.log_id.index));
-        self.cache_bytes = self.cache.iter().map(size).sum();
+        self.cache_bytes = self.cache.iter().map(entry_size).sum();
     }
 }
 
-/// Returns the size that an entry counts for in the cache and in a read: its payload plus a fixed overhead.
+/// Returns the size of an entry for the cache and read limits: its payload plus a fixed overhead.
 fn entry_size(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(batch) => batch.0.len(),
@@ -297,8 +298,8 @@ impl RaftLogStorage<Types> for Log {
             state.remove_entries(|index| index <= upto.index);
             state.synced_index = state.synced_index.max(upto.index);
         }
-        // openraft waits for this call in its main task, so a slow disk could cost a leader its lease. No sync
-        // is needed: the write-ahead log keeps the order of writes.
+        // openraft waits for this call in its main task, so waiting for a slow disk here could cost a leader its lease.
+        // No sync is needed: the write-ahead log preserves the order of writes.
         self.disk.write_unsynced(vec![
             meta_row(meta::PURGED, &upto),
             RowChange::DropUpTo(Family::Log, index_key(upto.index)),

@@ -26,7 +26,7 @@ pub(crate) const ALLOCATED_KEY: &[u8] = b"\0store/members-allocated";
 /// Prefix of the keys that mark removed members. Each key ends with the member's ID.
 const REMOVED_PREFIX: &str = "\0store/members-removed/";
 
-/// Timeout of a membership change.
+/// Timeout for a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the leader waits for a new member to receive the log. After that, the member must repeat its join request,
@@ -36,7 +36,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member keeps trying to reach the leader.
 pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Timeout of the request for a member's run ID.
+/// Timeout for asking a member for its run ID, a random number that changes each time the member starts.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time within which a new leader receives a heartbeat response from every running member.
@@ -51,7 +51,7 @@ pub(crate) enum JoinError {
     /// The member was removed, and must not rejoin with its old data.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// Two machines use the same member ID because one is a copy of the other. Both would vote.
+    /// Two machines use the same member ID because one is a copy of the other. If admitted, both would vote.
     #[error("another machine runs as this member: one of them is a copy of the other")]
     Copied,
     /// The request was refused for now, and the member may retry.
@@ -71,7 +71,7 @@ pub(crate) fn members(context: &MemberContext) -> Vec<MemberInfo> {
     members_of(&config)
 }
 
-/// Returns the members of a configuration, ordered by ID.
+/// Returns the members in a Raft membership configuration, ordered by ID.
 pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
     let voters: BTreeSet<MemberId> = config.voter_ids().collect();
     let info =
@@ -92,8 +92,8 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
     }
 }
 
-/// Checks that no other process is running as the member that wants to join. `run` is the caller's run ID; old versions
-/// send 0.
+/// Checks that no other process is running as the member that wants to join. `run` is the run ID of the joining
+/// process; old versions send 0.
 pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
@@ -154,18 +154,18 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
     Ok(())
 }
 
-/// Fails if a new server could get a copy of damaged data.
+/// Fails if the servers' data differs without a majority, because a new server could then get a damaged copy.
 fn check_servers_agree(context: &MemberContext, joining: &Member) -> Result<(), String> {
     if joining.is_witness() || context.reports.undecided(|id| context.has_member(id)).is_empty() {
         return Ok(());
     }
-    Err("the data of the servers differs, and it is unknown whose is damaged; see `kybern doctor` on a server".into())
+    Err("the servers' data differs, and it is unknown which copy is damaged; run `kybern doctor` on a server".into())
 }
 
 /// Returns true if a new member, which has just responded, replaces `old_member`. That is the case if `old_member` had
 /// the same address, and therefore no longer exists. It is also the case if `old_member` has the same name, never
 /// became a voter and does not respond: it is then left over from a failed attempt to join, for example with a wrong
-/// address.
+/// address. `is_alive` tells whether `old_member` responds.
 fn replaces(member: &Member, old_member: &MemberInfo, is_alive: bool) -> bool {
     old_member.member.peer == member.peer
         || (!old_member.voter && !is_alive && old_member.member.name() == member.name())
@@ -175,8 +175,8 @@ fn removed_key(id: MemberId) -> Bytes {
     format!("{REMOVED_PREFIX}{id}").into()
 }
 
-/// Waits until a member has the log up to `index`. A new voter counts towards the quorum immediately, so a small
-/// cluster would stop permanently if the leader could not reach it.
+/// Waits until a member has the log up to `index`, before it is made a voter. A new voter counts towards the quorum
+/// immediately, so a small cluster would stop permanently if the leader could not reach that voter.
 async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
     let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
     let wait_result = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
@@ -186,10 +186,11 @@ async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, in
 }
 
 /// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
-/// leader were lost, the witness could not replicate those entries.
+/// leader were lost, the witness could not send those entries to the new member.
 fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index: u64) -> bool {
     let needed = index.max(reports.replicated().unwrap_or_default());
-    // Without replication metrics this member is no longer the leader, and the next change fails.
+    // Without replication metrics this member is no longer the leader. Stop waiting: the next membership change will
+    // fail.
     let Some(replicated) = &metrics.replication else { return true };
     replicated.get(&id).copied().flatten().is_some_and(|log| log.index >= needed)
 }
@@ -228,7 +229,7 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
             check_removal(&context.raft.metrics().borrow_watched(), id)?;
         }
     }
-    // The marker is a counter, because counter updates are accepted even when all disks are full.
+    // The key that marks the member as removed is a counter, because those can be written even when all disks are full.
     let mark_removed = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
     propose(context, &Txn { ops: vec![mark_removed], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
@@ -240,8 +241,8 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
     Ok(())
 }
 
-/// Changes the membership. Waits for a change in progress to finish, such as one that a former leader started.
-/// Returns the log index of the change.
+/// Changes the membership, and returns the log index of the change. If another change is in progress, such as one that
+/// a former leader started, waits for it to finish first.
 async fn change_members(
     context: &MemberContext,
     changes: impl Fn() -> ChangeMembers<MemberId, Member>,
@@ -260,7 +261,7 @@ async fn change_members(
 ///
 /// A change has two steps (joint consensus). Between them, a quorum needs a majority of the old voters and a majority
 /// of the new voters, so the cluster can stall although most members are running. The leader normally takes the second
-/// step right away, but not if it fails first, or if the member that requested the change fails.
+/// step right away. That step is skipped if the leader, or the member that requested the change, fails in between.
 pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
     // This receiver is also notified when the membership changes.
     let mut leadership = context.leadership.subscribe();
@@ -370,7 +371,7 @@ pub(crate) async fn join(
     send_to_leader(addresses, timeout, send).await
 }
 
-/// Sends the leader a request to remove a member.
+/// Asks the leader to remove member `id`, starting with the members at `addresses`.
 pub(crate) async fn leave(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
     let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;

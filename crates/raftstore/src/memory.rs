@@ -15,27 +15,27 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The only member's leadership.
+/// The leadership of a memory store, which is the only member of its cluster and therefore the leader.
 const SINGLE_MEMBER: Leadership = Leadership { term: 1, leading: true, leader: Some(1) };
 
 /// A store in memory. Its data is lost when it is dropped.
 pub struct MemoryStore {
     replica: Replica,
     leadership: watch::Sender<Leadership>,
-    /// Serialises transactions. It holds the state machine's state; the replica holds the published copy.
+    /// The state that transactions are applied to; the lock serialises them. Readers see the copy in `replica`.
     writer: Mutex<State>,
     expiry_task: std::sync::Once,
     weak_self: Weak<Self>,
 }
 
 impl MemoryStore {
-    /// Creates an empty store with the default retention.
+    /// Creates an empty store with the default limits for keeping past events.
     #[expect(clippy::new_ret_no_self, reason = "callers hold a trait object, as with a Raft node")]
     pub fn new() -> Arc<dyn Store> {
         Self::with_retention(Retention::default())
     }
 
-    /// Creates an empty store with the given retention.
+    /// Creates an empty store that keeps past events within the given limits.
     pub fn with_retention(retention: Retention) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             replica: Replica::new(State::default(), &[], retention),

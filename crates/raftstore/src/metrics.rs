@@ -1,4 +1,4 @@
-//! Metrics of the store.
+//! The store's Prometheus metrics.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -22,12 +22,12 @@ pub(crate) struct Metrics {
     pub(crate) revision: Gauge,
     /// 1 while this member is the leader.
     pub(crate) leading: Gauge,
-    /// 1 while only the reserve is free on the store's disk, otherwise 0.
+    /// 1 while the store's disk is full (only the reserved space is left), otherwise 0.
     pub(crate) disk_full: Gauge,
-    /// Free bytes of the store's disk.
+    /// Free bytes on the store's disk.
     pub(crate) disk_available: Gauge,
     /// 1 if this member's data differs from the other members' data, or if its disk returns damaged rows, otherwise 0.
-    /// Also 1 on the leader if the servers' data differs without a majority.
+    /// Also 1 on the leader if the servers' data differs and there is no majority to decide which copy is damaged.
     pub(crate) damaged: Gauge,
 }
 
@@ -49,16 +49,16 @@ impl Metrics {
             damaged: Gauge::default(),
         };
         let registry = registry.sub_registry_with_prefix("kybern_store");
-        registry.register("fsync_seconds", "Time of synced writes", metrics.fsync.clone());
+        registry.register("fsync_seconds", "Duration of synced writes", metrics.fsync.clone());
         registry.register("batch_transactions", "Transactions per proposed log entry", metrics.batch.clone());
         registry.register("proposals", "Transactions proposed by callers of this member", metrics.proposals.clone());
-        registry.register("forwards", "Groups forwarded to the leader", metrics.forwards.clone());
+        registry.register("forwards", "Proposal groups forwarded to the leader", metrics.forwards.clone());
         registry.register("read_barriers", "Rounds of the read barrier", metrics.barriers.clone());
         registry.register("term", "Raft term", metrics.term.clone());
         registry.register("applied_index", "Index of the last applied log entry", metrics.applied.clone());
         registry.register("revision", "Revision of the applied state", metrics.revision.clone());
-        registry.register("leading", "1 while this member leads", metrics.leading.clone());
-        let disk_full_help = "1 while the store's disk is full: this member does not lead, new data goes to the others";
+        registry.register("leading", "1 while this member is the leader", metrics.leading.clone());
+        let disk_full_help = "1 while the store's disk is full; this member then avoids being the leader";
         registry.register("disk_full", disk_full_help, metrics.disk_full.clone());
         registry.register("disk_available_bytes", "Free space on the store's disk", metrics.disk_available.clone());
         registry.register("damaged", "1 if this member's data is damaged", metrics.damaged.clone());

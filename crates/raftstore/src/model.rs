@@ -11,17 +11,17 @@ pub type Revision = u64;
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value, with the revision's digits inserted. All views and events share this one copy.
+    /// The value, with the revision already inserted at `revision_offset`. All views and events share this one copy.
     pub value: Bytes,
-    /// Revision of the key's creation.
+    /// The revision at which the key was created.
     pub create_revision: Revision,
     /// Revision of the last write.
     pub mod_revision: Revision,
-    /// Number of writes since the creation, starting at 1.
+    /// Number of writes to the key, including the one that created it.
     pub version: u64,
     /// The lease ID, or 0.
     pub lease: i64,
-    /// Offset in `value` of the decimal digits of `mod_revision`, if the value contains them.
+    /// If `value` contains `mod_revision` as decimal digits: the offset at which they start.
     pub revision_offset: Option<u32>,
     /// Seconds from the last write until the leader deletes the key. 0 means never.
     pub ttl: u64,
@@ -40,7 +40,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from(end)
 }
 
-/// A condition of a transaction.
+/// A condition that must hold for a transaction to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Guard {
     /// The key must not exist.
@@ -54,7 +54,7 @@ pub enum Guard {
     Below(Bytes, i64, i64),
 }
 
-/// A change.
+/// An operation in a transaction: a change to one key.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Op {
     /// Writes a value. When it is applied, the revision's decimal digits are inserted at `revision_offset`.
@@ -78,20 +78,20 @@ pub enum Op {
         key: Bytes,
         /// The number to add. It may be negative; the result is never below 0.
         delta: i64,
-        /// Maximum of the result.
+        /// The largest allowed result.
         max: i64,
     },
 }
 
-/// Guards and changes on several keys, applied atomically.
+/// A transaction: changes to several keys, applied atomically if all guards hold.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct Txn {
     /// Conditions that must all hold.
     pub guards: Vec<Guard>,
     /// Changes, applied in order at one revision.
     pub ops: Vec<Op>,
-    /// The term in which the writer is the leader. The transaction is refused if a newer term has begun, which fences
-    /// off the controllers of a former leader. 0 disables the check.
+    /// The term in which the caller is the leader. The transaction is refused if a newer term has begun, which keeps
+    /// the controllers on a former leader from writing. 0 disables the check.
     pub term: u64,
 }
 
@@ -99,8 +99,8 @@ pub struct Txn {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
 pub enum TxnOutcome {
-    /// The transaction was applied. `changed[i]` is the new state of the key of `ops[i]` (`None` for a
-    /// deletion), and `previous[i]` is its previous state.
+    /// The transaction was applied. For the key that `ops[i]` changes, `changed[i]` is the new state (`None` for a
+    /// deletion) and `previous[i]` is the previous state.
     Applied {
         /// Revision of the transaction, or the current revision if nothing was modified.
         revision: Revision,
@@ -113,7 +113,7 @@ pub enum TxnOutcome {
     GuardFailed {
         /// Index into `guards`, or `guards.len() + i` if the counter operation `ops[i]` exceeded its maximum.
         index: usize,
-        /// The key's current state.
+        /// The current state of the key that the failed guard or operation refers to.
         current: Option<KeyValue>,
         /// The current revision.
         revision: Revision,
@@ -134,8 +134,8 @@ impl Txn {
         guards.chain(ops).sum()
     }
 
-    /// Returns true if the transaction permanently needs more disk space. Deletions, counters and updates of existing
-    /// keys do not, so nodes can renew their leases and pods can terminate while there is no space for new objects.
+    /// Returns true if the transaction permanently needs more disk space. Deletions, counters and updates to existing
+    /// keys do not, so nodes can renew their leases and pods can terminate even when there is no space for new objects.
     pub(crate) fn adds_data(&self) -> bool {
         let is_existing_key = |key: &Bytes| {
             self.guards
@@ -155,7 +155,7 @@ impl Guard {
     }
 }
 
-/// A change of one key. Events of a transaction share a revision and arrive together.
+/// A change to one key. The events of a transaction share a revision and arrive together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
 pub struct Event {
@@ -169,7 +169,7 @@ pub struct Event {
     pub revision: Revision,
 }
 
-/// An item of a watch.
+/// An item that a watch delivers.
 #[derive(Debug, Clone)]
 #[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
 pub enum WatchItem {

@@ -1,12 +1,13 @@
-//! A member of the replicated store: starts, creates or joins a cluster, serves and stops.
+//! A member of the replicated store, and its life cycle: it starts, creates or joins a cluster, serves requests and
+//! stops.
 //!
-//! The [`RaftStore`] owns all tasks and stops them when it is dropped: the peer port (`net::server`), proposals
-//! (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter changes (`membership`), free
-//! disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and expiry (`expire`). openraft has
-//! its own tasks.
+//! The [`RaftStore`] owns the member's tasks and stops them when it is dropped. There are tasks for the peer port
+//! (`net::server`), proposals (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter
+//! changes (`membership`), free disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and
+//! expiry (`expire`). openraft has its own tasks.
 //!
-//! The public functions that reach Raft or the peer protocol return boxed futures. The body of an `async fn` would be
-//! compiled again in each crate that awaits it, with that crate's optimisation level.
+//! The public functions that call into Raft or the peer protocol return boxed futures instead of being `async fn`s. The
+//! body of an `async fn` would be compiled again in each crate that awaits it, with that crate's optimisation level.
 
 mod status;
 
@@ -61,7 +62,7 @@ use tonic::transport::server::Connected;
 /// How long a member that finds no leader keeps trying to learn from the others whether it has been removed.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The disk and the network of a member. Simulations replace them.
+/// The disk and network that a member runs on. Simulations replace them.
 pub(crate) struct Platform<A> {
     pub(crate) disk: Arc<Database>,
     pub(crate) metrics: Metrics,
@@ -88,7 +89,7 @@ impl RaftStore {
     /// The ID of the member that creates a cluster.
     pub const FIRST_MEMBER: MemberId = FIRST_MEMBER;
 
-    /// Returns the cluster and member ID of a data directory, or `None` if it is empty.
+    /// Returns the cluster ID and member ID recorded in a data directory, or `None` if it is empty.
     ///
     /// # Errors
     /// If the directory holds data that cannot be read.
@@ -100,8 +101,8 @@ impl RaftStore {
         Ok(read_identity(&db, data_dir)?.map(|identity| (identity.cluster, identity.member)))
     }
 
-    /// Starts a member on its data directory. It serves the other members immediately. A new member takes no
-    /// other action until it creates or joins a cluster.
+    /// Starts a member on its data directory. It responds to the other members immediately. A new member takes no other
+    /// action until it creates or joins a cluster.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -168,7 +169,7 @@ impl RaftStore {
     /// member already belongs to a cluster.
     ///
     /// # Errors
-    /// `NoLeader` if it could not elect itself, or is a witness.
+    /// `NoLeader` if this member could not elect itself, or is a witness.
     pub fn init_cluster(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if self.context.is_witness {
@@ -209,9 +210,9 @@ impl RaftStore {
         membership::join(context, &self.advertise, &candidates, timeout).await
     }
 
-    /// Makes one attempt to make this member part of the cluster, continuing where an earlier run stopped. Creates the
-    /// cluster if there are no `peers`. Otherwise it joins, or just catches up if the membership already has its
-    /// current addresses.
+    /// Makes one attempt to bring this member into the cluster, continuing where an earlier run stopped. If this member
+    /// is new and `peers` is `None`, it creates the cluster. Otherwise it joins, or just catches up if the membership
+    /// already lists it with its current addresses.
     ///
     /// # Errors
     /// The errors of [`Self::init_cluster`] and [`Self::join`].
@@ -231,7 +232,7 @@ impl RaftStore {
                 return self.join(peers).await;
             }
             match self.catch_up().await {
-                // The others may have removed this member while it was stopped.
+                // No leader was found. The others may have removed this member while it was stopped, so ask them below.
                 Err(Error::NoLeader(_)) if self.context.voters() != [self.context.id] => {}
                 result => return result,
             }
@@ -246,8 +247,8 @@ impl RaftStore {
         self.context.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Waits until this member has caught up with the cluster. Before that its views may be older than those it
-    /// served before a restart, so they must not be used.
+    /// Waits until this member has caught up with the cluster. Until then its views must not be used, because they may
+    /// be older than those it served before a restart.
     ///
     /// # Errors
     /// `NoLeader` if the cluster has no leader.
@@ -266,10 +267,10 @@ impl RaftStore {
     /// Removes a member from the cluster permanently. Any member can handle the request.
     ///
     /// # Errors
-    /// `NoLeader` with the reason if it failed.
+    /// `NoLeader` with the reason if the removal failed.
     pub fn remove_member(&self, id: MemberId) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            // If the leader removed itself, all writes would wait for an election.
+            // Transfer leadership first: if the leader removed itself, all writes would wait for an election.
             if id == self.context.id {
                 leadership::transfer_leadership(&self.context, |_| true).await;
             }
@@ -296,8 +297,8 @@ impl RaftStore {
         self.context.space.full_disks()
     }
 
-    /// Returns a receiver for the state of this member's disk. An error means that the disk is full while
-    /// others have free space: clients should use those members.
+    /// Returns a receiver for the health of this member's disk. It holds an error if the disk is full while other
+    /// members have free space: clients should then use those members.
     pub fn disk_health(&self) -> watch::Receiver<Result<(), String>> {
         self.context.space.health()
     }
@@ -349,7 +350,7 @@ impl RaftStore {
         (state.revision, state.checksum())
     }
 
-    /// Returns all keys at the current revision, for a backup. Writes do not wait for it.
+    /// Returns all keys at the current revision, for a backup. This does not block writes.
     pub fn snapshot(&self) -> StoreSnapshot {
         StoreSnapshot::new(&self.context.replica.state())
     }
@@ -462,8 +463,8 @@ pub(crate) fn read_identity(db: &rocksdb::DB, data_dir: &Path) -> Result<Option<
     Ok(Some(identity))
 }
 
-/// Returns this member's identity from the data directory, which must match the configuration, and increments its count
-/// of runs.
+/// Returns this member's identity, and increments the number of runs recorded in it. An identity found in the data
+/// directory must match the configuration; a new member takes its identity from the configuration.
 async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, StartError> {
     let found = read_identity(disk.db(), &config.data_dir)?;
     let format = if config.advertise.is_witness() { WITNESS_FORMAT } else { FORMAT };

@@ -1,8 +1,8 @@
-//! Callers that wait for the result of their transaction.
+//! Tracks the callers that are waiting for the result of a transaction.
 //!
-//! A result is always produced when this member applies the transaction, whichever member proposed it. This also makes
-//! most failures definite: a transaction is proposed in one term only, so if this member applies an entry of a later
-//! term without having seen the transaction, the transaction is lost.
+//! A caller's result is produced when this member applies the transaction, no matter which member added it to the log.
+//! This also lets most failures be reported with certainty: a transaction is proposed in one term only, so if this
+//! member applies an entry from a later term without having seen the transaction, the transaction is lost.
 
 use crate::batch::ProposalId;
 use crate::model::TxnOutcome;
@@ -20,7 +20,7 @@ struct PendingProposal {
     term: Option<u64>,
 }
 
-/// The waiting callers of one run of a member.
+/// The callers that are waiting for a result in the current run of this member (from its start to its stop).
 pub(crate) struct Pending {
     run: u64,
     inner: Mutex<Inner>,
@@ -30,19 +30,19 @@ pub(crate) struct Pending {
 struct Inner {
     next_number: u64,
     waiting: HashMap<u64, PendingProposal>,
-    /// The latest applied term. All proposals of earlier terms have been resolved.
+    /// The term of the last applied entry. All proposals from earlier terms have been resolved.
     term: u64,
 }
 
-/// Returns the ID of a new run of a member, which lasts from its start to its stop. The ID is random: a counter in the
-/// member's data would repeat on a restored disk or a cloned machine, and the results of one run would be mistaken for
-/// the results of another.
+/// Returns an ID for a new run. A run lasts from a member's start to its stop. The ID is random: a counter stored in
+/// the member's data would repeat on a restored disk or a cloned machine, and the results of one run would be mistaken
+/// for the results of another.
 pub(crate) fn new_run() -> u64 {
     RandomState::new().hash_one(0_u8).max(1)
 }
 
 impl Pending {
-    /// Creates an empty set. `run` differs for every start of every member.
+    /// Creates an empty set. The run ID `run` must be different for every start of every member.
     pub(crate) fn new(run: u64) -> Self {
         Self { run, inner: Mutex::default() }
     }
@@ -52,7 +52,7 @@ impl Pending {
         self.run
     }
 
-    /// Returns a new proposal ID and the receiver of its result.
+    /// Registers a caller. Returns a new proposal ID and a receiver for the result.
     pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
         let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
@@ -67,11 +67,11 @@ impl Pending {
         id.run == self.run
     }
 
-    /// Marks a transaction as proposed in a term, which makes its outcome uncertain. Returns false if the
-    /// caller has given up: the transaction must not be proposed then.
+    /// Marks the transaction with this sequence number as proposed in `term`; from then on, it may be applied. Returns
+    /// false if the caller has given up, in which case the transaction must not be proposed.
     pub(crate) fn mark_proposed(&self, number: u64, term: u64) -> bool {
         let mut inner = self.inner.lock();
-        // If a later term is already applied, the proposal cannot commit. It stays unmarked, because
+        // If an entry from a later term is already applied, the proposal cannot commit. It stays unmarked, because
         // `fail_older_terms` has already run and would not resolve it.
         if term < inner.term {
             return inner.waiting.contains_key(&number);
@@ -101,8 +101,8 @@ impl Pending {
         }
     }
 
-    /// Called when an entry of `term` is applied: transactions that were proposed in an earlier term and not
-    /// applied are lost.
+    /// Called when an entry from `term` is applied. Fails the transactions that were proposed in an earlier term and
+    /// are still pending, because they are lost.
     pub(crate) fn fail_older_terms(&self, term: u64) {
         let mut inner = self.inner.lock();
         if term <= inner.term {

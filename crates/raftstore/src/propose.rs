@@ -26,11 +26,11 @@ const RESULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of queued proposals. Further callers wait for a free slot.
 const QUEUE_CAPACITY: usize = 4_096;
 
-/// Limits of a log entry: number of proposals, and size in bytes.
+/// Limits on the group of proposals that forms one log entry: their number, and their total size in bytes.
 const MAX_GROUP_PROPOSALS: usize = 1_024;
 const MAX_GROUP_BYTES: usize = 1 << 20;
 
-/// An encoded transaction of a local caller, or several transactions that another member forwarded.
+/// An encoded transaction from a local caller, or several transactions that another member forwarded.
 pub(crate) struct Proposal {
     batch: Bytes,
     queued_at: Instant,
@@ -40,7 +40,8 @@ pub(crate) struct Proposal {
 enum Origin {
     /// A local caller's proposal, with the sequence number of its proposal ID.
     Caller(u64),
-    /// Forwarded proposals, valid in this term only. The reply is true if they were proposed.
+    /// Proposals that another member forwarded, valid only in `term`. `reply` receives true if they were committed, and
+    /// false if they were not proposed.
     Member { term: u64, reply: oneshot::Sender<bool> },
 }
 
@@ -162,8 +163,8 @@ impl ProposalGroup {
         batch.freeze()
     }
 
-    /// Claims the group for a term. Drops proposals whose caller has given up, and those forwarded for another
-    /// term. Returns `None` if nothing is left.
+    /// Claims the group, that is, marks it as proposed in `term`. Drops proposals whose caller has given up, and those
+    /// forwarded for another term. Returns `None` if nothing is left.
     pub(crate) fn claim(mut self, pending: &Pending, term: u64) -> Option<Self> {
         self.items.retain(|item| match &item.origin {
             Origin::Caller(number) => pending.mark_proposed(*number, term),
@@ -174,7 +175,8 @@ impl ProposalGroup {
         (!accepted.is_empty()).then_some(Self { items: accepted })
     }
 
-    /// Keeps the proposals of this member's callers: forwarded proposals are not forwarded again.
+    /// Keeps only the proposals from local callers. Forwarded proposals are refused, because they are never forwarded a
+    /// second time.
     fn retain_local(self) -> Option<Self> {
         let (local_proposals, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| matches!(item.origin, Origin::Caller(_)));
@@ -200,14 +202,13 @@ impl ProposalGroup {
         Some(local_group)
     }
 
-    /// Handles a group that could not be sent. Keeps only proposals whose callers still wait: the others would
-    /// be queued again and again while there is no leader.
+    /// Handles a group that could not be sent. Keeps only the proposals whose callers are still waiting: the others
+    /// would be queued again and again while there is no leader.
     pub(crate) fn retain_waiting(self, pending: &Pending, term: u64) -> Option<Self> {
         self.claim(pending, term)?.unclaim(pending)
     }
 
-    /// Fails the proposals that add data, because the disks are full, and returns the others for another
-    /// attempt.
+    /// Called when the disks are full. Fails the proposals that add data, and returns the others for another attempt.
     pub(crate) fn reject_data(self, pending: &Pending) -> Option<Self> {
         let (data_proposals, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| Batch(item.batch.clone()).adds_data());
@@ -223,7 +224,7 @@ impl ProposalGroup {
         (!others.is_empty()).then_some(Self { items: others })
     }
 
-    /// Fails all proposals. Nothing was proposed.
+    /// Fails all proposals in a group that was definitely not proposed.
     fn fail(self, pending: &Pending, error: &Error) {
         for item in self.items {
             match item.origin {
@@ -268,7 +269,8 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<P
     }
 }
 
-/// Proposes a group in the local log, forwards it to the leader, or fails it.
+/// Proposes a group in the local log if this member is the leader, and forwards it to the leader otherwise. Fails it if
+/// no leader accepts it in time.
 async fn propose_group(
     context: &Arc<MemberContext>,
     slots: &mut Slots,

@@ -1,5 +1,5 @@
-//! Keeps the log on disk within its limit. The limit is in bytes, because entry sizes differ by a factor of
-//! more than a thousand.
+//! Keeps the Raft log on disk within its size limit by purging old entries. The limit is in bytes rather than entries,
+//! because entry sizes differ by a factor of more than a thousand.
 
 use crate::blocking::run_blocking;
 use crate::column_families::{Applied, Family, decode, meta, parse_index};
@@ -12,11 +12,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for building a snapshot, which is only a pointer copy. After a timeout, the next purge removes the entries
-/// instead.
+/// Timeout for building the snapshot that Raft requires before a purge. Building it only copies a pointer. After a
+/// timeout, the old entries stay in the log until the next purge.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which a witness checks whether servers have caught up.
+/// Interval at which a witness checks whether the servers have received the entries that it keeps for them.
 const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A witness purges its log each time all servers have received this many more entries.
@@ -26,7 +26,7 @@ const WITNESS_PURGE_STEP: u64 = 1_000;
 pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
     loop {
         if let Err(error) = purge(&context, &log).await {
-            tracing::warn!(%error, "cannot purge the log: it exceeds its limit until the next attempt");
+            tracing::warn!(%error, "cannot purge the log, so it may exceed its limit until the next attempt");
         }
         wait_for_purgeable_entries(&context, &log).await;
     }
@@ -62,23 +62,24 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     context.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
 }
 
-/// Returns the index up to which the log can be purged. This covers the oldest entries that exceed `limit`, and the
-/// entries up to `replicated`, which every server has. It never covers entries that this member needs after a crash.
+/// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
+/// of the state, if that is larger), and at least up to `replicated`, the last entry that every server has. However,
+/// entries that this member would need after a crash are never included.
 pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
     disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;
     let tables_of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
-    // Most rows in level 0 are duplicates of those in lower levels.
+    // RocksDB's level 0 is not counted, because most of its rows are duplicates of those in the other levels.
     let state_bytes = tables_of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
     let first_kept = first_kept_index(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
-    // State changes after the last flush are only in the log.
+    // State changes since the last flush would be lost in a crash, so their log entries must stay.
     let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
     let applied = decode::<Applied>(&row, "meta")?.last.index();
     Ok(Some(upto).min(applied))
 }
 
-/// Returns the size of the SST files with entries after `purged`.
+/// Returns the total size of the SST files that hold log entries after index `purged`.
 fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
     let mut bytes = 0;
     for table in disk.db().live_files().map_err(io::Error::other)? {
@@ -91,7 +92,8 @@ fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Returns the first log index in the newest SST files that together reach `limit`, or `None` if the log is smaller.
+/// Returns the index of the first log entry to keep. SST files are kept, newest first, until their total size reaches
+/// `limit`. Returns `None` if the whole log is smaller than that.
 fn first_kept_index<'a>(log_tables: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
     let mut tables = Vec::new();
     for table in log_tables {

@@ -1,8 +1,9 @@
 //! Creates a new cluster from the data of one member, after a majority of the members has been lost permanently.
 //!
-//! All entries in the member's log are applied, although some may not have been committed: an acknowledged write must
-//! not be lost, and a write whose outcome was unknown may be applied. As after a restore, the new cluster has a new ID,
-//! and all revisions are raised above any that the old cluster could have reached.
+//! All entries in the member's log are applied, although some may not have been committed. This ensures that no
+//! acknowledged write in the log is lost, and it is safe because a write with an unknown outcome is allowed to take
+//! effect. As after a restore from a backup, the new cluster has a new ID, and all revisions are raised above any that
+//! the old cluster could have reached.
 
 use crate::backup::{self, StoreBuilder};
 use crate::config::StartError;
@@ -21,7 +22,7 @@ use prometheus_client::registry::Registry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A position in the log. Of several members, the one with the greatest last entry has the newest data.
+/// A position in the log. The member whose last entry has the highest position has the newest data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
     /// Term of the leader that wrote the entry.
@@ -38,7 +39,7 @@ pub struct StoppedMember {
     last: LogId,
     membership: Membership,
     state: State,
-    /// The generation of the valid rows on disk.
+    /// The number that prefixes the current state's rows on disk. A new state is written under the next number.
     generation: u32,
     damage: Option<String>,
 }
@@ -50,7 +51,7 @@ impl StoppedMember {
     /// If there is no data, if the data is damaged or belongs to a witness, or if a running member is using it.
     pub fn open(data_dir: &Path) -> Result<Self, StartError> {
         let uninitialized = || StartError::Uninitialized(data_dir.to_owned());
-        // Opening a directory without a database would create one.
+        // Check that there is a database first, because `open` would create one.
         RaftStore::identity(data_dir)?.ok_or_else(uninitialized)?;
         let db = open(data_dir)?;
         let identity = read_server_identity(&db, data_dir)?.ok_or_else(uninitialized)?;
@@ -89,7 +90,7 @@ impl StoppedMember {
         LogPosition { term: self.last.leader_id.term, index: self.last.index }
     }
 
-    /// Returns the reason if the member refused all requests because its data differed from the other members' data.
+    /// If the member refused all requests because its data differed from the other members' data, returns the reason.
     pub fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
@@ -104,9 +105,9 @@ impl StoppedMember {
         Arc::new(self.state.clone())
     }
 
-    /// Rewrites the directory for the only member of a new cluster, with the keys for which `keep` returns true.
-    /// `revision_bump` is added to every revision. The new cluster's ID must be visible ASCII. If this fails, the old
-    /// data stays valid.
+    /// Rewrites the directory so that this member becomes the only member of a new cluster. Only the keys for which
+    /// `keep` returns true remain, and `revision_bump` is added to every revision. `cluster` is the new cluster's ID,
+    /// which must be visible ASCII. If the rewrite fails, the old data stays valid.
     ///
     /// # Errors
     /// The errors of [`StoreBuilder`].

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Size of the history that a member keeps. The oldest events are dropped when either bound is reached.
+/// Limits on the past events that a member keeps. The oldest events are dropped when either limit is reached.
 #[derive(Debug, Clone, Copy)]
 pub struct Retention {
-    /// Maximum total size of previous values in bytes, with a fixed charge for each event.
+    /// Maximum total size of the events in bytes. Each event counts as its previous value plus a fixed overhead.
     pub bytes: usize,
     /// Maximum age of an event.
     pub age: Duration,
@@ -26,18 +26,20 @@ impl Default for Retention {
     }
 }
 
-/// Size of the window in memory after the store's watchers have read it at startup. This is enough for a watcher that
-/// falls behind. With a larger window, values that only the window refers to would use much of a busy member's memory.
+/// The size to which the window in memory shrinks once the store's watchers have read it at startup. This is enough for
+/// a watcher that falls behind. With a larger window, values that only the window refers to would use much of a busy
+/// member's memory.
 const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
-/// Bytes charged for each event besides its previous value: the event, its key and its share of the window.
+/// Bytes counted for each event in addition to its previous value. They cover the event itself, its key and the
+/// window's bookkeeping.
 const EVENT_OVERHEAD: usize = 300;
 
 /// Number of revisions between the states that are cached for `view_at`. States in between are rebuilt by undoing
 /// events.
 const STATE_CACHE_INTERVAL: Revision = 1_024;
 
-/// Maximum number of cached states, both evenly spaced and recently requested.
+/// Maximum number of cached states. This includes both the evenly spaced ones and those that callers have requested.
 const MAX_CACHED_STATES: usize = 48;
 
 struct WindowEntry {
@@ -91,7 +93,7 @@ impl History {
         self.evict();
     }
 
-    /// Drops all events after a snapshot has replaced the state.
+    /// Called when a snapshot has replaced the state. Drops all events.
     pub(crate) fn reset(&mut self, current: Arc<State>) {
         *self = Self::new(current, self.retention);
     }
@@ -124,8 +126,8 @@ impl History {
     /// Returns the state at a revision by taking the nearest later cached state and undoing the events in between.
     ///
     /// # Errors
-    /// `Compacted` if the revision is older than the window's first state, `Future` if it is later than the
-    /// current one.
+    /// `Compacted` if the window does not reach back far enough to rebuild the revision, `Future` if the revision is
+    /// later than the current one.
     pub(crate) fn state_at(&mut self, revision: Revision) -> Result<Arc<State>, Error> {
         if revision > self.current.revision {
             return Err(Error::Future(self.current.revision));
@@ -178,7 +180,7 @@ impl History {
     }
 }
 
-/// Returns the bytes that an event is charged in the window.
+/// Returns the number of bytes that an event counts towards the window's size limit.
 pub(crate) fn event_size(event: &Event) -> usize {
     EVENT_OVERHEAD + event.previous.as_ref().map_or(0, |kv| kv.value.len())
 }

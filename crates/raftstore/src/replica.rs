@@ -1,7 +1,7 @@
 //! The applied state of a member: the current view, the watches and the keys that expire.
 //!
-//! One writer (the apply task) publishes, all other tasks read. The Raft node and the memory store share this
-//! code.
+//! Only the task that applies log entries publishes new states; all other tasks only read. `RaftStore` and
+//! `MemoryStore` share this code.
 
 use crate::expire::Deadlines;
 use crate::model::Revision;
@@ -47,7 +47,8 @@ impl Replica {
         self.revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
     }
 
-    /// Publishes a state without its events (an installed snapshot), which ends every watch.
+    /// Publishes a state from an installed snapshot. This ends every watch, because the events that led to the state
+    /// are unknown.
     pub(crate) fn reset(&self, state: State) {
         let state = Arc::new(state);
         self.deadlines.add_all(state.map.values().map(|kv| &**kv), &*state);
@@ -85,7 +86,7 @@ impl Replica {
         Ok(self.state_at(revision)?)
     }
 
-    /// Starts a watch of a prefix.
+    /// Starts watching a prefix at revision `from`.
     pub(crate) fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
         Ok(Box::new(self.hub.watch(prefix, from)?))
     }

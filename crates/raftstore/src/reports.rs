@@ -1,7 +1,7 @@
-//! The members' reports about damaged data and about the witness's log.
+//! The members' reports about damaged data and about the log of the witness (a member that votes but has no keys).
 //!
-//! As with full disks, every member reports to the leader in each response, and receives the other members' reports
-//! with each read barrier.
+//! Every member reports to the leader in each replication response, and receives the other members' reports from the
+//! leader with each read barrier. Full disks are reported in the same way (see the `disk_space` module).
 
 use crate::context::MemberContext;
 use crate::types::MemberId;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The log that a witness keeps for servers that are behind.
+/// The status of the log that a witness keeps for servers that are behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WitnessLog {
     /// Its size in bytes.
@@ -30,7 +30,7 @@ pub struct MemberReports {
     /// Servers whose data differs, with no majority to decide which of them is damaged, in ascending order. They keep
     /// serving requests.
     pub undecided: Vec<MemberId>,
-    /// The log of the witness, or `None` if the cluster has none.
+    /// The status of the witness's log, or `None` if the cluster has no witness.
     pub witness_log: Option<WitnessLog>,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Reports {
     /// On a follower: the reports of all members, as received from the leader. A new leader keeps the list of undecided
     /// servers until it has compared the data itself.
     cluster_reports: Mutex<MemberReports>,
-    /// Every server has the log up to this index. 0 means unknown.
+    /// Every server has the log up to this index. 0 means that the index is unknown.
     replicated: AtomicU64,
     /// On a witness: the size of the log and its limit, in bytes.
     own_log: Mutex<Option<(u64, u64)>>,
@@ -73,12 +73,13 @@ impl Reports {
         *self.cluster_reports.lock() = reports;
     }
 
-    /// On the leader, stores the servers whose data differs without a majority.
+    /// On the leader, stores the undecided servers: their data differs, with no majority to decide which is damaged.
     pub(crate) fn set_undecided(&self, servers: Vec<MemberId>) {
         self.cluster_reports.lock().undecided = servers;
     }
 
-    /// Returns the servers whose data differs without a majority. Removing all but one of them resolves the conflict.
+    /// Returns the undecided servers that are still members. If only one is left, the conflict is resolved and the
+    /// result is empty.
     pub(crate) fn undecided(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
         let mut servers = self.cluster_reports.lock().undecided.clone();
         servers.retain(|id| is_member(*id));
@@ -100,7 +101,7 @@ impl Reports {
         *self.own_log.lock() = Some((bytes, limit));
     }
 
-    /// Returns the report about this witness's log, which has been purged up to `purged`.
+    /// Returns the status of this witness's log, given the index of its last purged entry. `None` on a server.
     pub(crate) fn own_log(&self, purged: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.own_log.lock())?;
         let is_incomplete = self.replicated().is_some_and(|replicated| purged > Some(replicated));

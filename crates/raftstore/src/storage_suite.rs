@@ -83,7 +83,7 @@ async fn acknowledged_entries_survive_a_reopen() {
     assert_eq!((applied, *membership.log_id()), (Some(log_id(2, 4)), Some(log_id(2, 4))));
 }
 
-/// Returns the entry at an index, which writes a value to its own key.
+/// Returns a log entry for `index` that writes `value` to the key `k{index}`.
 fn put(index: u64, value: &Bytes) -> Entry {
     let op =
         Op::Put { key: format!("k{index}").into(), value: value.clone(), revision_offset: None, lease: 0, ttl: None };
@@ -126,7 +126,7 @@ async fn state_lost_in_a_crash_is_rebuilt_from_the_log() {
 
     let crashed_dir = copy_as_after_crash(&dir);
     let (mut log, mut applier) = open(crashed_dir.path());
-    assert_eq!(applier.applied_state().await.unwrap().0, Some(log_id(1, 39)), "the state of the last flush");
+    assert_eq!(applier.applied_state().await.unwrap().0, Some(log_id(1, 39)), "the state as of the last flush");
     assert_eq!(load(&log.disk(), usize::MAX).unwrap().commits.len(), 40, "the window matches the state");
     apply(&mut log, &mut applier, 40..100).await;
     assert_eq!(checksum(&mut applier).await, expected_checksum);
@@ -142,7 +142,7 @@ async fn an_update_is_written_to_the_write_ahead_log_once() {
         apply(&mut log, &mut applier, index..index + 1).await;
     }
     let written_bytes = std::fs::metadata(newest_wal(dir.path())).unwrap().len();
-    assert!(written_bytes < 1_100_000, "{written_bytes} bytes for updates of 1 MB");
+    assert!(written_bytes < 1_100_000, "{written_bytes} bytes for 1 MB of updates");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -237,11 +237,11 @@ async fn sst_files_of_dropped_rows_are_deleted_at_the_next_sync() {
     assert_eq!(table_count(), 3);
     disk.write_unsynced(vec![RowChange::DropUpTo(Family::Log, key(150))]);
     disk.sync(Vec::new()).await.unwrap();
-    // The callback of the sync runs after the files were deleted.
+    // `sync` returns only after the files have been deleted.
     assert_eq!(table_count(), 2, "only the file without needed rows is deleted");
 }
 
-/// Returns the newest write-ahead log of a closed database.
+/// Returns the path of the newest write-ahead log in a database directory.
 fn newest_wal(dir: &Path) -> std::path::PathBuf {
     let files = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|x| x == "log")).max().unwrap()

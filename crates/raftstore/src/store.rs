@@ -1,10 +1,10 @@
-//! The store's trait, which the API server uses. The Raft node and the memory store implement it.
+//! The `Store` trait, through which the API server reads and writes. `RaftStore` and `MemoryStore` implement it.
 
 use crate::model::{KeyValue, Revision, Txn, TxnOutcome, WatchItem};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Errors of the store.
+/// The errors that the store returns.
 #[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
 #[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
 pub enum Error {
@@ -20,13 +20,13 @@ pub enum Error {
     /// The outcome is unknown: the write may or may not have been applied. The server never retries it.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// The transaction's term is over: its writer is no longer the leader.
+    /// The term given in the transaction is over: the member that sent it is no longer the leader.
     #[error("the writer's term as leader has ended")]
     StaleTerm,
     /// The request exceeds the size limit.
     #[error("request is too large ({0} bytes)")]
     TooLarge(usize),
-    /// The disk is full. Writes are refused; reads and deletions work.
+    /// The disk is full. New keys are refused; reads, updates and deletions still work.
     #[error("no space left in the store")]
     NoSpace,
     /// The store is shutting down.
@@ -37,7 +37,7 @@ pub enum Error {
     Lagged,
 }
 
-/// An immutable view of all keys at one revision. A clone is a pointer copy.
+/// An immutable view of all keys at one revision. Obtaining one copies no data.
 pub trait View: Send + Sync {
     /// Returns the revision.
     fn revision(&self) -> Revision;
@@ -50,10 +50,10 @@ pub trait View: Send + Sync {
     fn count(&self, start: &[u8], end: &[u8]) -> usize;
 }
 
-/// A watch. Returns items in revision order without gaps, and ends when it is dropped.
+/// A watch. It returns items in revision order without gaps, and ends when it is dropped.
 #[async_trait::async_trait]
 pub trait Watch: Send {
-    /// Waits for the next item. `Err(Lagged)` closes the watch. No item is lost if the future is dropped.
+    /// Waits for the next item. After `Err(Lagged)`, the watch is closed. No item is lost if the future is dropped.
     async fn next(&mut self) -> Result<WatchItem, Error>;
 }
 
@@ -62,7 +62,7 @@ pub trait Watch: Send {
 pub struct Leadership {
     /// The current term.
     pub term: u64,
-    /// True if this member is the leader and holds a lease from a quorum.
+    /// True if this member is the leader and a quorum has recently acknowledged it.
     pub leading: bool,
     /// The leader's member ID, if it is known.
     pub leader: Option<u64>,
@@ -71,15 +71,16 @@ pub struct Leadership {
 /// A replicated store.
 #[async_trait::async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Returns the state that this member has applied. It is a pointer copy and may be stale.
+    /// Returns the state that this member has applied, which may be stale. No data is copied.
     fn view(&self) -> Arc<dyn View>;
-    /// Returns the state at an older revision, rebuilt from the nearest cached state and the replay window.
+    /// Returns the state at an older revision. It is rebuilt from a cached state and the replay window, which holds the
+    /// recent events.
     ///
     /// # Errors
     /// `Compacted` or `Future`.
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error>;
-    /// Waits until this member has applied everything that was committed before the call (ReadIndex), and
-    /// returns the applied revision. Concurrent callers share one round trip.
+    /// Waits until this member has applied everything that was committed before the call (Raft's ReadIndex protocol),
+    /// and returns the applied revision. Concurrent callers share one round trip to the leader.
     async fn read_barrier(&self) -> Result<Revision, Error>;
     /// Waits until this member has applied at least `revision`.
     async fn wait_for(&self, revision: Revision, timeout: std::time::Duration) -> Result<(), Error>;
@@ -87,15 +88,15 @@ pub trait Store: Send + Sync + 'static {
     /// durable on a quorum and applied by this member.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error>;
     /// Watches keys that start with `prefix` (empty for all keys), starting at revision `from` (0 for the next
-    /// revision). Earlier events are replayed from the window.
+    /// revision). Events that have already happened come from the replay window.
     ///
     /// # Errors
-    /// `Compacted` if `from` is older than the window, `Future` if it is in the future.
+    /// `Compacted` if `from` is older than the replay window, `Future` if it is in the future.
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error>;
     /// Returns the oldest revision from which a watch may start.
     fn oldest(&self) -> Revision;
-    /// Shrinks the window in memory to the size that a slow watcher needs. Call it once the long-lived watchers have
-    /// read the window. The window on disk, which is loaded after a restart, keeps its size.
+    /// Shrinks the replay window in memory to the size that a slow watcher needs. Call it once the long-lived watchers
+    /// have read the past events at startup. The copy on disk, which is loaded after a restart, keeps its size.
     fn release_window(&self);
     /// Returns a receiver for the current leadership.
     fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership>;

@@ -11,12 +11,12 @@ pub type MemberId = u64;
 /// The ID of the member that creates a cluster.
 pub(crate) const FIRST_MEMBER: MemberId = 1;
 
-/// The addresses of a member.
+/// A member's address and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     /// `host:port` at which the other members reach it.
     pub peer: String,
-    /// Further metadata for the other servers, such as the API address.
+    /// Metadata that the other servers need, such as this member's API address.
     pub meta: BTreeMap<String, String>,
 }
 
@@ -43,7 +43,7 @@ impl Member {
         self.meta.contains_key(WITNESS_KEY)
     }
 
-    /// Adds the features of this version.
+    /// Records in the metadata which features this version supports.
     pub(crate) fn with_features(mut self) -> Self {
         self.meta.insert(FEATURES_KEY.to_owned(), WITNESS_FEATURE.to_owned());
         self
@@ -65,14 +65,14 @@ impl Member {
 pub struct MemberInfo {
     /// Its ID.
     pub id: MemberId,
-    /// Its addresses.
+    /// Its address and metadata.
     pub member: Member,
     /// True for a voter, false for a learner that is still catching up.
     pub voter: bool,
 }
 
 openraft::declare_raft_types!(
-    /// The types that openraft is used with.
+    /// The concrete types that this store plugs into openraft.
     pub(crate) Types:
         D = Batch,
         R = (),

@@ -1,7 +1,9 @@
-//! Delivers events from one writer (apply) to every watcher, in revision order.
+//! Delivers events to every watcher, in revision order. They come from a single writer, the task that applies
+//! transactions.
 //!
-//! Each watcher has its own bounded queue. The writer never waits: a watcher whose queue is full ends with
-//! `Lagged`, and resumes from the window. The events of a revision always arrive together.
+//! Each watcher has its own bounded queue. The writer never waits: if a queue is full, that watch ends with `Lagged`,
+//! and the watcher resumes from the replay window, which holds the recent events. The events of a revision always
+//! arrive together.
 //!
 //! Watchers whose prefix has no events are not woken for every revision. They receive the current revision when they
 //! poll for the next item, when a caller completes a read barrier ([`WatchHub::notify_progress`]), and at the latest
@@ -22,18 +24,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Number of revisions that a watcher may lag behind, in addition to its replayed events, before its watch is closed.
-/// The limit is lower in tests, so that a simulation reaches it.
+/// Number of revisions that a watcher may lag behind before its watch is closed, not counting the past events queued
+/// when it started. The limit is lower in tests, so that a simulation reaches it.
 const QUEUE_LIMIT: usize = if cfg!(test) { 64 } else { 16_384 };
 
-/// Longest time until idle watchers receive a new revision.
+/// Longest delay before idle watchers learn of a new revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The watchers and the event history.
 pub(crate) struct WatchHub {
     inner: Mutex<Inner>,
-    /// All events up to this revision are in the queues. It is stored after they are queued, and must be loaded before
-    /// a queue is read.
+    /// All events up to this revision are in the queues. The writer updates this value after queueing the events, and a
+    /// watcher must load it before reading its queue.
     published: AtomicU64,
     /// The revision for which idle watchers were last woken.
     notified_revision: AtomicU64,
@@ -79,7 +81,8 @@ impl WatchHub {
         self.notify_progress_later();
     }
 
-    /// Ends every watch and drops the history after `state` has replaced the old one without events.
+    /// Called when a snapshot has replaced the state. Ends every watch and drops the history, because the events that
+    /// led to `state` are unknown.
     pub(crate) fn reset(&self, state: Arc<State>) {
         let revision = state.revision;
         let mut inner = self.inner.lock();
@@ -139,7 +142,7 @@ impl WatchHub {
         self.inner.lock().history.state_at(revision)
     }
 
-    /// Starts a watch of a prefix. Its queue already contains the window's events starting at revision `from`, or no
+    /// Starts watching a prefix. The new watch's queue already contains the past events from revision `from` on, or no
     /// events if `from` is 0.
     pub(crate) fn watch(self: &Arc<Self>, prefix: Bytes, from: Revision) -> Result<Subscription, Error> {
         let mut inner = self.inner.lock();
@@ -193,8 +196,8 @@ impl Inner {
     }
 }
 
-/// Collects the watched prefixes of a key, longest first. Each step either finds a prefix, or shortens the search key
-/// to the part that it has in common with the nearest smaller watched prefix.
+/// Adds every watched prefix of `key` to `found`, longest first. Each step either finds a prefix, or shortens
+/// `search_key` to the part that it has in common with the nearest smaller watched prefix.
 fn collect_watched_prefixes<'a>(
     watchers: &'a BTreeMap<Bytes, Vec<Arc<Queue>>>,
     key: &[u8],
@@ -216,8 +219,8 @@ fn collect_watched_prefixes<'a>(
     }
 }
 
-/// Returns the events of a commit under a prefix, or `None` if there are none. If all events match, they are
-/// shared.
+/// Returns the events in a commit whose keys start with `prefix`, or `None` if there are none. If all events match, the
+/// commit's list is shared instead of copied.
 fn events_under_prefix(commit: &Commit, prefix: &[u8]) -> Option<Arc<[Event]>> {
     let events = commit.events.iter().filter(|event| event.key.starts_with(prefix));
     match events.clone().count() {
@@ -262,7 +265,7 @@ impl Queue {
     fn end(&self, error: Error) {
         {
             let mut state = self.state.lock();
-            // Queued events were received in order, so they are still delivered before the error.
+            // The events already in the queue have no gaps, so they are still delivered before the error.
             state.close_reason.get_or_insert(error);
         }
         self.wake.notify_one();
@@ -282,7 +285,7 @@ impl Queue {
     }
 }
 
-/// A watch of the hub. It ends when it is dropped.
+/// A watch that is registered with the hub. It ends when it is dropped.
 pub(crate) struct Subscription {
     hub: Arc<WatchHub>,
     queue: Arc<Queue>,

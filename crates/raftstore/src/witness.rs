@@ -1,13 +1,15 @@
-//! A witness: a member that votes and keeps the log, but no state. With it, two servers survive the loss of either one.
+//! A witness is a member that votes and keeps the Raft log, but stores no keys. All other members are called servers.
+//! With a witness, a cluster of two servers survives the loss of either one.
 //!
-//! It serves no clients. It stands for election only if it alone has the newest entries, in which case no server can
-//! win. It then replicates those entries, and hands leadership over to the first server that has them all.
+//! A witness serves no clients. It stands for election only if it alone has the newest entries, in which case no server
+//! can win. It then replicates those entries, and hands leadership over to the first server that has them all.
 //!
 //! A cluster has at most one witness, which can join only if there are at least two servers. Every majority therefore
-//! contains a server, and the witness is the only holder of a committed entry only after a server is lost. Because the
-//! witness has no state, it can bring a server up to date only with entries that are still in its log. The leader sends
-//! it the index up to which every server has the log, and it drops only entries up to that index unless its log reaches
-//! the size limit.
+//! contains a server, so the witness holds the only copy of a committed entry only after a server is lost.
+//!
+//! Because the witness has no keys, it cannot send a snapshot: it can bring a server up to date only with entries that
+//! are still in its log. The leader therefore tells it the index up to which every server has the log. The witness
+//! keeps all later entries, unless its log reaches the size limit.
 
 use crate::context::MemberContext;
 use crate::types::{Member, MemberId, MemberInfo, Types, WITNESS_FEATURE};
@@ -30,7 +32,7 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Checks the rules for witnesses before a member joins.
 ///
 /// # Errors
-/// The reason why it cannot join.
+/// The reason why the member cannot join.
 pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), String> {
     let witness = others.iter().find(|m| m.member.is_witness());
     if !joining.is_witness() {
@@ -52,7 +54,7 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
             outdated_member.member.name()
         ));
     }
-    // A server at the same address is gone: the witness replaces it.
+    // A server at the witness's address does not count: it is gone, and the witness replaces it.
     let is_server = |m: &&MemberInfo| m.voter && !m.member.is_witness() && m.member.peer != joining.peer;
     if others.iter().filter(is_server).count() < MIN_SERVERS {
         return Err(format!("a witness needs {MIN_SERVERS} servers; let the others join first"));
@@ -78,7 +80,7 @@ fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
     let servers = config.nodes().filter(|(_, member)| !member.is_witness());
     let replicated = servers.filter_map(|(id, _)| {
         let log = matched.get(id).copied().flatten();
-        // A new member without a log gets a snapshot from a server.
+        // Skip a learner that has no log yet: it will get a snapshot from a server, so it needs no entries.
         (log.is_some() || voters.contains(id)).then_some(log.index())
     });
     replicated.min().flatten().min(metrics.cluster_committed.index())
@@ -120,7 +122,7 @@ pub(crate) async fn hand_over(context: Arc<MemberContext>) {
     }
 }
 
-/// Returns a server that votes and has every entry of this leader.
+/// Returns a voting server that has every entry in this leader's log.
 fn find_caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
     let (config, matched) = (&metrics.membership_config, metrics.replication.as_ref()?);
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
@@ -168,7 +170,8 @@ mod tests {
         );
     }
 
-    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner.
+    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner. `matched`
+    /// holds the index of the last entry that each of them has.
     fn metrics(matched: [Option<u64>; 4]) -> RaftMetrics<Types> {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());

@@ -1,4 +1,4 @@
-//! Checks a whole history.
+//! Checks a history, the record of all that the clients observed, against the store's guarantees.
 
 use super::replay::Log;
 use super::{History, Request, Response, operations, watches};
@@ -10,20 +10,20 @@ const MAX_LISTED_VIOLATIONS: usize = 10;
 /// Statistics of a history that passed the check.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Summary {
-    /// Acknowledged writes.
+    /// Number of acknowledged writes.
     pub(crate) writes: usize,
-    /// Writes whose outcome is unknown to the client.
+    /// Number of writes whose outcome is unknown to the client.
     pub(crate) unknown: usize,
-    /// Successful reads.
+    /// Number of successful reads.
     pub(crate) reads: usize,
-    /// Items that watches have delivered.
+    /// Number of items that watches have delivered.
     pub(crate) items: usize,
 }
 
 /// The reason why a history did not pass the check.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The history is incomplete.
+    /// The history is too incomplete to prove anything. Contains the reason.
     Inconclusive(String),
     /// The store has violated guarantees.
     Violations(Vec<String>),
@@ -41,7 +41,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// Checks a history against the guarantees.
+/// Checks the operations and watches in a history against the store's guarantees.
 pub(crate) fn check(history: &History) -> Result<Summary, Failure> {
     let mut violations = Vec::new();
     let log = match Log::new(history, &mut violations) {

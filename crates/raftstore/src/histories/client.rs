@@ -23,13 +23,13 @@ const MAX_VALUE_BYTES: usize = 200;
 /// Time after which a client gives up on a request, leaving its outcome unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// One request in this many goes to a random member, even though the previous member responded.
+/// One in this many requests goes to a random member, even if the previous member responded.
 const SWITCH_MEMBER_ONE_IN: usize = 10;
 
-/// One write in this many is followed by a read from a random member, which must see the write.
+/// One in this many writes is followed by a read from a random member, which must see the write.
 const READ_AFTER_WRITE_ONE_IN: usize = 2;
 
-/// Timeout of the read that follows a write. It is short, so that a partitioned member does not stall the client.
+/// Timeout for the read that follows a write. It is short, so that a partitioned member does not stall the client.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before a watch is reopened, or before a client retries when no member is running.
@@ -68,7 +68,7 @@ pub(crate) struct Client {
     key_revisions: BTreeMap<Bytes, Revision>,
     /// The newest known revision of the store.
     newest_revision: Revision,
-    /// The member that responded to the last request.
+    /// The member that responded to the last request, if there was a response.
     member: Option<MemberId>,
     /// Longest pause between two requests.
     max_pause: Duration,
@@ -135,7 +135,7 @@ impl Client {
         response
     }
 
-    /// Returns a transaction that only writes this client's marker.
+    /// Returns a transaction that only writes this client's marker: its own key, which holds its transaction count.
     pub(crate) fn marker_request(&mut self) -> Request {
         self.transaction(Vec::new(), Vec::new())
     }
@@ -189,8 +189,8 @@ impl Client {
         format!("{}-{}", self.txn_count, "v".repeat(length))
     }
 
-    /// Returns a transaction that writes the keys. Half of the time, the revision is inserted at the start of the
-    /// values.
+    /// Returns a transaction that writes the keys. Half of the time, it asks the store to insert the revision at the
+    /// start of each value.
     fn put_keys(&mut self, guards: Vec<Guard>, keys: &[Bytes]) -> Request {
         let revision_offset = self.random.one_in(2).then_some(0);
         let put = |key: &Bytes, value: String| Op::Put {
@@ -219,8 +219,9 @@ impl Client {
     }
 }
 
-/// Watches a prefix on one member from the first revision, and resumes whenever the watch ends. Returns when it reaches
-/// the revision in `until`. If `pause_random` is set, the watcher is slow: it pauses at random.
+/// Watches a prefix from the first revision on the member that `find_member` returns, and resumes whenever the watch
+/// ends. Returns when it reaches the revision in `until`. If `pause_random` is set, the watcher is slow: it uses that
+/// generator to pause at random.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
@@ -242,8 +243,8 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
         }
         // Try a watch from a revision that may not exist yet.
         watcher.watch(next_revision + 2, 1).await;
-        // Revision 1 is always compacted. The member must have every event from the oldest revision that its error
-        // reports.
+        // A watch from revision 1 always fails as compacted. The error names the oldest available revision, and the
+        // member must have every event from that revision on.
         if let (None, Some(Error::Compacted(oldest))) = watcher.watch(1, 1).await {
             watcher.watch(oldest, 1).await;
         }
@@ -255,7 +256,7 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
 struct Watcher<F> {
     find_member: F,
     prefix: &'static str,
-    /// Decides when a slow watcher pauses.
+    /// Set only for a slow watcher: the generator that decides when it pauses.
     pause_random: Option<Random>,
     recorder: Arc<Recorder>,
     /// The last revision of the history, or `Revision::MAX` until that is known.
@@ -275,7 +276,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
             Err(error) => record.error = Some(error),
         }
         let (last, error) = (record.items.last().map(|(_, item)| item_revision(item)), record.error.clone());
-        self.recorder.watch(record);
+        self.recorder.record_watch(record);
         (last, error)
     }
 

@@ -1,5 +1,5 @@
 //! Decides whether operations are linearizable by trying every order (the Wing and Gong algorithm). This is too slow
-//! for real histories, but it is simple, so tests use it to validate the fast check.
+//! for real histories, but it is simple, so tests use it to validate the fast check in the `operations` module.
 
 use super::operations::has_ended;
 use super::replay::{Keys, apply};
@@ -18,7 +18,7 @@ fn has_valid_order(remaining: &[&Operation], keys: &Keys, revision: Revision) ->
     let first_end =
         remaining.iter().filter(|operation| has_ended(operation)).map(|operation| operation.returned_at).min();
     let may_be_next = |operation: &Operation| first_end.is_none_or(|end| operation.called_at <= end);
-    // Operations without a response may never have been applied.
+    // Operations with an unknown outcome may never have been applied, so they need no place in the order.
     remaining.iter().all(|operation| !has_ended(operation))
         || (0..remaining.len()).filter(|index| may_be_next(remaining[*index])).any(|index| {
             let others = [&remaining[..index], &remaining[index + 1..]].concat();

@@ -1,10 +1,12 @@
-//! Records the requests and responses of a cluster's clients, and checks them against the store's guarantees.
+//! Records a history, the requests and responses of a cluster's clients, and checks it against the store's guarantees.
 //!
-//! Every client transaction also writes a sequence number to the client's own key, called its marker. The transaction's
-//! revision is therefore known even if the response was lost. This makes the check simple, because revisions give the
-//! order of all operations. `replay` rebuilds the keys at each revision from the events. `operations` compares every
-//! response with those keys, and checks that no operation is ordered before one that ended before it began. `watches`
-//! checks that no watch misses an event.
+//! Every client transaction also writes a sequence number to the client's own key, which is called its marker. The
+//! transaction's revision can therefore be found even if the response was lost. This makes the check simple, because
+//! revisions give the order of all operations.
+//!
+//! The `replay` module rebuilds the keys at each revision from the watch events. The `operations` module compares every
+//! response with those keys, and checks that the order respects real time: if A ended before B began, A must come
+//! first. The `watches` module checks that no watch misses an event.
 //!
 //! The simulation and the tests with real processes share this code.
 
@@ -35,13 +37,13 @@ use tokio::time::Instant;
 /// Prefix of the clients' keys.
 pub(crate) const KEYS: &str = "k/";
 
-/// Prefix of the clients' markers.
+/// Prefix of the clients' marker keys.
 pub(crate) const MARKERS: &str = "marker/";
 
 /// Number of keys in a page of a list.
 const PAGE_SIZE: usize = 3;
 
-/// A request of a client.
+/// A client's request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Applies a transaction, whose last operation writes the client's marker.
@@ -116,7 +118,7 @@ pub(crate) struct Operation {
     pub(crate) response: Option<Response>,
 }
 
-/// A watch from its start to its end.
+/// The record of one watch, from its start to its end.
 #[derive(Debug, Clone)]
 pub(crate) struct WatchRecord {
     pub(crate) member: MemberId,

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Prefix of the keys that the store writes itself.
 const INTERNAL_PREFIX: u8 = 0;
 
-/// An operation's position in the total order, which is given by its revision. Reads of a revision come after its
-/// write.
+/// An operation's position in the total order, which is given by its revision. Reads at a revision come after the write
+/// that created it.
 #[derive(Debug, Clone, Copy)]
 enum Position {
     Write(Revision),
@@ -29,7 +29,7 @@ impl Position {
     }
 }
 
-/// A transaction's marker: the client's key, and the number that it wrote.
+/// A transaction's marker, which identifies it: the client's own key, and the sequence number written to that key.
 type Marker = (Bytes, Bytes);
 
 /// Checks all operations.
@@ -48,7 +48,7 @@ pub(super) fn check(history: &History, log: &Log, violations: &mut Vec<String>) 
     check_stale_reads(history, violations);
 }
 
-/// Returns the revision of each marker.
+/// Returns the revision at which each marker was written.
 fn applied_markers(log: &Log, violations: &mut Vec<String>) -> BTreeMap<Marker, Revision> {
     let mut applied = BTreeMap::new();
     for (revision, commit) in log.after(0) {
@@ -190,7 +190,7 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
     Ok(matches!(request, Request::Read(_)).then_some(Position::Read(listing.revision)))
 }
 
-/// Checks that no operation is ordered before one that ended before it began.
+/// Checks that the order respects real time: if operation A ended before B began, B must not be ordered before A.
 fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
     let mut by_call_time: Vec<_> = positions.iter().collect();
     by_call_time.sort_by_key(|(operation, _)| operation.called_at);

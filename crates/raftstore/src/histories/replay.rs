@@ -13,14 +13,14 @@ use std::time::Duration;
 /// All keys at one revision.
 pub(super) type Keys = OrdMap<Bytes, KeyValue>;
 
-/// The changes of one revision.
+/// The changes made at one revision.
 pub(super) struct Commit {
     pub(super) events: Arc<[Event]>,
     /// The time at which a watch first delivered the events.
     pub(super) delivered_at: Duration,
 }
 
-/// All changes of a history, and the keys at every revision.
+/// All changes in a history, and the keys at every revision. This is not the Raft log.
 pub(super) struct Log {
     /// All commits, starting with the first change to the empty store.
     commits: Vec<Commit>,
@@ -29,7 +29,8 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Merges the events of all watches that cover the whole store. Returns an error if they all missed a revision.
+    /// Merges the events of all watches that cover the whole store. Returns an error if there is a revision that none
+    /// of them delivered.
     pub(super) fn new(history: &History, violations: &mut Vec<String>) -> Result<Self, String> {
         let mut merged: BTreeMap<Revision, Commit> = BTreeMap::new();
         let watches = history.watches.iter().filter(|watch| watch.prefix.is_empty());
@@ -101,7 +102,7 @@ impl Log {
     }
 }
 
-/// Applies a client's transaction. The error is the index of the first guard that does not hold.
+/// Applies a client's transaction. If a guard does not hold, returns the index of the first such guard as the error.
 ///
 /// This deliberately shares no code with the store's implementation, which it checks.
 pub(super) fn apply(keys: &Keys, txn: &Txn, revision: Revision) -> Result<Keys, usize> {

@@ -1,4 +1,5 @@
-//! The clients of one cluster, from the first request to the last revision.
+//! Runs the clients and watches of one test cluster, from the first request until all watches have seen the final
+//! write.
 
 use super::{Client, Endpoint, History, KEYS, Recorder, Response, watch_continuously};
 use crate::model::{Revision, TxnOutcome};
@@ -22,7 +23,7 @@ pub(crate) struct Session<F> {
     find_members: F,
     clients: JoinSet<()>,
     watches: JoinSet<()>,
-    /// Number of clients so far.
+    /// Number of clients that were started.
     client_count: usize,
     max_pause: Duration,
     stop: CancellationToken,
@@ -30,8 +31,8 @@ pub(crate) struct Session<F> {
 }
 
 impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
-    /// Starts clients that pause between their requests, and watches on these members. `find_members` returns the
-    /// members that serve clients.
+    /// Starts `client_count` clients, which pause for up to `max_pause` between requests, and starts watches on each of
+    /// `members`. `find_members` returns the members that currently serve clients.
     pub(crate) fn start(
         find_members: F,
         members: &[MemberId],
@@ -74,7 +75,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         let last_revision = write_result.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
         self.until.send_replace(last_revision);
         let watch_result = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
-        watch_result.map_err(|_| format!("watch progress: a watch does not reach revision {last_revision}"))?;
+        watch_result.map_err(|_| format!("watch progress: a watch did not reach revision {last_revision}"))?;
         Ok((self.recorder.history(), last_revision))
     }
 }

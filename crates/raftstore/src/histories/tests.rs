@@ -61,7 +61,7 @@ impl HistoryBuilder {
         self.run(Request::Read("k/".into()));
     }
 
-    /// Returns the history with two watches: one of the whole store, and one of the clients' keys.
+    /// Returns the history with two watches: one on the whole store, and one on the clients' keys.
     fn finish(mut self) -> History {
         let client_key_events = |(moment, item): &(Moment, WatchItem)| {
             let WatchItem::Events(revision, events) = item else { return None };
@@ -81,7 +81,7 @@ fn put(key: &str, value: &str, ttl: Option<u64>) -> Op {
     Op::Put { key, value, revision_offset: None, lease: 0, ttl }
 }
 
-/// Revisions 2 to 6: `k/a` is written twice, `k/b` expires, `k/a` is deleted.
+/// Returns a valid history with revisions 2 to 6: `k/a` is written twice, `k/b` expires, and `k/a` is deleted.
 fn correct_history() -> History {
     let mut builder = HistoryBuilder::default();
     builder.write(Vec::new(), vec![put("k/a", "1", None)]);
@@ -104,7 +104,7 @@ fn a_correct_history_is_accepted() {
     assert!(is_linearizable(&correct_history().operations.iter().take(4).collect::<Vec<_>>()));
 }
 
-/// Changes the events of one item of a watch.
+/// Edits the events in one watch item. `watch` and `item` are indexes.
 fn edit_events(history: &mut History, watch: usize, item: usize, edit: impl Fn(&mut Vec<Event>)) {
     let (_, WatchItem::Events(_, events)) = &mut history.watches[watch].items[item] else { panic!("no events") };
     let mut changed = events.to_vec();
@@ -130,7 +130,7 @@ fn every_kind_of_violation_is_found() {
         ("key metadata", "a version is wrong", |h| {
             edit_events(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)
         }),
-        ("consistent lists", "a key is missing in a list", |h| {
+        ("consistent lists", "a key is missing from a list", |h| {
             let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
             listing.keys.pop();
         }),

@@ -1,5 +1,5 @@
-//! Checks watches: the events under the prefix arrive exactly once, in order and with each revision complete, or the
-//! watch ends with an error.
+//! Checks watches. Unless a watch ends with an error, the events under its prefix must arrive exactly once and in
+//! order, and all events of a revision must arrive together.
 
 use super::replay::{Commit, Log};
 use super::{History, WatchRecord};

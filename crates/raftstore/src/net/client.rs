@@ -1,4 +1,4 @@
-//! Implements openraft's network: requests to other members.
+//! Implements openraft's network traits, which send requests to other members.
 
 use super::codec::{
     append_response_from_wire, append_to_wire, log_id_to_wire, vote_from_wire, vote_request_to_wire,
@@ -83,9 +83,9 @@ impl Network {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SnapshotContent {
     State,
-    /// Only the position in the log and the membership: a witness has no state.
+    /// Only the log position and the membership, because the target is a witness, which has no keys.
     Position,
-    /// This member is a witness itself, so it has nothing to send. The receiver must wait for a server.
+    /// This member is a witness, so it has nothing to send. The target must wait for a snapshot from a server.
     Nothing,
 }
 
@@ -125,9 +125,9 @@ impl PeerLink {
         self.connect(channel_kind).await.map_err(|e| unreachable_error(&e))
     }
 
-    /// Drops the failed connection, so that the next request opens a new one. openraft only pauses before
-    /// retrying unreachable members, so a member that is stopping must be reported as unreachable: otherwise it
-    /// would receive thousands of requests a second.
+    /// Drops the failed connection, so that the next request opens a new one, and converts `status` to openraft's
+    /// error. openraft pauses before a retry only if the member is unreachable, so a member that is stopping must be
+    /// reported as unreachable: otherwise it would receive thousands of requests a second.
     fn handle_failure(&self, channel_kind: ChannelKind, status: &tonic::Status) -> RpcError {
         self.peers.disconnect(&self.address(), channel_kind);
         match status.code() {
@@ -260,7 +260,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        // A copy of damaged data would count towards the majority when the servers' data is compared.
+        // Possibly damaged data must not be copied: the copy would count towards the majority in the next comparison.
         let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.snapshot_content {
             SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),

@@ -133,7 +133,7 @@ pub(crate) fn vote_response_from_wire(response: &wire::VoteResponse) -> Result<V
     })
 }
 
-/// Returns a term's leader in the form that openraft's preconditions use.
+/// Identifies the leader of `term` in the form that openraft expects when a write must only succeed under that leader.
 pub(crate) fn committed_leader(term: u64) -> CommittedLeader {
     CommittedLeader::new(term)
 }

@@ -16,7 +16,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 /// Opens connections.
 #[async_trait::async_trait]
 pub(crate) trait Connector: Send + Sync {
-    /// Connects to the host and port of an address.
+    /// Connects to the host and port in `address`.
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>>;
 }
 

@@ -1,4 +1,5 @@
-//! The peer port: accepts TLS connections with a timeout and a limit, and passes them to tonic.
+//! Listens on the peer port, which the other members connect to. Limits the duration and number of TLS handshakes, and
+//! passes the established connections to tonic.
 
 use crate::handshakes::PendingHandshakes;
 use std::pin::Pin;
@@ -13,7 +14,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 
-/// Timeout of a TLS handshake.
+/// Timeout for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent handshakes.
@@ -22,7 +23,7 @@ const MAX_HANDSHAKES: usize = 256;
 /// A connection whose client certificate has been verified.
 pub(crate) struct TlsConnection(TlsStream<TcpStream>);
 
-/// Accepts connections until the receiver is dropped.
+/// Returns a stream of accepted connections. Stops accepting when the stream is dropped.
 pub(crate) fn accept(
     listener: TcpListener,
     tls: &rustls::ServerConfig,

@@ -16,14 +16,14 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// Metadata key for the caller's cluster.
+/// gRPC metadata key for the ID of the caller's cluster.
 pub(crate) const CLUSTER: &str = "kybern-cluster";
-/// Metadata key for the member that the caller expects at this address.
+/// gRPC metadata key for the ID of the member that the caller expects at this address.
 pub(crate) const TARGET: &str = "kybern-member";
-/// Metadata key for the ID of the caller.
+/// gRPC metadata key for the caller's member ID.
 pub(crate) const CALLER: &str = "kybern-caller";
 
-/// Maximum message size in bytes: enough for a group of transactions or a read of the log.
+/// Maximum message size in bytes: enough for a group of transactions or a batch of log entries.
 pub(crate) const MAX_MESSAGE: usize = 16 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// this time.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 
-/// The connection that a request uses.
+/// Selects which of the two connections to a member a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ChannelKind {
     /// For small, urgent requests.
@@ -54,10 +54,10 @@ impl From<NotConnected> for tonic::Status {
     }
 }
 
-/// A client of one member.
+/// A gRPC client for one member.
 pub(crate) type Client = PeerClient<InterceptedService<Channel, RequestMetadata>>;
 
-/// The metadata of every request.
+/// The gRPC metadata that is added to every request.
 #[derive(Clone)]
 pub(crate) struct RequestMetadata {
     cluster: AsciiMetadataValue,
@@ -76,7 +76,7 @@ impl Interceptor for RequestMetadata {
     }
 }
 
-/// Connections by address and kind.
+/// A pool of connections to the other members, by address and channel kind.
 pub(crate) struct Peers {
     connector: Arc<dyn Connector>,
     cluster: AsciiMetadataValue,
@@ -106,8 +106,8 @@ impl Peers {
         }
     }
 
-    /// Returns a member's current address, if it is known. openraft only passes the address when it creates a
-    /// link.
+    /// Returns a member's current address, if it is known. This is needed because openraft passes the address only
+    /// once, when it creates a client for the member.
     pub(crate) fn address_of(&self, id: MemberId) -> Option<String> {
         self.members.lock().get(&id).cloned()
     }
@@ -142,7 +142,7 @@ impl Peers {
     }
 
     async fn connect(&self, address: &str) -> Result<Channel, String> {
-        // The scheme is http because `connect` handles TLS, not tonic.
+        // The scheme is http because `self.connector` handles TLS, not tonic.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)

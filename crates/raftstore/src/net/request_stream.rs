@@ -1,5 +1,5 @@
-//! Sends requests one at a time on one stream. Heartbeats and read barriers are so small and frequent that a
-//! separate call for each would cost more than the request itself.
+//! Sends requests one at a time on a long-lived gRPC stream. Heartbeats and read barriers are so small and frequent
+//! that setting up a separate call for each would cost more than the request itself.
 
 use parking_lot::Mutex;
 use std::future::Future;
@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-/// A stream that is reused for the next request.
+/// Keeps a gRPC stream open between requests, so that the next request can reuse it.
 pub(crate) struct RequestStream<Req, Resp>(Mutex<Option<OpenStream<Req, Resp>>>);
 
 struct OpenStream<Req, Resp> {

@@ -1,4 +1,4 @@
-//! Handles the requests of other members.
+//! Handles requests from other members.
 
 use super::codec::{
     append_from_wire, append_response_to_wire, log_id_from_wire, vote_from_wire, vote_request_from_wire,
@@ -75,7 +75,7 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
     }
 }
 
-/// Rejects requests from another cluster, and requests for the former owner of this address.
+/// Rejects requests from another cluster, and requests meant for a member that previously had this address.
 fn check_target(metadata: &MetadataMap, cluster: &str, id: u64) -> Result<(), Status> {
     let is_absent_or_equals =
         |name, expected: &str| metadata.get(name).is_none_or(|value| value.as_bytes() == expected.as_bytes());
@@ -100,7 +100,7 @@ fn unavailable_status(error: impl std::fmt::Display) -> Status {
 
 impl Service {
     /// Returns true if this member is the leader and the caller is a member. A member that was removed while running is
-    /// unaware of its removal and no longer receives the log, so it must not be served.
+    /// unaware of its removal and no longer receives the log, so its requests must not be served.
     fn is_leader_for(&self, caller: Option<u64>) -> bool {
         self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
     }
@@ -125,8 +125,9 @@ impl Service {
     }
 
     /// Called when a candidate cannot win because it lacks entries that this member has. If this member normally avoids
-    /// elections, it stands for election now, and transfers leadership once the candidate has caught up. A witness can
-    /// help only while its log still has the missing entries.
+    /// elections (it is a witness, its disk is full or its data is damaged), it stands for election now, and transfers
+    /// leadership once the candidate has caught up. A witness can help only while its log still has the missing
+    /// entries.
     async fn help_candidate(&self, last_log: Option<LogId>) -> Result<(), Status> {
         let purged = self.context.raft.data_metrics().borrow_watched().purged.index();
         let can_help =
@@ -137,8 +138,9 @@ impl Service {
         Ok(())
     }
 
-    /// Waits for the leader's last entries, which arrive on a different connection from the transfer request. Without
-    /// them this member would not stand for election, and the cluster would have no leader for a while.
+    /// Before a leadership transfer, waits for the leader's last entries, which use a different connection than the
+    /// transfer request. Without them this member would not stand for election, and the cluster would have no leader
+    /// for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
         let is_caught_up = |metrics: &RaftMetrics<Types>| metrics.last_log_index >= last.map(|id| id.index);
         let wait_result =
@@ -154,7 +156,7 @@ impl Service {
         let mut assembler = SnapshotAssembler::new(header.revision);
         let checksum = loop {
             let chunk = stream.message().await?.ok_or_else(malformed)?;
-            // A leader whose version predates witnesses also sends the rows to a witness.
+            // A witness stores no rows, but a leader whose version predates witnesses sends them anyway.
             if !self.context.is_witness {
                 assembler.add(&chunk.rows).map_err(|_| malformed())?;
             }
@@ -190,7 +192,7 @@ impl Peer for Service {
     type ReadIndexStream = BoxStream<'static, Result<wire::ReadIndexResponse, Status>>;
 
     async fn replicate(&self, request: Request<Streaming<wire::AppendRequest>>) -> Reply<Self::ReplicateStream> {
-        // A failed or malformed stream ends. The leader opens another one.
+        // The stream ends at the first error or malformed message. The leader then opens a new one.
         let reports = self.context.reports.clone();
         let decode_request = move |message: Result<wire::AppendRequest, Status>| {
             let message = message.ok()?;
@@ -310,7 +312,7 @@ impl Peer for Service {
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::RemoveResponse> {
         let id = request.into_inner().id;
-        // If the leader removed itself, all writes would wait for an election.
+        // Transfer leadership first: if the leader removed itself, all writes would wait for an election.
         if id == self.context.id {
             transfer_leadership(&self.context, |_| true).await;
         }

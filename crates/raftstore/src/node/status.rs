@@ -23,7 +23,7 @@ impl RaftStore {
         Progress { committed: committed.map_or(0, |id| id.index).max(applied), applied }
     }
 
-    /// Transfers leadership to another voter, and waits for the transfer. Returns false if this member is still the
+    /// Transfers leadership to the voter `to`, and waits for the transfer. Returns false if this member is still the
     /// leader.
     pub fn transfer_leadership(&self, to: MemberId) -> BoxFuture<'_, bool> {
         Box::pin(async move {

@@ -32,16 +32,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a member tries again to join.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// A log of about thirty entries, so that members that were down receive snapshots.
+/// A log limit of about thirty entries, so that members that were down receive snapshots.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 6_000 };
 
-/// A replay window of about a hundred events.
+/// A limit that keeps only about a hundred past events for watches and reads at older revisions.
 const SHORT_RETENTION: Retention = Retention { bytes: 40_000, age: Duration::from_secs(300) };
 
 /// The size of each disk.
 const DISK_SIZE: u64 = 1 << 40;
 
-/// One run of a member, until it crashes.
+/// One run of a member, from its start until it crashes.
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) id: MemberId,
@@ -79,10 +79,10 @@ pub(super) struct Cluster {
     /// The rows on the disks of stopped members.
     pub(super) stopped: BTreeMap<MemberId, Rows>,
     disks: Disks,
-    /// The last checked revision of each member.
+    /// For each member, the revision at which its state was last checked.
     checked_revisions: BTreeMap<MemberId, Revision>,
     directory: PathBuf,
-    /// Number of databases so far.
+    /// Number of databases opened so far. Each start of a member opens a new one.
     database_count: usize,
     retention: Retention,
 }
@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a member with the rows on its disk. It joins the cluster by itself.
+    /// Starts a member whose disk contains `rows`. It joins the cluster by itself.
     pub(super) async fn start(&mut self, id: MemberId, rows: Rows) {
         self.database_count += 1;
         let path = self.directory.join(self.database_count.to_string());
@@ -173,7 +173,7 @@ impl Cluster {
         self.disks.keys().map(|id| address(*id)).collect()
     }
 
-    /// Crashes a member, which loses some of its unsynced writes.
+    /// Crashes a member. It may lose writes that were not synced.
     pub(super) fn crash(&mut self, id: MemberId) {
         let Some(run) = self.runs.lock().remove(&id) else { return };
         run.crash_token.cancel();

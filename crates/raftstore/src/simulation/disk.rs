@@ -1,5 +1,6 @@
-//! The disk of a simulated member. RocksDB holds the data in memory, and this model tracks what would survive a crash:
-//! the state at the last flush, all synced rows of the write-ahead log, and a random prefix of the unsynced rows.
+//! The disk of a simulated member. RocksDB holds the data in memory, while the model in this module tracks what would
+//! survive a crash: the state at the last flush, all synced rows in the write-ahead log, and a random prefix of the
+//! unsynced rows.
 
 use super::invariants::Invariants;
 use crate::column_families::{self, Applied, Family, decode, meta};
@@ -19,10 +20,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The model flushes after one in this many groups of writes, as RocksDB does when its buffers are full.
+/// On average, the model flushes once per this many groups of writes. This imitates RocksDB, which flushes when its
+/// buffers are full.
 const GROUPS_PER_FLUSH: usize = 5;
 
-/// All rows of a database, by family.
+/// All rows in a database, by column family.
 #[derive(Clone, Default)]
 pub(super) struct Rows([OrdMap<Bytes, Bytes>; Family::ALL.len()]);
 
@@ -74,7 +76,7 @@ impl Rows {
         row.and_then(|row| row.first_chunk().map(|term| u64::from_be_bytes(*term))).or_else(purged)
     }
 
-    /// Returns true if the log or the state contains an entry.
+    /// Returns true if the entry is in the log, or has already been applied to the state.
     pub(super) fn contains(&self, index: u64, term: u64) -> bool {
         self.term_at(index) == Some(term) || self.applied().is_some_and(|applied| applied.index >= index)
     }
@@ -89,7 +91,7 @@ struct State {
     unsynced: Vec<RowChange>,
 }
 
-/// The disk of one run of a member.
+/// A member's disk for one run, from its start until it crashes.
 pub(super) struct Disk {
     member: MemberId,
     state: Mutex<State>,
@@ -102,7 +104,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Opens a database that contains the rows.
+    /// Opens a new database that contains `rows`. Returns the model of the disk, and the database for the member.
     pub(super) fn open(
         member: MemberId,
         rows: Rows,
@@ -114,8 +116,8 @@ impl Disk {
         let mut batch = WriteBatch::default();
         for family in Family::ALL {
             let handle = db.cf_handle(family.name()).expect("a family");
-            // Compactions run on background threads, and file sizes decide when the log is purged, so compactions would
-            // make the simulation nondeterministic.
+            // Compactions would make the simulation nondeterministic: they run on background threads and change the
+            // file sizes, which decide when the log is purged.
             db.set_options_cf(handle, &[("disable_auto_compactions", "true")]).expect("an option");
             rows.0[family as usize].iter().for_each(|(key, row)| batch.put_cf(handle, key, row));
         }
@@ -159,7 +161,7 @@ impl Disk {
         (disk, Arc::new(database))
     }
 
-    /// Records rows as the writer writes them.
+    /// Records in the model the jobs that the real writer is about to write.
     fn write(&self, group: &VecDeque<WriteJob>) {
         if !self.is_alive.load(Ordering::Relaxed) {
             return;
@@ -208,7 +210,7 @@ impl Disk {
         self.state.lock().written.clone()
     }
 
-    /// Adds a delay in milliseconds to each write.
+    /// Delays each write by `delay` milliseconds from now on.
     pub(super) fn slow_down(&self, delay: u64) {
         self.write_delay_millis.store(delay, Ordering::Relaxed);
     }

@@ -5,7 +5,8 @@ use nix::libc::{SYS_getrandom, c_uint, c_void, size_t, ssize_t, syscall};
 use std::cell::Cell;
 
 thread_local! {
-    /// The state of this thread's generator. Threads do not share it, because their scheduling is not deterministic.
+    /// The number of random bytes that this thread has generated. Threads do not share it, because their scheduling is
+    /// not deterministic.
     static BYTE_COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -25,7 +26,7 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
     length as ssize_t
 }
 
-/// Returns byte `index` of the pseudorandom sequence for a seed.
+/// Returns the byte at `index` in the pseudorandom sequence for a seed.
 fn pseudorandom_byte(seed: u64, index: u64) -> u8 {
     (kybern_fuzz::Random::new(seed.wrapping_mul(0x9e37_79b9) ^ (index << 20)).number() >> 32) as u8
 }

@@ -14,13 +14,13 @@ use std::time::Duration;
 const MEMBER_COUNT: MemberId = 3;
 const CLIENT_COUNT: usize = 4;
 
-/// For one seed in this many, the last member is a witness.
+/// For one in this many seeds, the last member is a witness.
 const WITNESS_ONE_IN: u64 = 4;
 
 /// Number of faults in a run. No kind is injected twice, so a run covers most kinds.
 const FAULTS_PER_RUN: usize = 9;
 
-/// One fault in this many is not healed before the next fault is injected.
+/// One in this many faults is not healed before the next fault is injected.
 const OVERLAP_ONE_IN: usize = 4;
 
 /// Longest pause between two requests of a client.
@@ -50,11 +50,11 @@ enum Fault {
     Latency,
     /// One server is cut off until the others have purged the log entries that it lacks.
     Snapshot,
-    /// Messages of earlier leaders and candidates arrive again.
+    /// Messages from earlier leaders and candidates arrive again.
     OldMessages,
     /// One disk or all disks are slow.
     SlowDisk,
-    /// Two disks of three are full.
+    /// Two of the three disks are full.
     FullDisks,
     /// A new member replaces an old one, which then tries to rejoin.
     Replacement,
@@ -279,7 +279,7 @@ async fn replace_member(cluster: &mut Cluster, old_id: MemberId) -> Result<(), S
     if has_rejoined { Err(format!("the removed member {old_id} is a member again")) } else { Ok(()) }
 }
 
-/// Compares the data of all members at the last revision.
+/// Waits until all servers have reached `last_revision`, and checks that their data is identical.
 async fn compare_servers(cluster: &mut Cluster, last_revision: Revision) -> Result<(), String> {
     let servers = cluster.servers();
     for run in &servers {

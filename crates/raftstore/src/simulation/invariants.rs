@@ -22,7 +22,7 @@ struct WrittenEntry {
     row: Bytes,
 }
 
-/// The history of all members, and the violations found in it.
+/// Everything that the members have written and decided so far, and the violations found in it.
 #[derive(Default)]
 pub(super) struct Invariants {
     /// All entries ever written, by term and index.
@@ -31,7 +31,7 @@ pub(super) struct Invariants {
     leaders: BTreeMap<u64, MemberId>,
     /// The terms of committed entries, by index.
     committed: BTreeMap<u64, u64>,
-    /// The candidate that a member has voted for in a term.
+    /// The candidate that each member has voted for, by member and term.
     votes: BTreeMap<(MemberId, u64), MemberId>,
     /// The checksum of the keys at each revision.
     states: BTreeMap<Revision, u32>,
@@ -44,7 +44,8 @@ impl Invariants {
         match change {
             RowChange::Put(Family::Log, key, row) => self.check_log_matching(member, rows, key, row),
             RowChange::Put(Family::Meta, key, row) if key == meta::VOTE => {
-                // A committed vote only identifies the leader: the member may have voted for another candidate.
+                // Skip committed votes: they only record who the leader is, and the member may have voted for another
+                // candidate.
                 let Some(vote) = decode::<Vote>(row, "meta").ok().filter(|vote| !vote.committed) else { return };
                 let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
                 let first_candidate = *self.votes.entry((member, term)).or_insert(candidate);
@@ -58,7 +59,8 @@ impl Invariants {
         }
     }
 
-    /// Log matching: entries with the same index and term are equal, and so are all entries before them.
+    /// Checks Raft's log matching property: entries with the same index and term are equal, and so are all entries
+    /// before them.
     fn check_log_matching(&mut self, member: MemberId, rows: &Rows, key: &Bytes, row: &Bytes) {
         let Ok(entry) = parse_index(key).and_then(|index| decode_entry(index, row)) else {
             return self.add_violation(format!("member {member} writes a damaged entry"));
@@ -100,7 +102,8 @@ impl Invariants {
         }
     }
 
-    /// Election safety and leader completeness.
+    /// Checks election safety (a term has at most one leader) and leader completeness (a leader has the entries that
+    /// were committed in earlier terms).
     fn check_leader(&mut self, member: MemberId, term: u64, rows: &Rows) {
         match self.leaders.insert(term, member) {
             Some(other) if other != member => {
@@ -120,7 +123,7 @@ impl Invariants {
         }
     }
 
-    /// Committed entries never change, and are on the disks of a quorum.
+    /// Checks that committed entries never change, and are on the disks of a quorum.
     fn check_commit(&mut self, committed: LogId, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (index, term) = (committed.index, committed.leader_id.term);
         match self.committed.insert(index, term) {
@@ -128,7 +131,7 @@ impl Invariants {
                 self.add_violation(format!("entry {index} is committed in terms {other} and {term}"))
             }
             Some(_) => {}
-            // Older entries may have been committed under a different membership.
+            // An entry older than the current membership may have had a different quorum, so it is not checked.
             None if metrics.membership_config.log_id().is_none_or(|config| config.index > index) => {}
             None => {
                 let has_entry =
@@ -141,7 +144,7 @@ impl Invariants {
         }
     }
 
-    /// State machine safety: all members have the same keys at a revision.
+    /// Checks state machine safety: all members have the same keys at a revision.
     pub(super) fn check_state(&mut self, member: MemberId, (revision, checksum): (Revision, u32)) {
         if *self.states.entry(revision).or_insert(checksum) != checksum {
             self.add_violation(format!("member {member} has different keys at revision {revision}"));
@@ -152,8 +155,8 @@ impl Invariants {
         self.violations.push(message);
     }
 
-    /// Returns an old append request, which a slow network could deliver now, with up to `max_entries` entries of one
-    /// term.
+    /// Returns an append request that the leader of `term` could have sent and a slow network could deliver now. It has
+    /// up to `max_entries` entries from that term.
     pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
         let mut entries =
@@ -169,7 +172,7 @@ impl Invariants {
         })
     }
 
-    /// Returns the request with which the leader of a term was elected.
+    /// Returns the vote request with which the leader of `term` was elected.
     pub(super) fn old_vote(&self, term: u64) -> Option<VoteRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
         let ((_, first), entry) = self.entries.range((term, 0)..(term + 1, 0)).next()?;

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Uri;
 
-/// Maximum number of bytes in flight.
+/// Size of each buffer in a connection, which limits the number of bytes in flight.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// The connections that a member accepts.
@@ -36,7 +36,7 @@ pub(super) struct Network {
     random: Mutex<Random>,
     listeners: Mutex<BTreeMap<String, Listener>>,
     cuts: watch::Sender<Cuts>,
-    /// One message in this many breaks its connection. 0 means none.
+    /// One in this many messages is lost, which breaks its connection. 0 means that none are lost.
     loss_one_in: Mutex<usize>,
     /// The factor by which all delays are multiplied.
     delay_factor: AtomicUsize,
@@ -63,17 +63,17 @@ impl Network {
         receiver
     }
 
-    /// Stops all messages in these directions. They arrive after [`Self::heal`], if their connections still exist.
+    /// Holds back all messages in these directions. They arrive after [`Self::heal`], if their connections still exist.
     pub(super) fn cut(&self, directions: impl IntoIterator<Item = (MemberId, MemberId)>) {
         self.cuts.send_modify(|cuts| cuts.extend(directions));
     }
 
-    /// Makes one message in `one_in` break its connection.
+    /// Loses one in every `one_in` messages on average. A lost message breaks its connection.
     pub(super) fn set_loss_rate(&self, one_in: usize) {
         *self.loss_one_in.lock() = one_in;
     }
 
-    /// Multiplies all delays.
+    /// Multiplies all delays by `factor`.
     pub(super) fn slow_down(&self, factor: usize) {
         self.delay_factor.store(factor, Ordering::Relaxed);
     }
@@ -135,7 +135,7 @@ impl Network {
         tokio::spawn(async move {
             let (from_client, to_client) = tokio::io::split(client_relay_stream);
             let (from_server, to_server) = tokio::io::split(server_relay_stream);
-            // Both directions end together, as after a reset.
+            // Both directions end together, as after a TCP reset.
             tokio::select! {
                 biased;
                 () = crash_token.cancelled() => {}

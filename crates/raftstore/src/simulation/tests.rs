@@ -1,4 +1,4 @@
-//! Starts a process for each seed.
+//! The simulation tests. Each seed runs in its own child process.
 
 use super::{DIRECTORY_ENV, SEED_ENV, faults};
 use crate::known_bugs::{self, KnownBug};
@@ -19,10 +19,10 @@ const QUICK_BUGS: [KnownBug; 3] =
 /// Number of runs after which a known bug counts as not found.
 const MAX_RUNS: u64 = 100;
 
-/// Seconds after which a run is killed. It usually needs one or two.
+/// Seconds after which a run is killed. A run usually takes one or two seconds.
 const TIMEOUT_SECONDS: &str = "120";
 
-/// Environment variables of the soak test: its duration in minutes, and the first seed.
+/// Environment variables for the soak test: its duration in minutes, and the first seed.
 const MINUTES_ENV: &str = "KYBERN_SOAK_MINUTES";
 const FIRST_SEED_ENV: &str = "KYBERN_SOAK_SEED";
 
@@ -58,7 +58,7 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let output = [child.stdout, child.stderr].concat();
     let output = String::from_utf8_lossy(&output);
     let report = output.split_once(REPORT_PREFIX).map_or(&*output, |(_, report)| report);
-    // After a success, the remaining lines only contain the run's duration, which varies.
+    // After a success, keep only the first line. The remaining lines contain the run's duration, which varies.
     let first_lines = |max_lines| report.lines().take(max_lines).collect::<Vec<_>>().join("\n");
     if child.status.success() { Ok(first_lines(1)) } else { Err(format!("{}: {}", child.status, first_lines(20))) }
 }
@@ -115,7 +115,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_ne!(first, simulate(8, None).unwrap());
 }
 
-/// Returns the number of runs until a bug is found, and the finding.
+/// Simulates with a bug switched on until a run fails. Returns the number of runs needed, and the failure message.
 fn find_bug(bug: KnownBug) -> Option<(u64, String)> {
     let find_with = |seed| simulate(seed, Some(bug)).err().filter(|finding| !finding.contains(INCONCLUSIVE));
     (1..=MAX_RUNS).find_map(|seed| Some((seed, find_with(seed)?)))

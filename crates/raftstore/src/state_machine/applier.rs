@@ -1,9 +1,10 @@
 //! Implements openraft's state machine: applies entries with [`super::apply`], queues their rows for the disk,
 //! publishes the result to readers and watchers, and returns the outcomes to the callers.
 //!
-//! The rows of a round (values, events, applied ID, membership) are one batch that reaches the disk with the
-//! next flush, see `disk`. After a crash a member therefore loads an older state and applies the rest from the
-//! log again. It serves reads only after that (`node::RaftStore::catch_up`).
+//! Entries are applied in rounds of several at a time. The rows of a round (values, events, last applied entry,
+//! membership) form one batch, which reaches the disk only with the next flush (see the `disk` module). After a crash a
+//! member therefore loads an older state and applies the later entries from the log again. It serves reads only after
+//! that (see `node::RaftStore::catch_up`).
 
 use super::apply::{Commit, apply};
 use super::event_retention::EventRetention;
@@ -47,11 +48,11 @@ pub(crate) struct Applier {
     state: State,
     applied: Applied,
     event_retention: EventRetention,
-    /// True on a witness, which has no state: it only follows the log's position and the membership.
+    /// True on a witness, which stores no keys: it only tracks the log position and the membership.
     is_witness: bool,
 }
 
-/// Changes of the entries of one round.
+/// The results of the entries applied in one round, which are written and published together.
 #[derive(Default)]
 struct Round {
     commits: Vec<Commit>,
@@ -81,7 +82,7 @@ impl Applier {
         Self { is_witness: true, ..self }
     }
 
-    /// Returns the sender of the last applied entry's index.
+    /// Returns the watch channel on which the index of the last applied entry is published.
     pub(crate) fn index(&self) -> watch::Sender<u64> {
         self.index.clone()
     }
@@ -112,7 +113,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Only for [`KnownBug::CompactionDecidesGuards`].
+    /// Returns true if a guard names a compacted revision. Only used for [`KnownBug::CompactionDecidesGuards`].
     fn has_compacted_guard(&self, txn: &Txn) -> bool {
         txn.guards.iter().any(|guard| matches!(guard, Guard::Revision(_, at) if *at < self.replica.oldest()))
     }
@@ -176,7 +177,8 @@ impl Applier {
         Snapshot { meta, snapshot: self.state.clone() }
     }
 
-    /// Writes the rows of a state under a generation that is not valid yet.
+    /// Writes the rows of a state with `generation` as their key prefix. They are ignored until a later write records
+    /// that generation as the current one.
     async fn write_generation(&self, state: &State, generation: u32) -> io::Result<()> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -258,7 +260,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 }
 
-/// Builds a snapshot, which is a pointer copy of the state at the time of creation.
+/// Builds a snapshot. It shares its data with the state as it was when the builder was created, so nothing is copied.
 pub(crate) struct Builder(Snapshot);
 
 impl RaftSnapshotBuilder<Types> for Builder {

@@ -1,4 +1,4 @@
-//! Applies transactions to the state. Deterministic: no clock, no randomness, no hash order, no I/O.
+//! Applies transactions to the state. This is deterministic: it depends on no clock, randomness, hash map order or I/O.
 
 use super::state::State;
 use crate::model::{Event, Guard, KeyValue, Op, Revision, Txn, TxnOutcome};
@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The changes of one modifying transaction.
+/// The changes made by one transaction that modified the state.
 #[derive(Debug, Clone)]
 pub(crate) struct Commit {
     /// Its revision.
@@ -17,9 +17,9 @@ pub(crate) struct Commit {
     pub(crate) events: Arc<[Event]>,
 }
 
-/// Applies a transaction that a leader of `leader_term` added to the log.
+/// Applies a transaction that the leader of term `leader_term` added to the log.
 ///
-/// All changes are staged outside the map first, so an exceeded counter maximum leaves the state unchanged.
+/// All changes are staged outside the map first, so the state is left unchanged if a counter exceeds its maximum.
 pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<TxnOutcome, Error>, Option<Commit>) {
     if txn.term != 0 && txn.term < leader_term {
         return (Err(Error::StaleTerm), None);
@@ -94,7 +94,7 @@ struct CounterExceeded;
 type Before = Option<Arc<KeyValue>>;
 type After = Option<Arc<KeyValue>>;
 
-/// One changed key of a draft.
+/// A change to one key that has not been applied to the state yet.
 struct StagedChange {
     key: Bytes,
     before: Before,
@@ -134,7 +134,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Runs one operation and returns the key's state before and after it.
+    /// Stages one operation and returns the key's state before and after it.
     fn stage_op(&mut self, op: &Op) -> Result<(Before, After), CounterExceeded> {
         let before = self.current(op_key(op)).cloned();
         let after = match op {
@@ -172,7 +172,7 @@ impl Draft<'_> {
         }
         let stored_key = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
         self.staged.push(StagedChange { key: stored_key, before, after });
-        // The first change above the limit starts the index, and adds all earlier changes to it too.
+        // When the limit is first exceeded, all earlier changes are added to `positions` too.
         let indexed_count = self.positions.len();
         if self.staged.len() > MAX_LINEAR_SEARCH {
             let unindexed_changes = self.staged.iter().enumerate().skip(indexed_count);
@@ -180,7 +180,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Returns the key's next state. A new key is copied, because `key` may be a slice of a log buffer.
+    /// Returns the key's next state. A new key is copied, because `key` may be a slice that would keep a whole log
+    /// entry in memory.
     fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, options: PutOptions) -> Arc<KeyValue> {
         Arc::new(KeyValue {
             key: before.map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone()),

@@ -1,4 +1,5 @@
-//! Bounds the event rows on disk: the replay window that a member has after a restart.
+//! Limits the event rows kept on disk. After a restart, a member loads them so that watches can resume from older
+//! revisions. Rows are counted and dropped in segments of consecutive revisions.
 
 use super::apply::Commit;
 use crate::model::Revision;
@@ -6,10 +7,10 @@ use crate::replay_window::{Retention, event_size};
 use std::collections::VecDeque;
 use tokio::time::Instant;
 
-/// Maximum number of revisions that are counted and dropped together.
+/// Maximum number of revisions in a segment.
 const SEGMENT_REVISIONS: Revision = 1_024;
 
-/// A segment also holds at most this fraction (1/n) of the retained bytes, because values may be large.
+/// Values may be large, so a segment is also closed once it reaches 1/`SEGMENT_DIVISOR` of the retention's byte limit.
 const SEGMENT_DIVISOR: usize = 16;
 
 /// The event rows of consecutive revisions.
@@ -20,7 +21,7 @@ struct EventSegment {
     written_at: Instant,
 }
 
-/// The event rows on disk, oldest first.
+/// Tracks the size and age of the event rows on disk, oldest first.
 pub(crate) struct EventRetention {
     retention: Retention,
     segments: VecDeque<EventSegment>,
@@ -34,7 +35,7 @@ impl EventRetention {
         Self { retention, segments: VecDeque::new(), bytes: 0, trimmed_below: 0 }
     }
 
-    /// Counts the row of a commit.
+    /// Accounts for the event row of a new commit.
     pub(crate) fn add(&mut self, commit: &Commit) {
         let (written_at, bytes) = (Instant::now(), commit.events.iter().map(event_size).sum());
         self.bytes += bytes;
@@ -94,13 +95,13 @@ mod tests {
         let retention = Retention { bytes: row_bytes * capacity as usize, age: Duration::from_secs(300) };
         let mut rows = EventRetention::new(retention);
         (0..capacity).for_each(|revision| rows.add(&commit(revision)));
-        assert_eq!(rows.trim(), None, "all of it fits");
+        assert_eq!(rows.trim(), None, "all rows fit");
         rows.add(&commit(capacity));
         assert_eq!(rows.trim(), Some(SEGMENT_REVISIONS - 1));
-        assert_eq!(rows.trim(), None, "rows are only returned once");
+        assert_eq!(rows.trim(), None, "a revision is returned only once");
         tokio::time::advance(Duration::from_secs(301)).await;
         rows.add(&commit(capacity + 1));
-        assert_eq!(rows.trim(), Some(capacity - 1), "rows are still added to the newest segment");
+        assert_eq!(rows.trim(), Some(capacity - 1), "the newest segment is kept");
     }
 
     #[test]

@@ -1,4 +1,7 @@
 //! Loads the state and its recent events from disk at startup.
+//!
+//! The state's rows are prefixed with a generation number. A snapshot is installed under the next generation, which
+//! becomes the valid one only when the installation is complete.
 
 use super::apply::{Commit, apply};
 use super::state::{FIRST_REVISION, State};
@@ -19,7 +22,7 @@ use std::sync::Arc;
 pub(crate) struct LoadedState {
     pub(crate) state: State,
     pub(crate) applied: Applied,
-    /// The most recent consecutive commits that fit in the window, ending with the state's revision.
+    /// The most recent consecutive commits that fit in `window_bytes`, ending with the state's revision.
     pub(crate) commits: Vec<Commit>,
 }
 
@@ -43,7 +46,7 @@ pub(crate) fn load_state(db: &DB) -> io::Result<(State, Applied)> {
     Ok((state, applied))
 }
 
-/// Applies the rest of the log to a loaded state, as if all of its entries were committed. Returns the state, the
+/// Applies the log entries after `applied` to a loaded state, as if all of them were committed. Returns the state, the
 /// membership and the last entry.
 pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Result<(State, Membership, Option<LogId>)> {
     let (mut membership, mut last) = (applied.membership, applied.last);
@@ -88,8 +91,8 @@ fn load_map(db: &DB, generation: u32) -> io::Result<OrdMap<Bytes, Arc<KeyValue>>
     Ok(map)
 }
 
-/// Rebuilds the recent commits by walking backwards from the state. An event's new value is the key's value before the
-/// event is undone.
+/// Rebuilds the recent commits by undoing revisions one by one, starting from the current state. Only an event's
+/// previous value is stored; its new value is the value that the key has just before the event is undone.
 fn load_commits(disk: &Database, state: &State, window_bytes: usize) -> io::Result<Vec<Commit>> {
     let family = disk.family(Family::Events)?;
     let mut state = state.clone();

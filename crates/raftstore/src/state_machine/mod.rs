@@ -1,8 +1,8 @@
 //! The replicated state machine.
 //!
-//! [`state`] holds the persistent map, and [`apply`] applies transactions to it: both are deterministic, so all
-//! members produce the same state. [`applier`] connects them to openraft, [`load`] reads their rows from disk,
-//! [`snapshot`] transfers a state between members, and [`event_retention`] bounds the event rows on disk.
+//! [`state`] holds all keys in an immutable map, and [`apply`] applies transactions to it. Both are deterministic, so
+//! all members produce the same state. [`applier`] connects them to openraft, [`load`] reads the state from disk,
+//! [`snapshot`] transfers a state between members, and [`event_retention`] limits the events kept on disk.
 
 pub(crate) mod applier;
 pub(crate) mod apply;

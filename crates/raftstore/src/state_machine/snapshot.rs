@@ -6,12 +6,13 @@ use crate::model::{KeyValue, Revision};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 
-/// Size of a chunk in bytes. A larger value has its own chunk.
+/// A chunk ends as soon as it reaches this many bytes. A row is never split, so a chunk can be larger.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Returns the rows of a state in chunks. The state is a pointer copy, so writes do not wait for the transfer.
+/// Returns the rows of a state in chunks. `state` is an immutable clone, so sending it does not block writes.
 ///
-/// Format of a row: length of the key, length of the value row (4 bytes each, big-endian), key, value row.
+/// Each row consists of the lengths of the key and of the encoded value (4 bytes each, big-endian), followed by the key
+/// and the encoded value.
 pub(crate) fn snapshot_chunks(state: State) -> impl Iterator<Item = Bytes> + Send {
     let mut last_sent_key: Option<Bytes> = None;
     std::iter::from_fn(move || {

@@ -1,4 +1,4 @@
-//! All keys at one revision, in a persistent map. A clone is a pointer copy.
+//! All keys at one revision, in an immutable map whose versions share their data. Cloning it only copies a pointer.
 
 use crate::model::{Event, KeyValue, Revision};
 use crate::store::View;
@@ -13,7 +13,7 @@ pub(crate) const FIRST_REVISION: Revision = 1;
 /// The state at one revision.
 #[derive(Clone)]
 pub(crate) struct State {
-    /// Revision of the last modifying transaction.
+    /// Revision of the last transaction that modified a key.
     pub(crate) revision: Revision,
     /// All keys. Their values are shared with events and responses.
     pub(crate) map: OrdMap<Bytes, Arc<KeyValue>>,
@@ -26,7 +26,7 @@ impl Default for State {
 }
 
 impl State {
-    /// Sets a key to its state after an event, or to its state before it. `None` removes the key.
+    /// Sets a key to `value`, which is used both to apply an event and to undo it. `None` removes the key.
     pub(crate) fn set(&mut self, key: &Bytes, value: Option<Arc<KeyValue>>) {
         match value {
             Some(kv) => {
@@ -55,7 +55,8 @@ impl State {
     }
 
     /// Returns a CRC-32 of all keys with their values, revisions and versions, in key order. It is the same on all
-    /// members at one revision. Members that run different releases compare it, so it must never change.
+    /// members at one revision. Members that run different releases compare their checksums, so the algorithm must
+    /// never change.
     pub(crate) fn checksum(&self) -> u32 {
         let mut hash = crc32fast::Hasher::new();
         hash.update(&self.revision.to_be_bytes());

@@ -21,13 +21,13 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout of everything that the harness waits for.
+/// Timeout for everything that the harness waits for.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval at which the harness polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Highest ID of a member.
+/// The highest member ID that the certificate covers.
 const MAX_MEMBER_ID: MemberId = 20;
 
 /// Size of a small disk in bytes.
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a closure that lists the members that currently serve clients.
+    /// Returns a closure that lists the members that are serving clients at the time of the call.
     pub(super) fn find_members(&self) -> impl Fn() -> Vec<Remote> + Clone + Send + use<> {
         let ready = self.ready.clone();
         move || ready.lock().values().cloned().collect()

@@ -1,4 +1,5 @@
-//! Produces one history: runs a cluster with clients, and injects one kind of fault several times.
+//! Produces one history (a record of what clients observed): runs a cluster with clients, and injects one kind of fault
+//! several times.
 
 use super::cluster::Cluster;
 use super::member::{Command, Status};
@@ -20,14 +21,14 @@ const ROUNDS: usize = 3;
 /// Longest pause between two requests of a client.
 const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(10);
 
-/// Minimum number of acknowledged writes in a conclusive history.
+/// A history with fewer acknowledged writes than this is inconclusive.
 const MIN_WRITES: usize = 100;
 
 /// How many times to check, at most a second apart, whether the other members have purged entries that a partitioned
 /// member needs. On a busy machine, the clients take a long time to fill a log.
 const MAX_PURGE_CHECKS: usize = 100;
 
-/// Free space left on a full disk, in bytes: less than the store's reserve, but enough for its log.
+/// Free space left on a full disk, in bytes: less than the store wants to keep free, but enough for its log.
 const FULL_DISK_FREE_BYTES: u64 = 25 << 20;
 
 /// A kind of fault.
@@ -69,11 +70,11 @@ pub(super) struct Outcome {
     /// Number of times that the fault took effect.
     pub(super) injected_faults: usize,
     pub(super) result: Result<Summary, Failure>,
-    /// The directory with the data and the logs of a failed history.
+    /// If the history failed its check: the directory that holds the members' data and logs.
     pub(super) report: Option<PathBuf>,
 }
 
-/// Runs a history, and checks it.
+/// Records a history with the given fault, and checks it.
 pub(super) async fn run(fault: Fault, seed: u64) -> Outcome {
     let mut cluster = Cluster::new(seed);
     let mut injected_faults = 0;
@@ -127,7 +128,7 @@ async fn pause(cluster: &mut Cluster, max_millis: usize) {
     tokio::time::sleep(Duration::from_millis(millis as u64)).await;
 }
 
-/// Injects a fault once, and ends it. Returns true if it took effect.
+/// Injects a fault once, and then lifts it. Returns true if it took effect.
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     let ids = cluster.ids();
     let leader = cluster.leader().await.unwrap_or(ids[0]);
@@ -163,12 +164,12 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
         Fault::FailedSync => {
             let _: Option<()> = cluster.remote(victim).send(&Command::FailSyncs).await;
             if !cluster.wait_for_abort(victim).await {
-                return Err(format!("member {victim} continues after a failed sync"));
+                return Err(format!("member {victim} kept running after a failed sync"));
             }
         }
         Fault::FullDisk => {
             fill_disks(cluster, &ids[..2]).await?;
-            // The caller detects that this fault took effect from the clients' refused writes.
+            // Whether this fault took effect is decided by the caller, which looks for refused writes.
             return Ok(false);
         }
         Fault::PowerLoss => return Ok(cluster.power_off(&[victim]) > 0),
@@ -262,7 +263,7 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
 fn save_report(mut cluster: Cluster, fault: Fault, seed: u64, history: &History) -> PathBuf {
     let reports = std::env::var_os("KYBERN_REPORTS").map_or_else(std::env::temp_dir, PathBuf::from);
     let report = reports.join(format!("kybern-history-{fault:?}-{seed}"));
-    std::fs::create_dir_all(&reports).expect("the directory of the reports");
+    std::fs::create_dir_all(&reports).expect("the report directory");
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     let source = cluster.directory.path().to_string_lossy().into_owned();
     super::hosts::run("cp", &["--recursive", "--sparse=always", &source, &report.to_string_lossy()]);

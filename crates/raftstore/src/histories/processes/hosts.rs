@@ -1,4 +1,5 @@
-//! Network namespaces on a bridge, one for each member. Nothing connects them with the machine's network.
+//! Simulated hosts: one network namespace for each member, joined by a bridge. Nothing connects them to the machine's
+//! network.
 
 use crate::types::MemberId;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Namespace names begin with this prefix, followed by the ID of the process that created them.
 const PREFIX: &str = "kybern-histories-";
 
-/// Family, table and chain of the rules that drop packets.
+/// The nftables family, table and chain that hold the rules that drop packets.
 const CHAIN: [&str; 3] = ["inet", "faults", "input"];
 
 /// The hosts of a cluster. Their namespaces are deleted when the value is dropped.
@@ -50,7 +51,7 @@ impl Hosts {
         namespace
     }
 
-    /// Adds the host of a member.
+    /// Adds a host for a member.
     pub(super) fn add(&mut self, id: MemberId) {
         let namespace = self.create_namespace(&id.to_string());
         let (hub, port) = (self.namespaces[0].clone(), format!("port{id}"));
@@ -80,13 +81,13 @@ impl Hosts {
         run("ip", &[&["netns", "exec", &self.namespace(id), "nft"], arguments].concat())
     }
 
-    /// Drops all packets from one member to another at the receiver, so that the sender gets no error.
+    /// Drops all packets from one member to another. They are dropped on arrival, so that the sender gets no error.
     pub(super) fn cut(&self, from: MemberId, to: MemberId) {
         let rule = ["ip", "saddr", &address(from), "counter", "drop"];
         self.nft(to, &[&["add", "rule"], &CHAIN[..], &rule].concat());
     }
 
-    /// Removes the rules of a member's host. Returns the number of packets that they have dropped.
+    /// Removes the rules that drop packets on a member's host. Returns the number of packets that they have dropped.
     pub(super) fn heal(&self, id: MemberId) -> u64 {
         let rules = self.nft(id, &[&["list", "chain"], &CHAIN[..]].concat());
         self.nft(id, &[&["flush", "chain"], &CHAIN[..]].concat());
@@ -95,7 +96,7 @@ impl Hosts {
     }
 }
 
-/// Deletes the namespaces of processes that were killed.
+/// Deletes the namespaces left behind by test processes that were killed.
 fn delete_leftovers() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();

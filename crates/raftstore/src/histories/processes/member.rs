@@ -33,7 +33,7 @@ pub(super) const SETTINGS_ENV: &str = "KYBERN_TEST_MEMBER";
 /// The name of the test that serves as the entry point of a member's process.
 pub(super) const PROCESS_TEST_NAME: &str = "histories::processes::member::member_process";
 
-/// A log so short that a member that was down for a few seconds receives a snapshot.
+/// A log limit so small that a member that was down for a few seconds receives a snapshot.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 40_000 };
 
 /// Certificates that all members share.
@@ -45,7 +45,7 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Creates a certificate that is valid at all of these addresses.
+    /// Creates a CA and a certificate that is valid for all of these addresses.
     pub(super) fn new(addresses: Vec<String>) -> Self {
         let mut ca = CertificateParams::new(Vec::new()).unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -76,9 +76,9 @@ impl Certificates {
 pub(super) struct Settings {
     pub(super) id: MemberId,
     pub(super) data: PathBuf,
-    /// Host and port for the other members.
+    /// The host and port at which the other members reach this one.
     pub(super) address: String,
-    /// The socket for clients.
+    /// The Unix socket that clients connect to.
     pub(super) socket: PathBuf,
     pub(super) certificates: Certificates,
 }
@@ -109,7 +109,7 @@ pub(super) enum Command {
     Execute(Request),
     /// Starts a stream of watch items.
     Watch(Bytes, Revision),
-    /// Creates a cluster, or joins the members at these addresses.
+    /// Joins the members at these addresses, or creates a cluster if it is `None`.
     Join(Option<Vec<String>>),
     AllocateId,
     Remove(MemberId),

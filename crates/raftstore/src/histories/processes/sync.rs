@@ -1,5 +1,5 @@
-//! Intercepts RocksDB's calls to `fsync` and `fdatasync`: the linker prefers these functions to the C library's. They
-//! record how much of each file has been synced, and can be made slow or made to fail.
+//! Intercepts RocksDB's calls to `fsync` and `fdatasync`: the linker prefers the functions defined here to the C
+//! library's. They record how much of each file has been synced, and can be made slow or made to fail.
 
 use kybern_fuzz::Random;
 use nix::errno::Errno;

@@ -1,4 +1,5 @@
-//! The history tests: two run with the regular tests, and the soak tests run on demand for a given time.
+//! Tests that record and check histories on real processes. Two run with the regular tests; the long soak tests run on
+//! demand.
 
 use super::faults::{ALL_FAULTS, Fault, Outcome, run};
 use crate::histories::Failure;
@@ -10,7 +11,7 @@ use tokio::time::Instant;
 const MIN_CONCLUSIVE_HISTORIES: usize = 50;
 const MAX_HISTORIES: usize = 100;
 
-/// The results of all histories with one fault.
+/// One row of the result table: the totals over all histories with the same fault.
 #[derive(Default)]
 struct Row {
     histories: usize,
@@ -29,7 +30,7 @@ async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -
         if is_enough(&table) {
             break;
         }
-        // Without a handler, an interrupted run would leave its namespaces and mounts behind.
+        // Without a Ctrl-C handler, an interrupted run would leave its namespaces and mounts behind.
         let outcome = tokio::select! {
             outcome = run(*fault, seed) => outcome,
             _ = tokio::signal::ctrl_c() => panic!("interrupted"),
