@@ -289,7 +289,7 @@ impl PendingDrops {
         for (family, upto) in self.0.drain() {
             let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
             if let Some(Err(error)) = result {
-                tracing::warn!(%error, family = family.name(), "cannot delete the store's old files; will try again later");
+                tracing::warn!(%error, family = family.name(), "cannot delete old store files; will retry later");
             }
         }
     }

@@ -144,7 +144,7 @@ fn check_write(
             if applied.is_some() {
                 return Err(format!("atomicity: a refused write was applied at {applied:?}"));
             }
-            if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.op_key()) {
+            if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
                 return Err("linearizability: a guard that holds was reported as failed".to_owned());
             }
             Ok(Some(Position::Read(*revision)))

@@ -172,7 +172,7 @@ impl Draft<'_> {
         }
         let stored_key = after.as_ref().or(before.as_ref()).map_or(key, |kv| &kv.key).clone();
         self.staged.push(StagedChange { key: stored_key, before, after });
-        // When the limit is first exceeded, all earlier changes are added to `positions` too.
+        // When `MAX_LINEAR_SEARCH` is first exceeded, all earlier changes are added to `positions` too.
         let indexed_count = self.positions.len();
         if self.staged.len() > MAX_LINEAR_SEARCH {
             let unindexed_changes = self.staged.iter().enumerate().skip(indexed_count);
