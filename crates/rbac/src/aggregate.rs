@@ -23,20 +23,20 @@ struct Expression {
 
 impl Selector {
     fn matches(&self, metadata: &ObjectMeta) -> bool {
-        let labels = self.match_labels.iter().flatten().all(|(key, value)| metadata.label(key) == Some(value));
-        labels && self.match_expressions.iter().flatten().all(|e| e.matches(metadata))
+        let labels_match = self.match_labels.iter().flatten().all(|(key, value)| metadata.label(key) == Some(value));
+        labels_match && self.match_expressions.iter().flatten().all(|e| e.matches(metadata))
     }
 }
 
 impl Expression {
     fn matches(&self, metadata: &ObjectMeta) -> bool {
-        let found = metadata.label(&self.key);
-        let listed = || found.is_some_and(|v| self.values.iter().flatten().any(|value| value == v));
+        let label_value = metadata.label(&self.key);
+        let is_listed = || label_value.is_some_and(|v| self.values.iter().flatten().any(|value| value == v));
         match self.operator.as_str() {
-            "In" => listed(),
-            "NotIn" => !listed(),
-            "Exists" => found.is_some(),
-            "DoesNotExist" => found.is_none(),
+            "In" => is_listed(),
+            "NotIn" => !is_listed(),
+            "Exists" => label_value.is_some(),
+            "DoesNotExist" => label_value.is_none(),
             _ => false,
         }
     }

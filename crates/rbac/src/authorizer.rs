@@ -77,7 +77,7 @@ impl RbacAuthorizer {
     }
 
     /// Returns the explanation of the grant that allows the request.
-    fn allowed_by(&self, attributes: &Attributes, objects: &dyn Lister) -> Option<String> {
+    fn allow_reason(&self, attributes: &Attributes, objects: &dyn Lister) -> Option<String> {
         let found = self.index.visit(&attributes.user, &attributes.namespace, objects, |grant| {
             if grant.rules.iter().any(|rule| rule.covers(attributes)) {
                 ControlFlow::Break(grant.explain())
@@ -140,7 +140,7 @@ impl UnionAuthorizer {
         for authorizer in &self.authorizers {
             let decision = match authorizer {
                 AuthorizerKind::Node => self.node.authorize(attributes, objects),
-                AuthorizerKind::Rbac => match self.rbac.allowed_by(attributes, objects) {
+                AuthorizerKind::Rbac => match self.rbac.allow_reason(attributes, objects) {
                     Some(reason) => Decision::Allow(reason),
                     None => Decision::NoOpinion(String::new()),
                 },
@@ -155,7 +155,7 @@ impl UnionAuthorizer {
         Ok(Decision::NoOpinion(reasons.join(", ")))
     }
 
-    fn webhook(&self) -> Option<&WebhookAuthorizer> {
+    fn first_webhook(&self) -> Option<&WebhookAuthorizer> {
         self.authorizers
             .iter()
             .find_map(|authorizer| if let AuthorizerKind::Webhook(webhook) = authorizer { Some(webhook) } else { None })
@@ -176,24 +176,24 @@ impl Authorizer for UnionAuthorizer {
 
     fn rules_for(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Value {
         let (rules, complete) = self.held_rules(user, namespace, objects);
-        let (mut resources, mut paths) = (Vec::new(), Vec::new());
+        let (mut resource_rules, mut non_resource_rules) = (Vec::new(), Vec::new());
         for rule in rules {
             if !rule.resources.is_empty() {
-                resources.push(json!({
+                resource_rules.push(json!({
                     "verbs": rule.verbs, "apiGroups": rule.api_groups,
                     "resources": rule.resources, "resourceNames": rule.resource_names,
                 }));
             }
             if !rule.non_resource_urls.is_empty() {
-                paths.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));
+                non_resource_rules.push(json!({ "verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls }));
             }
         }
-        let webhook_error =
-            self.webhook().map(|w| format!("webhook authorizer {} does not support user rule resolution", w.name()));
+        let webhook_error = self
+            .first_webhook()
+            .map(|w| format!("webhook authorizer {} does not support user rule resolution", w.name()));
         let node_error = (!complete).then(|| "node authorizer does not support user rule resolution".to_owned());
         let errors: Vec<String> = node_error.into_iter().chain(webhook_error).collect();
-        let mut status =
-            json!({ "resourceRules": resources, "nonResourceRules": paths, "incomplete": !errors.is_empty() });
+        let mut status = json!({ "resourceRules": resource_rules, "nonResourceRules": non_resource_rules, "incomplete": !errors.is_empty() });
         if !errors.is_empty() {
             status["evaluationError"] = errors.join(", ").into();
         }

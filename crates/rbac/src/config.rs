@@ -151,7 +151,7 @@ impl AuthorizerEntry {
             ("Node", None) => Ok(AuthorizerKind::Node),
             ("RBAC", None) => Ok(AuthorizerKind::Rbac),
             ("Webhook", Some(hook)) => {
-                hook.settings(self.name, &format!("{field_path}.webhook")).map(AuthorizerKind::Webhook)
+                hook.into_settings(self.name, &format!("{field_path}.webhook")).map(AuthorizerKind::Webhook)
             }
             ("Webhook", None) => Err(format!("{field_path}.webhook: is required")),
             ("Node" | "RBAC", Some(_)) => Err(format!("{field_path}.webhook: may only be specified when type=Webhook")),
@@ -161,7 +161,7 @@ impl AuthorizerEntry {
 }
 
 impl WebhookEntry {
-    fn settings(self, name: String, field_path: &str) -> Result<WebhookSettings, String> {
+    fn into_settings(self, name: String, field_path: &str) -> Result<WebhookSettings, String> {
         let match_conditions: Vec<String> = self.match_conditions.into_iter().map(|c| c.expression).collect();
         match_conditions::check(&match_conditions, &format!("{field_path}.matchConditions"))?;
         if self.subject_access_review_version != "v1" {
@@ -186,17 +186,17 @@ impl WebhookEntry {
             "NoOpinion" => false,
             _ => return Err(format!("{field_path}.failurePolicy: must be Deny or NoOpinion")),
         };
-        let positive = |field: &str, duration: SignedDuration| {
+        let require_positive = |field: &str, duration: SignedDuration| {
             let found = Duration::try_from(duration).ok().filter(|d| !d.is_zero());
             found.ok_or_else(|| format!("{field_path}.{field}: must be greater than 0"))
         };
-        let timeout = positive("timeout", self.timeout)?;
+        let timeout = require_positive("timeout", self.timeout)?;
         if timeout > MAX_TIMEOUT {
             return Err(format!("{field_path}.timeout: must be at most 30s"));
         }
         let defaults = WebhookSettings::new(&name, self.connection_info.kube_config_file);
         let ttl = |field: &str, configured: Option<SignedDuration>, is_cached: Option<bool>, default: Duration| {
-            let ttl = configured.map_or(Ok(default), |d| positive(field, d))?;
+            let ttl = configured.map_or(Ok(default), |d| require_positive(field, d))?;
             Ok::<_, String>(if is_cached == Some(false) { Duration::ZERO } else { ttl })
         };
         Ok(WebhookSettings {
@@ -225,12 +225,12 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn read(authorizers: Value) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
+    fn parse_authorizers(authorizers: Value) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
         let file = json!({"apiVersion": VERSIONS[0], "kind": "AuthorizationConfiguration", "authorizers": authorizers});
         serde_json::from_value::<AuthorizationConfiguration>(file).map_err(|e| e.to_string())?.authorizers()
     }
 
-    fn hook(overrides: Value) -> Value {
+    fn webhook_entry(overrides: Value) -> Value {
         let mut hook = json!({
             "timeout": "3s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny", "authorizedTTL": "1m30s",
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": "/hook"},
@@ -240,13 +240,14 @@ mod tests {
     }
 
     #[test]
-    fn authorizers_keep_the_order_of_the_file() {
+    fn authorizers_keep_their_order_from_the_file() {
         let (node, rbac) = (json!({"type": "Node", "name": "node"}), json!({"type": "RBAC", "name": "rbac"}));
         let overrides = json!({
             "cacheUnauthorizedRequests": false, "matchConditions": [{"expression": "request.user != 'a'"}],
             "matchConditionSubjectAccessReviewVersion": "v1",
         });
-        let authorizers = read(json!([hook(overrides), node, rbac])).expect("a valid configuration");
+        let authorizers =
+            parse_authorizers(json!([webhook_entry(overrides), node, rbac])).expect("a valid configuration");
         let expected = WebhookSettings {
             timeout: Duration::from_secs(3),
             authorized_ttl: Duration::from_secs(90),
@@ -261,7 +262,7 @@ mod tests {
     #[test]
     fn errors_contain_the_field_path() {
         let (node, rbac) = (json!({"type": "Node", "name": "node"}), json!({"type": "RBAC", "name": "rbac"}));
-        let error_for = |first: Value| read(json!([first, node, rbac])).expect_err("an error");
+        let error_for = |first: Value| parse_authorizers(json!([first, node, rbac])).expect_err("an error");
         for (overrides, expected) in [
             (
                 json!({"matchConditions": [{"expression": "request"}]}),
@@ -276,13 +277,13 @@ mod tests {
             (json!({"connectionInfo": {"type": "InClusterConfig"}}), "connectionInfo"),
             (json!({"other": 1}), "other"),
         ] {
-            let error = error_for(hook(overrides));
+            let error = error_for(webhook_entry(overrides));
             assert!(error.contains(expected), "{error}");
         }
         assert!(error_for(json!({"type": "ABAC", "name": "a"})).contains("authorizers[0].type"));
         assert!(error_for(json!({"type": "Node", "name": "a"})).contains("twice"));
         assert!(error_for(json!({"type": "Webhook", "name": "a"})).contains("webhook: is required"));
         assert!(error_for(json!({"type": "RBAC", "name": "node"})).contains("authorizers[1].name"));
-        assert!(read(json!([node])).expect_err("no RBAC").contains("Node and RBAC"));
+        assert!(parse_authorizers(json!([node])).expect_err("no RBAC").contains("Node and RBAC"));
     }
 }

@@ -28,7 +28,7 @@ pub struct RoleWrite<'a> {
 }
 
 impl RoleWrite<'_> {
-    fn is_any(&self, plurals: [&str; 2]) -> bool {
+    fn is_for_any_of(&self, plurals: [&str; 2]) -> bool {
         self.group == GROUP && plurals.contains(&self.resource)
     }
     fn attributes(&self, verb: &str, resource: &str, name: &str) -> Attributes {
@@ -58,9 +58,9 @@ pub(crate) struct EscalationCheck<'a> {
 
 impl EscalationCheck<'_> {
     pub(crate) fn run(&self) -> Result<(), String> {
-        if self.write.is_any(["roles", "clusterroles"]) {
+        if self.write.is_for_any_of(["roles", "clusterroles"]) {
             self.check_role()
-        } else if self.write.is_any(["rolebindings", "clusterrolebindings"]) {
+        } else if self.write.is_for_any_of(["rolebindings", "clusterrolebindings"]) {
             self.check_binding()
         } else {
             Ok(())
@@ -189,20 +189,24 @@ pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
 /// Splits a rule into permissions for one verb and one resource (or path), and for one object name if the rule
 /// has names.
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
-    let one = |text: &String| vec![text.clone()];
+    let one_item = |text: &String| vec![text.clone()];
     let mut permissions = Vec::new();
     for verb in &rule.verbs {
         for url in &rule.non_resource_urls {
-            permissions.push(Rule { verbs: one(verb), non_resource_urls: one(url), ..Rule::default() });
+            permissions.push(Rule { verbs: one_item(verb), non_resource_urls: one_item(url), ..Rule::default() });
         }
         for group in &rule.api_groups {
             for resource in &rule.resources {
-                let permission =
-                    Rule { verbs: one(verb), api_groups: one(group), resources: one(resource), ..Rule::default() };
+                let permission = Rule {
+                    verbs: one_item(verb),
+                    api_groups: one_item(group),
+                    resources: one_item(resource),
+                    ..Rule::default()
+                };
                 if rule.resource_names.is_empty() {
                     permissions.push(permission);
                 } else {
-                    let named = |name| Rule { resource_names: one(name), ..permission.clone() };
+                    let named = |name| Rule { resource_names: one_item(name), ..permission.clone() };
                     permissions.extend(rule.resource_names.iter().map(named));
                 }
             }

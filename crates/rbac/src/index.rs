@@ -28,12 +28,12 @@ pub(crate) struct Grant {
 impl Grant {
     /// Returns the reason for allowing a request, for the audit log.
     pub(crate) fn explain(&self) -> String {
-        let b = &self.binding;
-        let (kind, name) = match b.namespace.is_empty() {
-            true => ("ClusterRoleBinding", b.name.clone()),
-            false => ("RoleBinding", format_smolstr!("{}/{}", b.name, b.namespace)),
+        let binding = &self.binding;
+        let (kind, name) = match binding.namespace.is_empty() {
+            true => ("ClusterRoleBinding", binding.name.clone()),
+            false => ("RoleBinding", format_smolstr!("{}/{}", binding.name, binding.namespace)),
         };
-        let (role_kind, role_name) = (b.role.kind.as_str(), b.role.name.as_str());
+        let (role_kind, role_name) = (binding.role.kind.as_str(), binding.role.name.as_str());
         ["RBAC: allowed by ", kind, " \"", name.as_str(), "\" of ", role_kind, " \"", role_name, "\""].concat()
     }
 }
@@ -77,14 +77,14 @@ impl Index {
     }
 
     fn snapshot(&self, objects: &dyn Lister) -> Arc<Snapshot> {
-        let if_current = |revisions: &[u64; 4]| self.current.load_full().filter(|s| s.revisions == *revisions);
-        if let Some(found) = if_current(&revisions(objects)) {
+        let snapshot_if_current = |revisions: &[u64; 4]| self.current.load_full().filter(|s| s.revisions == *revisions);
+        if let Some(found) = snapshot_if_current(&revisions(objects)) {
             return found;
         }
         let mut parsed = self.parsed.lock();
         // The revisions are read before the objects, so a concurrent change only causes another rebuild.
         let revisions = revisions(objects);
-        if let Some(found) = if_current(&revisions) {
+        if let Some(found) = snapshot_if_current(&revisions) {
             return found;
         }
         let previous = self.current.load_full();
@@ -137,14 +137,14 @@ type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 impl ParsedObjects {
     /// Applies the changes since `previous` was built.
     fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
-        let list = |i: usize| {
+        let list_if_changed = |i: usize| {
             let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
             has_changed.then(|| objects.list(GROUP, RESOURCES[i], None))
         };
-        let changed_cluster_roles = refresh(&mut self.cluster_roles, list(0), Role::parse);
-        let changed_cluster_bindings = refresh(&mut self.cluster_bindings, list(1), Binding::parse);
-        let mut changed_namespaces = refresh(&mut self.roles, list(2), Role::parse);
-        changed_namespaces.append(&mut refresh(&mut self.bindings, list(3), Binding::parse));
+        let changed_cluster_roles = refresh(&mut self.cluster_roles, list_if_changed(0), Role::parse);
+        let changed_cluster_bindings = refresh(&mut self.cluster_bindings, list_if_changed(1), Binding::parse);
+        let mut changed_namespaces = refresh(&mut self.roles, list_if_changed(2), Role::parse);
+        changed_namespaces.append(&mut refresh(&mut self.bindings, list_if_changed(3), Binding::parse));
         let mut next = Snapshot { revisions, ..Snapshot::default() };
         // Any binding may refer to a ClusterRole, so if one has changed, all grants are rebuilt.
         match previous.filter(|_| changed_cluster_roles.is_empty()) {
@@ -223,7 +223,7 @@ impl Role {
             #[serde(default)]
             rules: Option<Vec<Rule>>,
         }
-        Self { rules: view::<View>(object).rules.unwrap_or_default().into() }
+        Self { rules: decode_or_default::<View>(object).rules.unwrap_or_default().into() }
     }
 }
 
@@ -260,7 +260,7 @@ impl Binding {
             #[serde(default)]
             subjects: Option<Vec<SubjectView>>,
         }
-        let fields: View = view(object);
+        let fields: View = decode_or_default(object);
         let namespace = object.metadata.namespace.clone();
         let subjects = fields.subjects.unwrap_or_default().into_iter();
         Self {
@@ -299,7 +299,7 @@ impl SubjectView {
 }
 
 /// Decodes a stored object. An object that cannot be decoded grants nothing.
-fn view<T: DeserializeOwned + Default>(object: &Object) -> T {
+fn decode_or_default<T: DeserializeOwned + Default>(object: &Object) -> T {
     object.deserialize().unwrap_or_else(|error| {
         tracing::error!(object = %object.metadata.key(), %error, "cannot decode a stored role or binding; it grants nothing");
         T::default()

@@ -33,7 +33,7 @@ impl MatchConditions {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let (request, mut error) = (request(attributes), None);
+        let (request, mut error) = (request_variable(attributes), None);
         for condition in &self.0 {
             match condition.evaluate(&[Value::dynamic(Json::from(&request))]) {
                 Ok(Value::Bool(true)) => {}
@@ -68,17 +68,17 @@ pub(crate) fn check(sources: &[String], field_path: &str) -> Result<(), String> 
     Ok(())
 }
 
-fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
+fn object_type<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 
-/// Returns the CEL environment. Its variable `request` is the spec of a SubjectAccessReview.
+/// Returns the CEL environment. Its variable `request_variable` is the spec of a SubjectAccessReview.
 fn environment() -> Environment {
     let string_list = || Type::list(Type::String);
     let requirement = [("key", Type::String), ("operator", Type::String), ("values", string_list())];
-    let requirements = Type::list(object("kubernetes.SelectorRequirement", requirement));
-    let selector = |name| object(name, [("rawSelector", Type::String), ("requirements", requirements.clone())]);
+    let requirements = Type::list(object_type("kubernetes.SelectorRequirement", requirement));
+    let selector = |name| object_type(name, [("rawSelector", Type::String), ("requirements", requirements.clone())]);
     let resource = [
         ("namespace", Type::String),
         ("verb", Type::String),
@@ -91,22 +91,22 @@ fn environment() -> Environment {
         ("labelSelector", selector("kubernetes.LabelSelectorAttributes")),
     ];
     let spec = [
-        ("resourceAttributes", object("kubernetes.ResourceAttributes", resource)),
+        ("resourceAttributes", object_type("kubernetes.ResourceAttributes", resource)),
         (
             "nonResourceAttributes",
-            object("kubernetes.NonResourceAttributes", [("path", Type::String), ("verb", Type::String)]),
+            object_type("kubernetes.NonResourceAttributes", [("path", Type::String), ("verb", Type::String)]),
         ),
         ("user", Type::String),
         ("groups", string_list()),
         ("extra", Type::map(Type::String, string_list())),
         ("uid", Type::String),
     ];
-    Environment::new().with_type("request", object("kubernetes.SubjectAccessReviewSpec", spec))
+    Environment::new().with_type("request", object_type("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
-/// Returns the value of the variable `request`. Unlike the review that is sent to the webhook, it includes empty
+/// Returns the value of the variable `request_variable`. Unlike the review that is sent to the webhook, it includes empty
 /// fields.
-fn request(attributes: &Attributes) -> JsonValue {
+fn request_variable(attributes: &Attributes) -> JsonValue {
     let user = &attributes.user;
     let mut request = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     if !attributes.is_resource() {

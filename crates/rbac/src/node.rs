@@ -32,12 +32,12 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Authorizes users `system:node:NAME` in the group `system:nodes`.
 #[derive(Debug, Default)]
 pub struct NodeAuthorizer {
-    referencing_pods: RwLock<HashMap<Edge, ReferencingPod>>,
+    referencing_pods: RwLock<HashMap<CacheKey, ReferencingPod>>,
 }
 
 /// A node and an object that it requests; the key of the cache.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Edge {
+struct CacheKey {
     node: SmolStr,
     kind: Referenced,
     namespace: SmolStr,
@@ -80,11 +80,11 @@ enum Scope {
     /// A VolumeAttachment for the node.
     Attachment,
     /// The node's ResourceSlices, which it deletes when their driver is gone.
-    Devices,
+    ResourceSlices,
 }
 
 /// Resources whose objects belong to one node. For all other resources, only [`node_rules`] applies.
-static SCOPED: &[(&str, &str, &str, Scope)] = &[
+static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
     ("", "secrets", "", Scope::Referenced(Referenced::Secret)),
     ("", "configmaps", "", Scope::Referenced(Referenced::ConfigMap)),
     ("", "serviceaccounts", "", Scope::Referenced(Referenced::ServiceAccount)),
@@ -101,7 +101,7 @@ static SCOPED: &[(&str, &str, &str, Scope)] = &[
     ("storage.k8s.io", "volumeattachments", "", Scope::Attachment),
     ("coordination.k8s.io", "leases", "", Scope::Lease),
     ("resource.k8s.io", "resourceclaims", "", Scope::Referenced(Referenced::ResourceClaim)),
-    ("resource.k8s.io", "resourceslices", "", Scope::Devices),
+    ("resource.k8s.io", "resourceslices", "", Scope::ResourceSlices),
 ];
 
 static RULES: LazyLock<Vec<Rule>> = LazyLock::new(node_rules);
@@ -115,7 +115,7 @@ impl NodeAuthorizer {
         if !RULES.iter().any(|rule| rule.covers(request)) {
             return Decision::NoOpinion(String::new());
         }
-        let scope = SCOPED.iter().find(|(group, resource, sub, _)| {
+        let scope = SCOPED_RESOURCES.iter().find(|(group, resource, sub, _)| {
             *group == request.group && *resource == request.resource && *sub == request.subresource
         });
         let allowed = match scope {
@@ -141,14 +141,14 @@ impl NodeAuthorizer {
                 self.references(node, Referenced::ServiceAccount, &request.namespace, &request.name, objects)
                     || ingress::may_use_proxy_account(node, &request.namespace, &request.name, objects)
             }
-            Scope::Volume => volume_claim(objects, &request.name).is_some_and(|(namespace, claim)| {
+            Scope::Volume => claim_bound_to(objects, &request.name).is_some_and(|(namespace, claim)| {
                 self.references(node, Referenced::Claim, &namespace, &claim, objects)
             }),
             Scope::Pods => return check_pods(node, request, objects),
             Scope::OwnObject => return check_own_object(node, request),
             Scope::Lease => return check_lease(node, request),
-            Scope::Attachment => attached_to(objects, &request.name).is_some_and(|target| target == node),
-            Scope::Devices => {
+            Scope::Attachment => attachment_node_name(objects, &request.name).is_some_and(|target| target == node),
+            Scope::ResourceSlices => {
                 let selected = FieldSelector::required_value(&request.field_selector, "spec.nodeName");
                 if selected.is_none_or(|value| value != node) {
                     return Err("can only deletecollection resourceslices with nodeName field selector".to_owned());
@@ -173,8 +173,8 @@ impl NodeAuthorizer {
         if namespace.is_empty() || name.is_empty() {
             return false;
         }
-        let edge = Edge { node: node.into(), kind, namespace: namespace.into(), name: name.into() };
-        let cached = self.referencing_pods.read().get(&edge).cloned();
+        let key = CacheKey { node: node.into(), kind, namespace: namespace.into(), name: name.into() };
+        let cached = self.referencing_pods.read().get(&key).cloned();
         if let Some(cached) = cached
             && objects.get("", "pods", namespace, &cached.pod).is_some_and(|pod| pod.metadata.uid == cached.uid)
         {
@@ -183,13 +183,13 @@ impl NodeAuthorizer {
         let found = pods_on(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
         let mut cache = self.referencing_pods.write();
         let Some(pod) = found else {
-            cache.remove(&edge);
+            cache.remove(&key);
             return false;
         };
         if cache.len() >= CACHE_LIMIT {
             cache.clear();
         }
-        cache.insert(edge, ReferencingPod { pod: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
+        cache.insert(key, ReferencingPod { pod: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
         true
     }
 }
@@ -271,13 +271,13 @@ fn check_lease(node: &str, request: &Attributes) -> Result<(), String> {
     }
 }
 
-fn volume_claim(objects: &dyn Lister, volume: &str) -> Option<(String, String)> {
+fn claim_bound_to(objects: &dyn Lister, volume: &str) -> Option<(String, String)> {
     let tree = objects.get("", "persistentvolumes", "", volume)?.tree().ok()?;
     let text = |path: &str| tree.pointer(path).and_then(|v| v.as_str()).map(str::to_owned);
     Some((text("/spec/claimRef/namespace")?, text("/spec/claimRef/name")?))
 }
 
-fn attached_to(objects: &dyn Lister, attachment: &str) -> Option<String> {
+fn attachment_node_name(objects: &dyn Lister, attachment: &str) -> Option<String> {
     let tree = objects.get("storage.k8s.io", "volumeattachments", "", attachment)?.tree().ok()?;
     tree.pointer("/spec/nodeName").and_then(|v| v.as_str()).map(str::to_owned)
 }

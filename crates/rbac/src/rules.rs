@@ -33,10 +33,10 @@ impl Rule {
             return false;
         }
         if !request.is_resource() {
-            return self.non_resource_urls.iter().any(|rule| covers_path(rule, &request.path));
+            return self.non_resource_urls.iter().any(|pattern| covers_path(pattern, &request.path));
         }
         has(&self.api_groups, &request.group)
-            && self.resources.iter().any(|rule| covers_resource(rule, &request.resource, &request.subresource))
+            && self.resources.iter().any(|pattern| covers_resource(pattern, &request.resource, &request.subresource))
             && (self.resource_names.is_empty() || self.resource_names.contains(&request.name))
     }
 }
@@ -50,19 +50,19 @@ pub(crate) fn has(list: &[String], value: &str) -> bool {
     list.iter().any(|item| item == ALL || item == value)
 }
 
-pub(crate) fn covers_path(rule: &str, path: &str) -> bool {
-    match rule.strip_suffix(ALL) {
+pub(crate) fn covers_path(pattern: &str, path: &str) -> bool {
+    match pattern.strip_suffix(ALL) {
         Some(prefix) => path.starts_with(prefix),
-        None => rule == path,
+        None => pattern == path,
     }
 }
 
-pub(crate) fn covers_resource(rule: &str, resource: &str, subresource: &str) -> bool {
-    if rule == ALL {
+pub(crate) fn covers_resource(pattern: &str, resource: &str, subresource: &str) -> bool {
+    if pattern == ALL {
         return true;
     }
-    match rule.split_once('/') {
-        None => subresource.is_empty() && rule == resource,
+    match pattern.split_once('/') {
+        None => subresource.is_empty() && pattern == resource,
         Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == ALL || parent == resource),
     }
 }

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 /// are combined.
 const MAX_SIMILAR: usize = 10;
 /// Maximum time between two similar events. After a longer gap, counting starts again.
-const INTERVAL: Duration = Duration::from_secs(600);
+const MAX_GAP: Duration = Duration::from_secs(600);
 /// Number of events about one object that can be written in a burst.
 const BURST: u32 = 25;
 /// Interval after which one more event about the object can be written.
-const REFILL: Duration = Duration::from_secs(300);
+const REFILL_INTERVAL: Duration = Duration::from_secs(300);
 /// Prefix of the message of a combined event.
 const COMBINED_PREFIX: &str = "(combined from similar events): ";
 /// Maximum number of entries in each cache.
@@ -106,7 +106,7 @@ impl EventCorrelator {
         let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field: None };
         let similar =
             self.similar.get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last: now });
-        if now.saturating_duration_since(similar.last) > INTERVAL {
+        if now.saturating_duration_since(similar.last) > MAX_GAP {
             similar.messages.clear();
         }
         similar.last = now;
@@ -124,7 +124,7 @@ impl EventCorrelator {
 
     /// Returns true if an event about this object may be written now, and counts it.
     pub(crate) fn admit(&mut self, subject: Subject, now: Instant) -> bool {
-        let bucket = self.rate_limits.get_or_insert_with(subject, || TokenBucket::new(BURST, REFILL));
+        let bucket = self.rate_limits.get_or_insert_with(subject, || TokenBucket::new(BURST, REFILL_INTERVAL));
         let is_allowed = bucket.tokens(now) > 0;
         if is_allowed {
             bucket.take(1, now);
@@ -167,7 +167,7 @@ mod tests {
         }
         assert_eq!(written_message(&mut correlator, "pod 10"), "(combined from similar events): pod 10");
         assert_eq!(written_message(&mut correlator, "pod 1"), "pod 1", "existing events are still counted");
-        tokio::time::advance(INTERVAL + Duration::from_secs(1)).await;
+        tokio::time::advance(MAX_GAP + Duration::from_secs(1)).await;
         assert_eq!(written_message(&mut correlator, "pod 11"), "pod 11");
     }
 
@@ -192,7 +192,7 @@ mod tests {
         };
         assert_eq!(count_admitted(&mut correlator), 25);
         assert!(correlator.admit(subject("b"), Instant::now()));
-        tokio::time::advance(REFILL * 2).await;
+        tokio::time::advance(REFILL_INTERVAL * 2).await;
         assert_eq!(count_admitted(&mut correlator), 2);
     }
 

@@ -95,9 +95,9 @@ impl Executor {
         for step in &plan.steps {
             let result = match step {
                 PlanStep::Do(action) => self.run_action(action).await.map(|e| outcome.expectations.extend(e)),
-                PlanStep::Batch(actions) => self.batch(actions.chunks(1), &mut outcome.expectations).await,
+                PlanStep::Batch(actions) => self.run_in_rounds(actions.chunks(1), &mut outcome.expectations).await,
                 PlanStep::Replace(_, groups) => {
-                    self.batch(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
+                    self.run_in_rounds(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
                 }
                 PlanStep::Require(precondition) => self.check_precondition(precondition).await,
             };
@@ -110,7 +110,7 @@ impl Executor {
     }
 
     /// Executes groups of actions in rounds of 1, 2, 4, ... groups, and stops after the first round with a failure.
-    async fn batch<'a>(
+    async fn run_in_rounds<'a>(
         &self,
         groups: impl Iterator<Item = &'a [Action]>,
         expectations: &mut Vec<Expectation>,

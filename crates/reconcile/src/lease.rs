@@ -73,13 +73,17 @@ mod tests {
 
     #[test]
     fn only_a_change_of_holder_counts_as_a_transition() {
-        let t = |s| jiff::Timestamp::from_second(s).expect("time");
-        let first = acquired_by(empty_lease("kube-system", "x"), "s1_3", t(10));
-        let again = acquired_by(first.clone(), "s1_3", t(20));
-        let other = acquired_by(again.clone(), "s2_4", t(30));
+        let time_at = |s| jiff::Timestamp::from_second(s).expect("time");
+        let first = acquired_by(empty_lease("kube-system", "x"), "s1_3", time_at(10));
+        let again = acquired_by(first.clone(), "s1_3", time_at(20));
+        let other = acquired_by(again.clone(), "s2_4", time_at(30));
         let summary = |l: &Lease| {
             let s = l.spec.clone().expect("spec");
-            (s.lease_transitions, s.acquire_time.map(|t| t.0.as_second()), s.renew_time.map(|t| t.0.as_second()))
+            (
+                s.lease_transitions,
+                s.acquire_time.map(|time_at| time_at.0.as_second()),
+                s.renew_time.map(|time_at| time_at.0.as_second()),
+            )
         };
         assert_eq!(summary(&first), (Some(0), Some(10), Some(10)));
         assert_eq!(summary(&again), (Some(0), Some(10), Some(20)));

@@ -41,7 +41,7 @@ const MAX_OWN_REVISIONS: usize = 1024;
 /// Size of the shared token bucket: the number of failures, across all keys, before retries are rate-limited.
 const BURST: u32 = 100;
 /// Interval after which one more key may be retried, as in Kubernetes' controllers.
-const REFILL: Duration = Duration::from_millis(100);
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of processing a key, with the revisions of its writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +112,7 @@ struct KeyHistory {
 
 impl KeyHistory {
     /// Returns true for a change that was not made by one of the last plans.
-    fn is_foreign(&self, cause: Cause) -> bool {
+    fn is_external_change(&self, cause: Cause) -> bool {
         matches!(cause, Cause::Change(revision) if self.revisions.binary_search(&revision).is_err())
     }
     /// Returns the time of the next attempt after a change by another client.
@@ -138,7 +138,7 @@ impl<K> WorkQueue<K> {
             delayed: BTreeSet::new(),
             due: HashMap::new(),
             histories: HashMap::new(),
-            bucket: TokenBucket::new(BURST, REFILL),
+            bucket: TokenBucket::new(BURST, REFILL_INTERVAL),
             metrics,
         };
         Self { state: Mutex::new(state), changed: Notify::new() }
@@ -152,7 +152,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     }
     /// Queues a key because of a change at this revision (0 if unknown).
     pub fn add_for_change(&self, key: K, revision: u64) {
-        if self.state.lock().request(key, Cause::Change(revision)) {
+        if self.state.lock().register_cause(key, Cause::Change(revision)) {
             self.changed.notify_one();
         }
     }
@@ -162,7 +162,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
         let mut state = self.state.lock();
         let failed = state.histories.iter().filter(|(key, history)| history.failures > 0 && is_affected(key));
         let failed: Vec<K> = failed.map(|(key, _)| key.clone()).collect();
-        failed.into_iter().for_each(|key| _ = state.request(key, Cause::Change(0)));
+        failed.into_iter().for_each(|key| _ = state.register_cause(key, Cause::Change(0)));
         drop(state);
         self.changed.notify_one();
     }
@@ -208,24 +208,24 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
 
 impl<K: Clone + Eq + Hash + Ord> State<K> {
     /// Registers a cause for processing a key. Returns true if a worker must be woken.
-    fn request(&mut self, key: K, cause: Cause) -> bool {
+    fn register_cause(&mut self, key: K, cause: Cause) -> bool {
         if let Some(causes) = self.working.get_mut(&key) {
             causes.push(cause);
             return false;
         }
         let Some(history) = self.histories.get_mut(&key) else { return self.enqueue(key) };
-        let is_foreign = history.is_foreign(cause);
-        if is_foreign {
+        let is_external_change = history.is_external_change(cause);
+        if is_external_change {
             (history.self_triggered, history.urgent) = (0, true);
         }
         if history.wait.is_zero() {
             return self.enqueue(key);
         }
-        if is_foreign {
+        if is_external_change {
             let retry_at = history.urgent_retry_at();
             self.delay(key, retry_at);
         }
-        is_foreign
+        is_external_change
     }
 
     /// Queues a key. Returns false if it is already queued.
@@ -268,7 +268,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
             self.bucket.give_back(previous.as_ref().map_or(0, |r| r.tokens), now);
         }
         if let Some(mut history) = self.next_history(previous, result, now) {
-            if causes.iter().any(|cause| history.is_foreign(*cause)) {
+            if causes.iter().any(|cause| history.is_external_change(*cause)) {
                 (history.self_triggered, history.urgent) = (0, true);
                 history.wait = if failed { history.urgent_retry_at() - now } else { Duration::ZERO };
             }

@@ -59,11 +59,11 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum delay between replacements for a key.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of concurrent replacements for one key.
-const MAX_PER_KEY: u32 = 25;
+const MAX_PER_PLAN: u32 = 25;
 /// Number of replacements that a controller can make in a burst, across all keys.
 const BURST: u32 = 100;
 /// Interval after which a controller may make one more replacement.
-const REFILL: Duration = Duration::from_millis(100);
+const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits the replacements that a controller makes.
 ///
@@ -95,7 +95,7 @@ impl Series {
 
 impl Default for ReplacementLimiter {
     fn default() -> Self {
-        Self(Mutex::new(LimiterState { bucket: TokenBucket::new(BURST, REFILL), keys: HashMap::new() }))
+        Self(Mutex::new(LimiterState { bucket: TokenBucket::new(BURST, REFILL_INTERVAL), keys: HashMap::new() }))
     }
 }
 
@@ -111,7 +111,7 @@ impl ReplacementLimiter {
         state.keys.retain(|_, series| !series.is_over(now));
         let (mut counted_replacements, mut requeue_at) = (0, None::<Instant>);
         let (due, tokens) = (state.keys.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
-        let mut remaining = tokens.min(MAX_PER_KEY);
+        let mut remaining = tokens.min(MAX_PER_PLAN);
         plan.steps.retain_mut(|step| {
             let PlanStep::Replace(spacing, groups) = step else { return true };
             let is_counted = *spacing == Spacing::ByKey;
@@ -130,7 +130,7 @@ impl ReplacementLimiter {
             }
             !groups.is_empty()
         });
-        state.bucket.take(tokens.min(MAX_PER_KEY) - remaining, now);
+        state.bucket.take(tokens.min(MAX_PER_PLAN) - remaining, now);
         if counted_replacements > 0 {
             let count = state.keys.get(key).map_or(1, |s| s.count.saturating_add(1));
             state.keys.insert(key.clone(), Series { count, last: now });

@@ -172,9 +172,9 @@ fn main() -> ExitCode {
     };
     let limit = Duration::from_millis(2);
     report_duration("preemption, 20,000 pods running", preemption_time(&Value::Null), limit);
-    let skew = json!({"topologySpreadConstraints": [{"maxSkew": 5000, "topologyKey": "kubernetes.io/hostname",
+    let spread_spec = json!({"topologySpreadConstraints": [{"maxSkew": 5000, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(1)}]});
-    report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&skew), limit);
+    report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&spread_spec), limit);
     report_duration("1,000 claims for 1,000 devices of a node", allocate_devices(), Duration::from_millis(100));
     if is_target_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -228,9 +228,9 @@ impl Binder {
         }
     }
 
-    fn condition(&self, pod: &PodInfo, (kind, status): (&str, &str), reason: &str, message: &str) -> Value {
+    fn condition(&self, pod: &PodInfo, (condition_type, status): (&str, &str), reason: &str, message: &str) -> Value {
         json!({
-            "type": kind, "status": status, "reason": reason, "message": message,
+            "type": condition_type, "status": status, "reason": reason, "message": message,
             "lastTransitionTime": Time(whole_seconds(self.clock.now())), "observedGeneration": pod.generation,
         })
     }

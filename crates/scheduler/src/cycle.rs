@@ -181,8 +181,9 @@ fn unschedulable(
     random_below: RandomBelow<'_>,
 ) -> Decision {
     let mut message = result.reasons.message(snapshot.len());
-    let outcome =
-        profile.preemption.map(|a| preempt::search(pod, a, snapshot, filters, &result.potential_nodes, random_below));
+    let outcome = profile
+        .preemption
+        .map(|preemption| preempt::search(pod, preemption, snapshot, filters, &result.potential_nodes, random_below));
     let mut nomination = Nomination::Keep;
     match outcome {
         None => {}

@@ -28,7 +28,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     let put_with_revision =
         Op::Put { key: "stamped".into(), value: "<>".into(), revision_offset: Some(1), lease: 0, ttl: Some(3_600) };
     store.txn(ops(vec![put_with_revision])).await.unwrap();
-    let (before, snapshot) = (store.view(), old_cluster.nodes[1].store.snapshot());
+    let (original_view, snapshot) = (store.view(), old_cluster.nodes[1].store.snapshot());
     put(&store, "later", "1").await;
 
     let dir = Arc::new(TempDir::new().unwrap());
@@ -39,14 +39,14 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     builder.finish("restored", snapshot.revision).unwrap();
     assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("restored".to_owned(), RaftStore::FIRST_MEMBER)));
 
-    let first = Node::start(dir.clone(), config(dir.path(), None, free_port(), &old_cluster.tls)).await;
-    first.store.ensure_member(None).await.unwrap();
-    let peer = format!("127.0.0.1:{}", first.port);
-    assert_eq!(first.store.members().iter().map(|m| m.member.peer.as_str()).collect::<Vec<_>>(), [peer.as_str()]);
-    let restored: Arc<dyn Store> = first.store.clone();
+    let first_node = Node::start(dir.clone(), config(dir.path(), None, free_port(), &old_cluster.tls)).await;
+    first_node.store.ensure_member(None).await.unwrap();
+    let peer = format!("127.0.0.1:{}", first_node.port);
+    assert_eq!(first_node.store.members().iter().map(|m| m.member.peer.as_str()).collect::<Vec<_>>(), [peer.as_str()]);
+    let restored: Arc<dyn Store> = first_node.store.clone();
     let view = restored.view();
-    assert_eq!(view.revision(), before.revision() + REVISION_BUMP);
-    let (original, copy) = (contents(before.as_ref()), contents(view.as_ref()));
+    assert_eq!(view.revision(), original_view.revision() + REVISION_BUMP);
+    let (original, copy) = (contents(original_view.as_ref()), contents(view.as_ref()));
     assert_eq!((original.len(), copy.len()), (200, 200), "199 keys and the key \"stamped\"");
     for (original, copy) in original.iter().zip(&copy) {
         assert_eq!(
@@ -59,24 +59,24 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
             assert_eq!(copy.value, original.value);
         }
     }
-    for old_revision in [2, before.revision(), before.revision() + 1, before.revision() + 500] {
+    for old_revision in [2, original_view.revision(), original_view.revision() + 1, original_view.revision() + 500] {
         assert!(
             matches!(restored.watch("k".into(), old_revision), Err(Error::Compacted(_))),
             "a client must relist: {old_revision}"
         );
     }
-    assert_eq!(put(&restored, "k0", "new").await, before.revision() + REVISION_BUMP + 1);
+    assert_eq!(put(&restored, "k0", "new").await, original_view.revision() + REVISION_BUMP + 1);
 
-    let id = first.store.allocate_id().await.unwrap();
+    let id = first_node.store.allocate_id().await.unwrap();
     assert!(old_cluster.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not reused");
     let joining_dir = Arc::new(TempDir::new().unwrap());
-    let mut joining = config(joining_dir.path(), Some(id), free_port(), &old_cluster.tls);
-    joining.cluster = Some("restored".to_owned());
-    let second = Node::start(joining_dir, joining).await;
-    second.store.join(&[peer]).await.unwrap();
-    let revision = first.store.read_barrier().await.unwrap();
-    second.store.wait_for(revision, TIMEOUT).await.unwrap();
-    assert_eq!(second.store.checksum(), first.store.checksum());
+    let mut joining_config = config(joining_dir.path(), Some(id), free_port(), &old_cluster.tls);
+    joining_config.cluster = Some("restored".to_owned());
+    let second_node = Node::start(joining_dir, joining_config).await;
+    second_node.store.join(&[peer]).await.unwrap();
+    let revision = first_node.store.read_barrier().await.unwrap();
+    second_node.store.wait_for(revision, TIMEOUT).await.unwrap();
+    assert_eq!(second_node.store.checksum(), first_node.store.checksum());
     assert!(store.get(b"later").is_some(), "the old cluster is untouched");
 }
 

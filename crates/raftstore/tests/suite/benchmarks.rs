@@ -75,9 +75,9 @@ fn cpu_seconds() -> f64 {
 async fn idle_members() {
     const DURATION: Duration = Duration::from_secs(10);
     let cluster = Cluster::new(3).await;
-    let (before, written_before) = (cpu_seconds(), bytes_written());
+    let (cpu_before, written_before) = (cpu_seconds(), bytes_written());
     tokio::time::sleep(DURATION).await;
-    let cpu_share = (cpu_seconds() - before) / DURATION.as_secs_f64() / cluster.nodes.len() as f64;
+    let cpu_share = (cpu_seconds() - cpu_before) / DURATION.as_secs_f64() / cluster.nodes.len() as f64;
     println!("idle: {} bytes written by all members", bytes_written() - written_before);
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let rss = status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default();
@@ -105,9 +105,10 @@ fn disk_usage_megabytes(dir: &Path) -> BTreeMap<String, u64> {
     }
     for file in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let Ok(metadata) = file.metadata() else { continue };
-        let kind = if file.path().extension().is_some_and(|x| x == "log") { "write-ahead log" } else { "other files" };
-        for kind in ["total", kind] {
-            *sizes.entry(kind.to_owned()).or_default() += metadata.blocks() * 512;
+        let category =
+            if file.path().extension().is_some_and(|x| x == "log") { "write-ahead log" } else { "other files" };
+        for category in ["total", category] {
+            *sizes.entry(category.to_owned()).or_default() += metadata.blocks() * 512;
         }
     }
     sizes.values_mut().for_each(|size| *size /= 1_000_000);
@@ -130,7 +131,7 @@ async fn disk_use() {
         let node = &cluster.nodes[0];
         println!("{clients} clients write 200 objects of {} bytes repeatedly", object(1).len());
         for round in 1..=6 {
-            let (before, cpu_before) = (bytes_written(), cpu_seconds());
+            let (written_before, cpu_before) = (bytes_written(), cpu_seconds());
             let clients = (0..clients).map(|client| {
                 let store = node.store.clone();
                 tokio::spawn(async move {
@@ -140,8 +141,10 @@ async fn disk_use() {
                 })
             });
             futures::future::join_all(clients).await;
-            let (bytes, cpu) =
-                ((bytes_written() - before) / WRITES as u64, (cpu_seconds() - cpu_before) / WRITES as f64 * 1e6);
+            let (bytes, cpu) = (
+                (bytes_written() - written_before) / WRITES as u64,
+                (cpu_seconds() - cpu_before) / WRITES as f64 * 1e6,
+            );
             println!(
                 "{:>6} writes: {bytes} bytes and {cpu:.0} us each; MB: {:?}",
                 round * WRITES,

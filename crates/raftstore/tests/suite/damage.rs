@@ -72,7 +72,7 @@ async fn a_member_with_different_data_refuses_all_requests() {
 
 /// With two servers, it cannot be determined which one is damaged. Here it is the leader, whose data must not spread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_servers_with_different_data_work_until_one_is_removed() {
+async fn two_servers_with_different_data_keep_serving_but_refuse_joins_until_one_is_removed() {
     let mut cluster = Cluster::new(2).await;
     let first: Arc<dyn Store> = cluster.nodes[0].store.clone();
     put(&first, "k", "1").await;

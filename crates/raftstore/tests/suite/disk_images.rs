@@ -53,16 +53,16 @@ async fn entries_missing_from_an_old_disk_image_are_replicated_again() {
     let (dir, port) = cluster.kill((leader + 1) % 3);
     let image = Arc::new(copy_data(dir.path()));
     let index = cluster.restart(dir, port).await;
-    let mut last = 0;
+    let mut last_revision = 0;
     for n in 0..50 {
-        last = put(&writer, &format!("k{n}"), "1").await;
+        last_revision = put(&writer, &format!("k{n}"), "1").await;
     }
-    cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
+    cluster.nodes[index].store.wait_for(last_revision, TIMEOUT).await.unwrap();
     drop(cluster.kill(index));
     // The leader does not change, so it still has this member's acknowledgements on record.
     let index = cluster.restart(image, port).await;
-    cluster.nodes[index].store.wait_for(last, TIMEOUT).await.unwrap();
-    assert_eq!(put(&store(&cluster.nodes[index]), "after", "1").await, last + 1);
+    cluster.nodes[index].store.wait_for(last_revision, TIMEOUT).await.unwrap();
+    assert_eq!(put(&store(&cluster.nodes[index]), "after", "1").await, last_revision + 1);
 }
 
 /// An image taken before the others joined has no record of them, so its member continues as a cluster of one.

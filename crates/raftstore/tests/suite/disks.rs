@@ -52,17 +52,17 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     drop(cluster.nodes.remove((leader + 1) % 3));
     let store = &cluster.nodes[0].store;
     let value = incompressible(VALUE_BYTES);
-    let mut largest = 0;
+    let mut peak_usage = 0;
     for _ in 0..70 {
         let writes = (0..OBJECTS).map(|n| store.txn(ops(vec![put_op(&format!("k{n}"), &value)])));
         assert!(futures::future::join_all(writes).await.iter().all(Result::is_ok));
-        largest = cluster.nodes.iter().map(disk_usage).fold(largest, u64::max);
+        peak_usage = cluster.nodes.iter().map(disk_usage).fold(peak_usage, u64::max);
     }
     let bound = 2 * LIMIT + 2 * OBJECTS * VALUE_BYTES + ROCKSDB_OVERHEAD;
-    assert!(largest < bound as u64, "{} of {} MB", largest / 1_000_000, bound / 1_000_000);
+    assert!(peak_usage < bound as u64, "{} of {} MB", peak_usage / 1_000_000, bound / 1_000_000);
 }
 
-async fn cluster() -> (Cluster, Arc<Disks>) {
+async fn cluster_with_fake_disks() -> (Cluster, Arc<Disks>) {
     let disks = Arc::<Disks>::default();
     let cluster = Cluster::with_config(3, |config| disks.install_probe(config)).await;
     (cluster, disks)
@@ -101,8 +101,8 @@ async fn wait_for_disk_health(node: &Node, is_healthy: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_full_disk_of_three_does_not_block_writes() {
-    let (cluster, disks) = cluster().await;
+async fn one_full_disk_out_of_three_does_not_block_writes() {
+    let (cluster, disks) = cluster_with_fake_disks().await;
     let full_id = cluster.nodes[cluster.leader().await].store.id();
     disks.set_full(full_id, true);
     for (n, node) in cluster.nodes.iter().cycle().take(30).enumerate() {
@@ -122,7 +122,7 @@ async fn one_full_disk_of_three_does_not_block_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() {
-    let (mut cluster, disks) = cluster().await;
+    let (mut cluster, disks) = cluster_with_fake_disks().await;
     let leader = cluster.leader().await;
     let killed = cluster.nodes.remove(leader);
     let full_id = cluster.nodes[0].store.id();
@@ -134,7 +134,7 @@ async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
-    let (mut cluster, disks) = cluster().await;
+    let (mut cluster, disks) = cluster_with_fake_disks().await;
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "old", "1").await;
     // Two full disks are enough: every entry would need one of them.
     for id in [1, 2] {

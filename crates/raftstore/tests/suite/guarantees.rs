@@ -55,13 +55,13 @@ guarantees! {
     a_renewed_key_outlives_its_first_ttl;
     guards_are_evaluated_and_failures_are_reported;
     counters_are_exact_under_concurrency;
-    an_exceeded_counter_fails_the_whole_transaction;
-    a_transaction_of_the_current_term_is_applied;
+    exceeding_a_counter_limit_fails_the_whole_transaction;
+    a_transaction_from_the_current_term_is_applied;
     an_oversized_transaction_is_refused;
     events_are_ordered_unique_and_complete;
     a_transaction_is_delivered_as_one_watch_item;
     a_watch_resumes_where_it_ended;
-    progress_reaches_idle_prefixes;
+    watches_on_idle_prefixes_receive_progress;
     only_events_under_the_prefix_are_delivered;
     events_carry_previous_values_except_for_creations;
     no_event_precedes_the_start_revision;
@@ -69,7 +69,7 @@ guarantees! {
 }
 
 #[tokio::test]
-async fn the_first_write_of_an_empty_store_is_revision_2() {
+async fn the_first_write_to_an_empty_store_gets_revision_2() {
     let fixture = TestStores::members(1, Retention::default()).await;
     assert_eq!(fixture.first().view().revision(), 1);
     assert_eq!(put(fixture.first(), "a", "1").await, 2);
@@ -221,14 +221,14 @@ async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     assert_eq!(events.iter().map(|e| e.0).collect::<Vec<_>>(), (oldest..=current).collect::<Vec<_>>());
 }
 
-fn expiring(key: &'static str, seconds: u64) -> Op {
+fn put_with_ttl(key: &'static str, seconds: u64) -> Op {
     Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(seconds) }
 }
 
 async fn a_key_never_expires_early(fixture: TestStores) {
     let store = fixture.last();
     let start = tokio::time::Instant::now();
-    let write_revision = revision(&store.txn(ops(vec![expiring("k", 1), put_op("stays", "1")])).await.unwrap());
+    let write_revision = revision(&store.txn(ops(vec![put_with_ttl("k", 1), put_op("stays", "1")])).await.unwrap());
     let mut watch = store.watch("k".into(), write_revision + 1).unwrap();
     loop {
         if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
@@ -242,8 +242,8 @@ async fn a_key_never_expires_early(fixture: TestStores) {
 
 async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     let store = fixture.last();
-    store.txn(ops(vec![expiring("k", 1)])).await.unwrap();
-    let renewed = revision(&store.txn(ops(vec![expiring("k", 3_600), expiring("end", 2)])).await.unwrap());
+    store.txn(ops(vec![put_with_ttl("k", 1)])).await.unwrap();
+    let renewed = revision(&store.txn(ops(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
     let mut watch = store.watch("end".into(), renewed + 1).unwrap();
     while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
     assert_eq!(store.get(b"k").unwrap().mod_revision, renewed);
@@ -276,35 +276,36 @@ async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
     }
 }
 
-fn add(delta: i64, max: i64) -> Op {
+fn add_to_counter(delta: i64, max: i64) -> Op {
     Op::Add { key: "count".into(), delta, max }
 }
 
 async fn counters_are_exact_under_concurrency(fixture: TestStores) {
     let increments = (0..12).map(|n| {
         let store = fixture.stores[n % fixture.stores.len()].clone();
-        async move { matches!(store.txn(ops(vec![add(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. }) }
+        async move { matches!(store.txn(ops(vec![add_to_counter(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. }) }
     });
     let applied = futures::future::join_all(increments).await.into_iter().filter(|applied| *applied).count();
     assert_eq!(applied, 7);
     let store = fixture.last();
     store.read_barrier().await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "7");
-    store.txn(ops(vec![add(-100, i64::MAX)])).await.unwrap();
+    store.txn(ops(vec![add_to_counter(-100, i64::MAX)])).await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "0", "never below 0");
 }
 
-async fn an_exceeded_counter_fails_the_whole_transaction(fixture: TestStores) {
+async fn exceeding_a_counter_limit_fails_the_whole_transaction(fixture: TestStores) {
     let store = fixture.last();
     let before = put(store, "k", "1").await;
-    let txn = guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add(2, 1)]);
+    let txn =
+        guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add_to_counter(2, 1)]);
     let outcome = store.txn(txn).await.unwrap();
     assert_eq!(outcome, TxnOutcome::GuardFailed { index: 3, current: None, revision: before });
     assert_eq!(store.get(b"k").unwrap().value, "1");
     assert_eq!(store.get(b"new"), None);
 }
 
-async fn a_transaction_of_the_current_term_is_applied(fixture: TestStores) {
+async fn a_transaction_from_the_current_term_is_applied(fixture: TestStores) {
     let store = fixture.last();
     let mut txn = ops(vec![put_op("k", "1")]);
     txn.term = store.leadership().borrow().term;
@@ -312,7 +313,7 @@ async fn a_transaction_of_the_current_term_is_applied(fixture: TestStores) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_of_a_past_term_is_refused() {
+async fn a_transaction_from_a_past_term_is_refused() {
     let mut cluster = Cluster::new(1).await;
     let mut txn = ops(vec![put_op("k", "1")]);
     txn.term = cluster.nodes[0].store.leadership().borrow().term;
@@ -387,7 +388,7 @@ async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     assert_eq!(events_until(&mut resumed_watch, start + 9).await, all_events[1..]);
 }
 
-async fn progress_reaches_idle_prefixes(fixture: TestStores) {
+async fn watches_on_idle_prefixes_receive_progress(fixture: TestStores) {
     let store = fixture.last();
     let mut quiet = store.watch("/quiet/".into(), 0).unwrap();
     let busy_write = put(store, "/busy/1", "1").await;

@@ -21,14 +21,14 @@ fn store(node: &Node) -> Arc<dyn Store> {
 }
 
 /// Asserts that all members have applied the same entries and hold the same data.
-async fn assert_equal(cluster: &Cluster) {
+async fn assert_same_data(cluster: &Cluster) {
     let revision = cluster.nodes[0].store.read_barrier().await.unwrap();
-    let mut sums = Vec::new();
+    let mut checksums = Vec::new();
     for node in &cluster.nodes {
         node.store.wait_for(revision, TIMEOUT).await.unwrap();
-        sums.push(node.store.checksum());
+        checksums.push(node.store.checksum());
     }
-    assert!(sums.iter().all(|sum| *sum == sums[0]), "the members have different data: {sums:?}");
+    assert!(checksums.iter().all(|sum| *sum == checksums[0]), "the members have different data: {checksums:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,23 +57,23 @@ async fn acknowledged_writes_survive_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_window_released_from_memory_is_reloaded_after_a_restart() {
+async fn a_watch_window_released_from_memory_is_reloaded_after_a_restart() {
     let mut cluster = Cluster::new(1).await;
-    let (large, writes) = ("x".repeat(1 << 20), 12);
-    let last = {
+    let (large_value, write_count) = ("x".repeat(1 << 20), 12);
+    let last_revision = {
         let member = store(&cluster.nodes[0]);
-        let mut last = 0;
-        for _ in 0..writes {
-            last = put(&member, "k", &large).await;
+        let mut last_revision = 0;
+        for _ in 0..write_count {
+            last_revision = put(&member, "k", &large_value).await;
         }
         member.release_window();
         assert!(
             matches!(member.watch("k".into(), 2), Err(Error::Compacted(_))),
             "the released window is no longer in memory"
         );
-        let mut newest = member.watch("k".into(), last).unwrap();
-        assert_eq!(events_until(&mut newest, last).await.len(), 1, "a slightly slow watcher continues");
-        last
+        let mut newest = member.watch("k".into(), last_revision).unwrap();
+        assert_eq!(events_until(&mut newest, last_revision).await.len(), 1, "a slightly slow watcher continues");
+        last_revision
     };
     let node = cluster.nodes.remove(0);
     let port = node.port;
@@ -81,11 +81,11 @@ async fn a_window_released_from_memory_is_reloaded_after_a_restart() {
     cluster.restart(dir, port).await;
     cluster.nodes[0].store.catch_up().await.unwrap();
     let mut replay = store(&cluster.nodes[0]).watch("k".into(), 2).unwrap();
-    assert_eq!(events_until(&mut replay, last).await.len(), writes);
+    assert_eq!(events_until(&mut replay, last_revision).await.len(), write_count);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_loses_nothing() {
+async fn killing_the_leader_loses_no_acknowledged_write() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let writers: Vec<_> = cluster
@@ -96,7 +96,7 @@ async fn a_killed_leader_loses_nothing() {
         .map(|(index, node)| {
             let store = store(node);
             tokio::spawn(async move {
-                let mut acknowledged = BTreeMap::new();
+                let mut definite_outcomes = BTreeMap::new();
                 let mut unknown = Vec::new();
                 let mut max_latency = Duration::ZERO;
                 let start = Instant::now();
@@ -106,15 +106,15 @@ async fn a_killed_leader_loses_nothing() {
                     n += 1;
                     let request_start = Instant::now();
                     match store.txn(ops(vec![put_op(&key, "1")])).await {
-                        Ok(TxnOutcome::Applied { revision, .. }) => drop(acknowledged.insert(key, revision)),
+                        Ok(TxnOutcome::Applied { revision, .. }) => drop(definite_outcomes.insert(key, revision)),
                         Ok(refused) => panic!("{refused:?}"),
                         Err(Error::Unknown(_)) => unknown.push(key),
-                        Err(Error::NoLeader(_)) => drop(acknowledged.insert(key, 0)),
+                        Err(Error::NoLeader(_)) => drop(definite_outcomes.insert(key, 0)),
                         Err(other) => panic!("{other}"),
                     }
                     max_latency = max_latency.max(request_start.elapsed());
                 }
-                (acknowledged, unknown, max_latency)
+                (definite_outcomes, unknown, max_latency)
             })
         })
         .collect();
@@ -124,13 +124,13 @@ async fn a_killed_leader_loses_nothing() {
     let dir = killed.kill();
     let mut expected_revisions = BTreeMap::new();
     for writer in writers {
-        let (acknowledged, unknown, max_latency) = writer.await.unwrap();
-        println!("{} definite, {} unknown, longest wait {max_latency:?}", acknowledged.len(), unknown.len());
+        let (definite_outcomes, unknown, max_latency) = writer.await.unwrap();
+        println!("{} definite, {} unknown, longest wait {max_latency:?}", definite_outcomes.len(), unknown.len());
         assert!(max_latency < Duration::from_secs(3), "writes resume within 3 s, not {max_latency:?}");
-        expected_revisions.extend(acknowledged);
+        expected_revisions.extend(definite_outcomes);
     }
     cluster.restart(dir, port).await;
-    assert_equal(&cluster).await;
+    assert_same_data(&cluster).await;
     for node in &cluster.nodes {
         for (key, revision) in &expected_revisions {
             let found = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
@@ -139,15 +139,15 @@ async fn a_killed_leader_loses_nothing() {
     }
 }
 
-/// The child process that [`acknowledged_writes_survive_the_kill_of_the_process`] kills, not a real test.
+/// The child process that [`acknowledged_writes_survive_killing_the_process`] kills, not a real test.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by another test as a child process"]
 async fn writer_process() {
-    let parent = std::env::var(CHILD_DIR_ENV).unwrap();
-    let mut node_dir = TempDir::new_in(&parent).unwrap();
+    let parent_dir = std::env::var(CHILD_DIR_ENV).unwrap();
+    let mut node_dir = TempDir::new_in(&parent_dir).unwrap();
     // The parent process reads the directory after this one was killed.
     node_dir.disable_cleanup(true);
-    let node = Node::start(Arc::new(node_dir), config_of(Path::new(&parent))).await;
+    let node = Node::start(Arc::new(node_dir), writer_config(Path::new(&parent_dir))).await;
     node.store.init_cluster().await.unwrap();
     let member = store(&node);
     // Large enough for the log to be purged from time to time.
@@ -160,13 +160,13 @@ async fn writer_process() {
 
 const CHILD_DIR_ENV: &str = "KYBERN_TEST_CHILD_DIR";
 
-fn config_of(dir: &Path) -> kybern_raftstore::node::Config {
+fn writer_config(dir: &Path) -> kybern_raftstore::node::Config {
     let config = config(&dir.join("db"), Some(1), free_port(), &Tls::new());
     kybern_raftstore::node::Config { log: SHORT_LOG, ..config }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledged_writes_survive_the_kill_of_the_process() {
+async fn acknowledged_writes_survive_killing_the_process() {
     let dir = Arc::new(TempDir::new().unwrap());
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "members::writer_process", "--nocapture"])
@@ -186,7 +186,7 @@ async fn acknowledged_writes_survive_the_kill_of_the_process() {
         }
     }
     assert!(acknowledged.len() >= 200);
-    let node = Node::start(dir.clone(), config_of(dir.path())).await;
+    let node = Node::start(dir.clone(), writer_config(dir.path())).await;
     node.store.catch_up().await.unwrap();
     for (key, revision) in acknowledged {
         assert_eq!(node.store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(revision), "{key}");
@@ -221,7 +221,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
         put(&writer, &format!("k{}", n % 50), &n.to_string()).await;
     }
     let index = cluster.restart(dir, port).await;
-    assert_equal(&cluster).await;
+    assert_same_data(&cluster).await;
     let caught_up = store(&cluster.nodes[index]);
     let mut watch = caught_up.watch("k".into(), 0).unwrap();
     let revision = put(&writer, "k1", "after").await;
@@ -231,19 +231,19 @@ async fn a_member_far_behind_gets_a_snapshot() {
     let node = cluster.nodes.remove(index);
     let dir = node.kill();
     cluster.restart(dir, port).await;
-    assert_equal(&cluster).await;
+    assert_same_data(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_receives_a_snapshot_and_votes() {
     let mut cluster = Cluster::with_config(1, |config| config.log = SHORT_LOG).await;
-    let first = store(&cluster.nodes[0]);
+    let first_peer = store(&cluster.nodes[0]);
     for n in 0..600 {
-        put(&first, &format!("k{n}"), "1").await;
+        put(&first_peer, &format!("k{n}"), "1").await;
     }
     cluster.add(|_| {}).await;
     cluster.add(|_| {}).await;
-    assert_equal(&cluster).await;
+    assert_same_data(&cluster).await;
     let members = cluster.nodes[2].store.members();
     assert_eq!(members.iter().map(|m| (m.id, m.voter)).collect::<Vec<_>>(), [(1, true), (2, true), (3, true)]);
     assert!(members.iter().all(|m| m.member.meta.contains_key("api")));
@@ -258,7 +258,7 @@ async fn ids_are_never_reused_and_members_can_leave() {
     cluster.add(|_| {}).await;
     let ids: Vec<u64> = cluster.nodes[0].store.members().iter().map(|m| m.id).collect();
     assert_eq!(ids, [1, 2, 5]);
-    assert_equal(&cluster).await;
+    assert_same_data(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -297,7 +297,7 @@ async fn a_new_three_member_cluster_starts_quickly() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_and_empty_directories_are_refused() {
+async fn directories_that_are_empty_or_belong_to_another_member_are_refused() {
     let tls = Tls::new();
     let dir = Arc::new(TempDir::new().unwrap());
     let start_error = |config| async move { RaftStore::start(config, &mut Default::default()).await.err() };
@@ -311,8 +311,8 @@ async fn foreign_and_empty_directories_are_refused() {
     let other_member = config(dir.path(), Some(2), free_port(), &tls);
     assert!(matches!(start_error(other_member).await, Some(StartError::WrongCluster { .. })));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let busy = config(dir.path(), None, listener.local_addr().unwrap().port(), &tls);
-    assert!(matches!(start_error(busy).await, Some(StartError::Listen { .. })));
+    let busy_port = config(dir.path(), None, listener.local_addr().unwrap().port(), &tls);
+    assert!(matches!(start_error(busy_port).await, Some(StartError::Listen { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -332,15 +332,15 @@ async fn a_damaged_store_is_reported_and_never_mistaken_for_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_of_another_ca_or_cluster_is_refused() {
+async fn a_peer_from_another_ca_or_cluster_is_refused() {
     let mut cluster = Cluster::new(1).await;
-    let first = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
+    let first_peer = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
     for (tls, name) in [(Tls::new(), "test-cluster"), (cluster.tls.clone(), "other-cluster")] {
         let dir = Arc::new(TempDir::new().unwrap());
         let mut foreign = config(dir.path(), Some(2), free_port(), &tls);
         foreign.cluster = Some(name.to_owned());
         let foreign = Node::start(dir, foreign).await;
-        let join_result = tokio::time::timeout(Duration::from_secs(1), foreign.store.join(&first)).await;
+        let join_result = tokio::time::timeout(Duration::from_secs(1), foreign.store.join(&first_peer)).await;
         assert!(!matches!(join_result, Ok(Ok(()))));
         drop(foreign);
     }

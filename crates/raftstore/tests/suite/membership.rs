@@ -16,7 +16,7 @@ fn store(node: &Node) -> Arc<dyn Store> {
     node.store.clone()
 }
 
-fn peer(node: &Node) -> String {
+fn peer_address(node: &Node) -> String {
     format!("127.0.0.1:{}", node.port)
 }
 
@@ -39,11 +39,11 @@ async fn an_unreachable_new_member_does_not_block_the_cluster() {
     let cluster = Cluster::new(1).await;
     let id = cluster.nodes[0].store.allocate_id().await.unwrap();
     let dir = Arc::new(TempDir::new().unwrap());
-    let mut unreachable = config(dir.path(), Some(id), free_port(), &cluster.tls);
-    unreachable.advertise.peer = format!("127.0.0.1:{}", free_port());
-    let joining = Node::start(dir.clone(), unreachable).await;
-    let first = [peer(&cluster.nodes[0])];
-    let join_result = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&first)).await;
+    let mut unreachable_config = config(dir.path(), Some(id), free_port(), &cluster.tls);
+    unreachable_config.advertise.peer = format!("127.0.0.1:{}", free_port());
+    let joining = Node::start(dir.clone(), unreachable_config).await;
+    let peers = [peer_address(&cluster.nodes[0])];
+    let join_result = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&peers)).await;
     assert!(join_result.is_err(), "{join_result:?}");
     let leader = store(&cluster.nodes[0]);
     put(&leader, "k", "1").await;
@@ -54,13 +54,13 @@ async fn an_unreachable_new_member_does_not_block_the_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_open_handshakes_time_out_and_do_not_block_members() {
     let mut cluster = Cluster::new(1).await;
-    let mut idle = Vec::new();
+    let mut idle_connections = Vec::new();
     for _ in 0..100 {
-        idle.push(TcpStream::connect(peer(&cluster.nodes[0])).await.unwrap());
+        idle_connections.push(TcpStream::connect(peer_address(&cluster.nodes[0])).await.unwrap());
     }
     cluster.add(|_| {}).await;
     put(&store(&cluster.nodes[1]), "k", "1").await;
-    for mut connection in idle {
+    for mut connection in idle_connections {
         let mut received = Vec::new();
         let read_result = tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut received)).await;
         assert!(read_result.is_ok(), "a connection without a handshake stays open");
@@ -70,7 +70,7 @@ async fn half_open_handshakes_time_out_and_do_not_block_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
     let cluster = Cluster::new(1).await;
-    let first = [peer(&cluster.nodes[0])];
+    let peers = [peer_address(&cluster.nodes[0])];
     for is_corrected in [true, false] {
         let id = cluster.nodes[0].store.allocate_id().await.unwrap();
         let dir = Arc::new(TempDir::new().unwrap());
@@ -79,8 +79,8 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
         let joining = Node::start(dir.clone(), wrong_config).await;
         let joining_store = joining.store.clone();
         let join_task = tokio::spawn({
-            let first = first.clone();
-            async move { joining_store.join(&first).await }
+            let peers = peers.clone();
+            async move { joining_store.join(&peers).await }
         });
         wait_for_members(&cluster.nodes[0], |member_list| member_list.iter().any(|m| m.id == id && !m.voter)).await;
         join_task.abort();
@@ -91,14 +91,14 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
             cluster.nodes[0].store.remove_member(id).await.unwrap();
         }
         let restarted = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
-        let join_result = restarted.store.ensure_member(Some(&first)).await;
+        let join_result = restarted.store.ensure_member(Some(&peers)).await;
         assert_eq!(
             (join_result.is_ok(), restarted.store.is_removed()),
             (is_corrected, !is_corrected),
             "{join_result:?}"
         );
         let record = cluster.nodes[0].store.members().into_iter().find(|m| m.id == id);
-        assert_eq!(record.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer(&restarted))));
+        assert_eq!(record.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer_address(&restarted))));
         cluster.nodes[0].store.remove_member(id).await.unwrap();
     }
     put(&store(&cluster.nodes[0]), "k", "1").await;
@@ -117,7 +117,7 @@ async fn a_removed_member_cannot_rejoin_with_its_old_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_removed_while_it_runs_serves_nothing() {
+async fn a_member_removed_while_running_refuses_reads_and_writes() {
     let cluster = Cluster::new(3).await;
     let removed = store(&cluster.nodes[2]);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
@@ -171,17 +171,17 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
         leaving.store.shutdown().await;
     }
     stop.store(true, Ordering::Relaxed);
-    let last = &cluster.nodes[0].store;
+    let remaining_store = &cluster.nodes[0].store;
     let mut revisions = BTreeSet::new();
     for writer in writers {
         let written = writer.await.unwrap();
         assert!(written.len() > 20, "the load was too small: {} writes", written.len());
         for (revision, key) in written {
-            assert_eq!(last.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(revision), "{key}");
+            assert_eq!(remaining_store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(revision), "{key}");
             assert!(revisions.insert(revision), "{key}: revision {revision} was used twice");
         }
     }
-    assert_eq!(last.members().len(), 1);
+    assert_eq!(remaining_store.members().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,9 +190,9 @@ async fn a_member_stopped_while_joining_joins_after_its_restart() {
     let joining = start_new_member(&cluster, free_port()).await;
     let port = joining.port;
     let dir = joining.kill();
-    let first = [peer(&cluster.nodes[0])];
+    let peers = [peer_address(&cluster.nodes[0])];
     let index = cluster.restart(dir, port).await;
-    cluster.nodes[index].store.ensure_member(Some(&first)).await.unwrap();
+    cluster.nodes[index].store.ensure_member(Some(&peers)).await.unwrap();
     assert!(cluster.nodes[0].store.members().iter().all(|m| m.voter));
     assert_eq!(cluster.nodes[0].store.members().len(), 2);
 }
@@ -205,7 +205,7 @@ async fn a_member_can_change_its_address() {
     let (id, dir) = (moving.store.id(), moving.kill());
     let index = cluster.restart(dir, free_port()).await;
     cluster.nodes[index].store.ensure_member(Some(&[])).await.unwrap();
-    let new_address = peer(&cluster.nodes[index]);
+    let new_address = peer_address(&cluster.nodes[index]);
     wait_for_members(&cluster.nodes[0], |member_list| {
         member_list.iter().any(|m| m.id == id && m.member.peer == new_address)
     })
@@ -221,12 +221,12 @@ async fn one_of_two_members_can_change_its_address() {
     let mut cluster = Cluster::new(2).await;
     let leader = cluster.leader().await;
     let writer = store(&cluster.nodes[leader]);
-    let first = put(&writer, "k", "0").await;
+    let first_revision = put(&writer, "k", "0").await;
     let writer_task = tokio::spawn({
         let writer = writer.clone();
         async move { while writer.txn(guarded(Vec::new(), vec![put_op("k", "1")])).await.is_ok() {} }
     });
-    writer.wait_for(first + 5, TIMEOUT).await.unwrap();
+    writer.wait_for(first_revision + 5, TIMEOUT).await.unwrap();
     let (dir, _) = cluster.kill(1 - leader);
     let mut leadership = writer.leadership();
     let stepped_down = tokio::time::timeout(TIMEOUT, leadership.wait_for(|current| !current.leading)).await;
@@ -234,7 +234,7 @@ async fn one_of_two_members_can_change_its_address() {
     drop(stepped_down);
     let index = cluster.restart(dir, free_port()).await;
     retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
-    let new_address = peer(&cluster.nodes[index]);
+    let new_address = peer_address(&cluster.nodes[index]);
     wait_for_members(&cluster.nodes[0], |member_list| member_list.iter().any(|m| m.member.peer == new_address)).await;
     writer_task.abort();
     // The task holds the store until it has ended.
@@ -249,7 +249,7 @@ async fn a_reinstalled_member_replaces_the_old_member_at_its_address() {
     let (former_id, port) = (lost.store.id(), lost.port);
     drop(lost);
     let reinstalled = start_new_member(&cluster, port).await;
-    reinstalled.store.ensure_member(Some(&[peer(&cluster.nodes[0])])).await.unwrap();
+    reinstalled.store.ensure_member(Some(&[peer_address(&cluster.nodes[0])])).await.unwrap();
     let members = reinstalled.store.members();
     assert_eq!(members.len(), 3, "{members:?}");
     assert!(members.iter().all(|m| m.voter && m.id != former_id), "{members:?}");

@@ -19,11 +19,11 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     put(&writer, "early", "1").await;
     old_cluster.nodes[2].store.read_barrier().await.unwrap();
     let lagging_member = old_cluster.kill(2);
-    let mut last = 0;
+    let mut last_revision = 0;
     for n in 0..200 {
-        last = put(&writer, &format!("k{n}"), "1").await;
+        last_revision = put(&writer, &format!("k{n}"), "1").await;
     }
-    old_cluster.nodes[1].store.wait_for(last, TIMEOUT).await.unwrap();
+    old_cluster.nodes[1].store.wait_for(last_revision, TIMEOUT).await.unwrap();
     drop(writer);
     let (lost, survivor) = (old_cluster.kill(0), old_cluster.kill(0));
 
@@ -31,7 +31,7 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let older = StoppedMember::open(lagging_member.0.path()).unwrap();
     assert!(newer.last_entry() > older.last_entry(), "{:?} {:?}", newer.last_entry(), older.last_entry());
     assert_eq!((newer.id(), newer.members().len(), newer.damage()), (2, 3, None));
-    assert_eq!((newer.view().revision(), older.view().get(b"k0")), (last, None));
+    assert_eq!((newer.view().revision(), older.view().get(b"k0")), (last_revision, None));
     newer.recover("recovered", REVISION_BUMP, |kv| kv.key != "k1").unwrap();
     assert_eq!(
         RaftStore::identity(survivor.0.path()).unwrap(),
@@ -42,15 +42,15 @@ async fn one_of_three_members_becomes_a_new_cluster() {
         Node::start(survivor.0.clone(), config(survivor.0.path(), None, survivor.1, &old_cluster.tls)).await;
     recovered.store.ensure_member(None).await.unwrap();
     let store: Arc<dyn Store> = recovered.store.clone();
-    assert_eq!(store.view().revision(), last + REVISION_BUMP);
-    assert_eq!((store.get(b"k199").unwrap().mod_revision, store.get(b"k1")), (last + REVISION_BUMP, None));
-    assert!(matches!(store.watch("k".into(), last), Err(Error::Compacted(_))), "clients must relist");
-    assert_eq!(put(&store, "k0", "2").await, last + REVISION_BUMP + 1);
+    assert_eq!(store.view().revision(), last_revision + REVISION_BUMP);
+    assert_eq!((store.get(b"k199").unwrap().mod_revision, store.get(b"k1")), (last_revision + REVISION_BUMP, None));
+    assert!(matches!(store.watch("k".into(), last_revision), Err(Error::Compacted(_))), "clients must relist");
+    assert_eq!(put(&store, "k0", "2").await, last_revision + REVISION_BUMP + 1);
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
-    let former = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old_cluster.tls)).await;
-    assert!(former.store.ensure_member(Some(&peer)).await.is_err(), "it belongs to the old cluster");
-    drop(former);
+    let former_member = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old_cluster.tls)).await;
+    assert!(former_member.store.ensure_member(Some(&peer)).await.is_err(), "it belongs to the old cluster");
+    drop(former_member);
     let dir = Arc::new(TempDir::new().unwrap());
     let mut joining =
         config(dir.path(), Some(recovered.store.allocate_id().await.unwrap()), free_port(), &old_cluster.tls);
@@ -71,19 +71,22 @@ async fn one_of_three_members_becomes_a_new_cluster() {
 async fn recovery_after_a_crash_applies_the_whole_log() {
     let cluster = Cluster::new(1).await;
     let store: Arc<dyn Store> = cluster.nodes[0].store.clone();
-    let mut last = 0;
+    let mut last_revision = 0;
     for n in 0..50 {
-        last = put(&store, &format!("k{n}"), "1").await;
+        last_revision = put(&store, &format!("k{n}"), "1").await;
     }
     let crashed = copy_data(cluster.nodes[0].dir());
     let member = StoppedMember::open(crashed.path()).unwrap();
-    assert_eq!((member.view().revision(), member.view().get(b"k49").unwrap().mod_revision), (last, last));
+    assert_eq!(
+        (member.view().revision(), member.view().get(b"k49").unwrap().mod_revision),
+        (last_revision, last_revision)
+    );
     member.recover("recovered", REVISION_BUMP, |_| true).unwrap();
-    assert_eq!(StoppedMember::open(crashed.path()).unwrap().view().revision(), last + REVISION_BUMP);
+    assert_eq!(StoppedMember::open(crashed.path()).unwrap().view().revision(), last_revision + REVISION_BUMP);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_data_of_a_stopped_server_is_recovered() {
+async fn only_the_data_of_a_stopped_server_can_be_recovered() {
     let mut cluster = Cluster::new(2).await;
     cluster.add(|config| config.advertise = std::mem::take(&mut config.advertise).into_witness()).await;
     let open_error = |dir: &Path| StoppedMember::open(dir).err().expect("an error");

@@ -19,7 +19,7 @@ fn store(node: &Node) -> Arc<dyn Store> {
 }
 
 /// Starts two servers and a witness.
-async fn cluster() -> Cluster {
+async fn cluster_with_witness() -> Cluster {
     let mut cluster = Cluster::new(2).await;
     cluster.add(as_witness).await;
     cluster
@@ -33,7 +33,7 @@ async fn write(node: &Node, key: &str) -> u64 {
 }
 
 /// Asserts that two servers hold the same data.
-async fn assert_equal(a: &Node, b: &Node) {
+async fn assert_same_data(a: &Node, b: &Node) {
     let revision = retry(|| async { a.store.read_barrier().await }).await;
     b.store.wait_for(revision, TIMEOUT).await.unwrap();
     assert_eq!(a.store.checksum(), b.store.checksum());
@@ -42,20 +42,20 @@ async fn assert_equal(a: &Node, b: &Node) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
     for lost_index in 0..3 {
-        let mut cluster = cluster().await;
-        let before = write(&cluster.nodes[0], "before").await;
+        let mut cluster = cluster_with_witness().await;
+        let before_outage = write(&cluster.nodes[0], "before").await;
         let (dir, port) = cluster.kill(lost_index);
         let during_outage = write(&cluster.nodes[0], "during").await;
         let revision_of = |key: &str| cluster.nodes[0].store.get(key.as_bytes()).map(|kv| kv.mod_revision);
         assert_eq!(
             (revision_of("before"), revision_of("during")),
-            (Some(before), Some(during_outage)),
+            (Some(before_outage), Some(during_outage)),
             "without member {lost_index}"
         );
         let configure: fn(&mut Config) = if lost_index == WITNESS { as_witness } else { |_| {} };
         cluster.restart_with((dir, port), configure).await;
         let servers: Vec<&Node> = cluster.nodes.iter().filter(|node| !is_witness(node)).collect();
-        assert_equal(servers[0], servers[1]).await;
+        assert_same_data(servers[0], servers[1]).await;
         write(servers[1], "after").await;
     }
 }
@@ -69,7 +69,7 @@ fn is_witness(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
-        let mut cluster = cluster().await;
+        let mut cluster = cluster_with_witness().await;
         write(&cluster.nodes[0], "before").await;
         let lagging_server = cluster.kill(first_lost);
         let mut written = Vec::new();
@@ -77,7 +77,7 @@ async fn the_witness_replicates_writes_that_only_it_has() {
             let key = format!("k{n}");
             written.push((write(&cluster.nodes[0], &key).await, key));
         }
-        let current_server = cluster.kill(0);
+        let up_to_date_server = cluster.kill(0);
         let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
         let survivor = &cluster.nodes[survivor_index];
         write(survivor, "after").await;
@@ -86,13 +86,13 @@ async fn the_witness_replicates_writes_that_only_it_has() {
         }
         assert!(survivor.store.leadership().borrow().leading, "the witness has handed over");
         assert_eq!(cluster.nodes[0].store.view().count(b"", b""), 0, "the witness holds no keys");
-        let restarted_index = cluster.restart(current_server.0, current_server.1).await;
-        assert_equal(&cluster.nodes[survivor_index], &cluster.nodes[restarted_index]).await;
+        let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
+        assert_same_data(&cluster.nodes[survivor_index], &cluster.nodes[restarted_index]).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_write_is_lost_if_the_log_of_the_witness_is_too_short() {
+async fn no_write_is_lost_if_the_witness_log_is_too_short() {
     let mut cluster = Cluster::new(2).await;
     cluster
         .add(|config| {
@@ -117,21 +117,21 @@ async fn no_write_is_lost_if_the_log_of_the_witness_is_too_short() {
         }
         put(&writer, "last", "1").await
     };
-    let last = tokio::time::timeout(TIMEOUT, write_until_incomplete).await.expect("a report");
+    let last_revision = tokio::time::timeout(TIMEOUT, write_until_incomplete).await.expect("a report");
     drop(writer);
-    let current_server = cluster.kill(0);
+    let up_to_date_server = cluster.kill(0);
     let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
     let result = store(&cluster.nodes[survivor_index]).read_barrier().await;
     assert!(matches!(result, Err(Error::NoLeader(_))), "it must wait for the other server: {result:?}");
-    let restarted_index = cluster.restart(current_server.0, current_server.1).await;
-    assert_equal(&cluster.nodes[restarted_index], &cluster.nodes[survivor_index]).await;
-    assert_eq!(cluster.nodes[survivor_index].store.get(b"last").unwrap().mod_revision, last);
+    let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
+    assert_same_data(&cluster.nodes[restarted_index], &cluster.nodes[survivor_index]).await;
+    assert_eq!(cluster.nodes[survivor_index].store.get(b"last").unwrap().mod_revision, last_revision);
     write(&cluster.nodes[survivor_index], "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_server_cannot_be_removed_while_a_witness_remains() {
-    let cluster = cluster().await;
+    let cluster = cluster_with_witness().await;
     let ids: Vec<u64> = cluster.nodes.iter().map(|node| node.store.id()).collect();
     let first = &cluster.nodes[0].store;
     retry(|| first.remove_member(ids[1])).await;
@@ -156,8 +156,8 @@ async fn a_witness_that_joins_late_gets_no_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_a_witness_is_never_mistaken_for_an_empty_state() {
-    let mut cluster = cluster().await;
+async fn a_data_directory_is_refused_if_it_belongs_to_the_other_role() {
+    let mut cluster = cluster_with_witness().await;
     for (index, found) in [(WITNESS, "a witness"), (0, "a server")] {
         let (dir, port) = cluster.kill(index);
         let mut wrong_config = config(dir.path(), None, port, &cluster.tls);

@@ -9,9 +9,9 @@ enum Subject {
     Group(&'static str),
     User(&'static str),
     /// A service account in kube-system.
-    Account(&'static str),
+    ServiceAccount(&'static str),
 }
-use Subject::{Account, Group, User};
+use Subject::{Group, ServiceAccount, User};
 
 /// Machines that join the cluster: agents, and servers that also run an agent.
 const JOINING_MACHINES: &[Subject] =
@@ -36,7 +36,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
     ("system:kube-controller-manager", "system:kube-controller-manager", &[User("system:kube-controller-manager")]),
     ("system:kube-scheduler", "system:kube-scheduler", &[User("system:kube-scheduler")]),
     ("system:volume-scheduler", "system:volume-scheduler", &[User("system:kube-scheduler")]),
-    ("system:kube-dns", "system:kube-dns", &[Account("kube-dns")]),
+    ("system:kube-dns", "system:kube-dns", &[ServiceAccount("kube-dns")]),
     ("system:node-proxier", "system:node-proxier", &[User("system:kube-proxy")]),
     // No subjects: nodes get their permissions from the Node authorizer, which limits each node to its own objects.
     ("system:node", "system:node", &[]),
@@ -58,7 +58,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
         &[Group(EXPIRED_NODES)],
     ),
-    ("kybern:ingress", "kybern:ingress", &[Account(kybern_api::ingress::SERVICE_ACCOUNT)]),
+    ("kybern:ingress", "kybern:ingress", &[ServiceAccount(kybern_api::ingress::SERVICE_ACCOUNT)]),
     ("kybern:server-joiner", "kybern:server-joiner", &[Group("system:bootstrappers:kybern:servers")]),
 ];
 
@@ -68,14 +68,19 @@ const ROLE_BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
         "kube-system",
         "system:controller:bootstrap-signer",
         "system:controller:bootstrap-signer",
-        &[Account("bootstrap-signer")],
+        &[ServiceAccount("bootstrap-signer")],
     ),
-    ("kube-system", "system:controller:token-cleaner", "system:controller:token-cleaner", &[Account("token-cleaner")]),
+    (
+        "kube-system",
+        "system:controller:token-cleaner",
+        "system:controller:token-cleaner",
+        &[ServiceAccount("token-cleaner")],
+    ),
     (
         "kube-system",
         "system:controller:cloud-provider",
         "system:controller:cloud-provider",
-        &[Account("cloud-provider")],
+        &[ServiceAccount("cloud-provider")],
     ),
     (
         "kube-system",
@@ -87,20 +92,20 @@ const ROLE_BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
         "kube-system",
         "system::leader-locking-kube-controller-manager",
         "system::leader-locking-kube-controller-manager",
-        &[User("system:kube-controller-manager"), Account("kube-controller-manager")],
+        &[User("system:kube-controller-manager"), ServiceAccount("kube-controller-manager")],
     ),
     (
         "kube-system",
         "system::leader-locking-kube-scheduler",
         "system::leader-locking-kube-scheduler",
-        &[User("system:kube-scheduler"), Account("kube-scheduler")],
+        &[User("system:kube-scheduler"), ServiceAccount("kube-scheduler")],
     ),
     ("kube-system", "kybern:certificates", "kybern:certificates", &[Group("system:nodes")]),
     (
         "kube-public",
         "system:controller:bootstrap-signer",
         "system:controller:bootstrap-signer",
-        &[Account("bootstrap-signer")],
+        &[ServiceAccount("bootstrap-signer")],
     ),
 ];
 
@@ -108,7 +113,7 @@ fn subjects(list: &[Subject]) -> Vec<Value> {
     let subject = |entry: &Subject| match entry {
         Group(name) => group(name),
         User(name) => user(name),
-        Account(name) => service_account("kube-system", name),
+        ServiceAccount(name) => service_account("kube-system", name),
     };
     list.iter().map(subject).collect()
 }
@@ -116,10 +121,13 @@ fn subjects(list: &[Subject]) -> Vec<Value> {
 pub(super) fn cluster() -> Vec<Value> {
     CLUSTER_ROLE_BINDINGS
         .iter()
-        .map(|(name, role, members)| binding("", name, "ClusterRole", role, &subjects(members)))
+        .map(|(name, role, subject_list)| binding("", name, "ClusterRole", role, &subjects(subject_list)))
         .collect()
 }
 
 pub(super) fn namespaced() -> Vec<Value> {
-    ROLE_BINDINGS.iter().map(|(ns, name, role, members)| binding(ns, name, "Role", role, &subjects(members))).collect()
+    ROLE_BINDINGS
+        .iter()
+        .map(|(ns, name, role, subject_list)| binding(ns, name, "Role", role, &subjects(subject_list)))
+        .collect()
 }

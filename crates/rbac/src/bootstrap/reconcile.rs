@@ -21,7 +21,7 @@ pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
     }
     let mut result = stored.clone();
     for field in ["labels", "annotations"] {
-        merge_map(&mut result, desired, field);
+        merge_metadata_map(&mut result, desired, field);
     }
     if desired.get("aggregationRule").is_some() {
         // The aggregation controller manages the rules of this role.
@@ -36,7 +36,7 @@ pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
     (result != *stored).then_some(result)
 }
 
-fn merge_map(result: &mut Value, desired: &Value, field: &str) {
+fn merge_metadata_map(result: &mut Value, desired: &Value, field: &str) {
     let Some(desired) = desired.pointer(&format!("/metadata/{field}")).and_then(Value::as_object) else { return };
     let Some(metadata) = result.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     let slot = metadata.entry(field).or_insert_with(|| json!({}));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_rules_are_added_and_additions_are_kept() {
+    fn missing_rules_are_added_and_user_additions_are_kept() {
         let desired = find("ClusterRole", "system:basic-user");
         let mut stored = desired.clone();
         stored["rules"] = json!([{ "verbs": ["get"], "apiGroups": ["x"], "resources": ["y"] }]);

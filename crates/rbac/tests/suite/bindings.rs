@@ -4,7 +4,7 @@ use crate::support::{FakeLister, LISTS, RBAC, attributes, binding, role, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::json;
 
-fn allowed(authorizer: &UnionAuthorizer, lister: &FakeLister, username: &str, request: &str) -> bool {
+fn is_allowed_for(authorizer: &UnionAuthorizer, lister: &FakeLister, username: &str, request: &str) -> bool {
     matches!(authorizer.authorize(&attributes(&user(username), request), lister), Decision::Allow(_))
 }
 
@@ -43,12 +43,12 @@ fn role_applies_in_the_scope_of_its_binding() {
         ("eve", "get /metrics", false),
         ("", "get blue - pods", false),
     ] {
-        assert_eq!(allowed(&authorizer, &lister, username, request), expected, "{username}: {request}");
+        assert_eq!(is_allowed_for(&authorizer, &lister, username, request), expected, "{username}: {request}");
     }
 }
 
 #[test]
-fn service_account_without_a_namespace_defaults_to_the_namespace_of_the_binding() {
+fn service_account_without_a_namespace_defaults_to_the_binding_namespace() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let account = json!([{ "kind": "ServiceAccount", "name": "bot" }]);
     for mut object in
@@ -57,17 +57,17 @@ fn service_account_without_a_namespace_defaults_to_the_namespace_of_the_binding(
         object["subjects"] = account.clone();
         lister.apply(&object);
     }
-    assert!(allowed(&authorizer, &lister, "system:serviceaccount:blue:bot", "get blue - secrets x"));
+    assert!(is_allowed_for(&authorizer, &lister, "system:serviceaccount:blue:bot", "get blue - secrets x"));
     for other in ["system:serviceaccount:red:bot", "system:serviceaccount::bot"] {
-        assert!(!allowed(&authorizer, &lister, other, "get blue - secrets x"), "{other}");
-        assert!(!allowed(&authorizer, &lister, other, "get blue - pods x"), "{other}");
+        assert!(!is_allowed_for(&authorizer, &lister, other, "get blue - secrets x"), "{other}");
+        assert!(!is_allowed_for(&authorizer, &lister, other, "get blue - pods x"), "{other}");
     }
 }
 
 #[test]
 fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
-    let is_allowed = |request: &str| allowed(&authorizer, &lister, "ann", request);
+    let is_allowed = |request: &str| is_allowed_for(&authorizer, &lister, "ann", request);
     assert!(is_allowed("list blue - pods"));
     LISTS.set(0);
     assert!(is_allowed("get - - pods x") && !is_allowed("watch - - pods"));
@@ -90,28 +90,31 @@ fn incrementally_updated_index_matches_a_rebuilt_index() {
     let (scopes, names) = (["", "blue", "red"], ["a", "b"]);
     // A fixed pseudo-random sequence that changes every kind of object in every scope.
     let mut random = 7u64;
-    let mut draw = |bound: u64| {
+    let mut random_below = |bound: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (random >> 33) % bound
     };
     for step in 0..400 {
-        let (scope, name) = (scopes[draw(3) as usize], names[draw(2) as usize]);
-        let (subject, verb) = (["User:ann", "Group:team"][draw(2) as usize], ["get", "list"][draw(2) as usize]);
-        let kind = ["Role", "ClusterRole"][draw(2) as usize];
+        let (scope, name) = (scopes[random_below(3) as usize], names[random_below(2) as usize]);
+        let (subject, verb) =
+            (["User:ann", "Group:team"][random_below(2) as usize], ["get", "list"][random_below(2) as usize]);
+        let kind = ["Role", "ClusterRole"][random_below(2) as usize];
         let prefix = if scope.is_empty() { "cluster" } else { "" };
-        match draw(6) {
+        match random_below(6) {
             0 => lister.remove(RBAC, &format!("{prefix}roles"), scope, name),
             1 => lister.remove(RBAC, &format!("{prefix}rolebindings"), scope, name),
             2 | 3 => lister.apply(&role(scope, name, &format!("{verb}|core|pods"))),
-            _ => lister.apply(&binding(scope, name, &format!("{kind}/{}", names[draw(2) as usize]), subject)),
+            _ => lister.apply(&binding(scope, name, &format!("{kind}/{}", names[random_below(2) as usize]), subject)),
         }
         let rebuilt = UnionAuthorizer::new();
         for username in ["ann", "bob,team"] {
             for request in
                 ["get blue - pods x", "list blue - pods", "get red - pods x", "list red - pods", "list - - pods"]
             {
-                let (actual, expected) =
-                    (allowed(&incremental, &lister, username, request), allowed(&rebuilt, &lister, username, request));
+                let (actual, expected) = (
+                    is_allowed_for(&incremental, &lister, username, request),
+                    is_allowed_for(&rebuilt, &lister, username, request),
+                );
                 assert_eq!(actual, expected, "after step {step}: {username}: {request}");
             }
         }
@@ -137,12 +140,12 @@ fn malformed_objects_grant_nothing_and_break_nothing() {
         "nobody",
         json!({ "roleRef": { "kind": "ClusterRole", "name": "reader" } }),
     );
-    assert!(allowed(&authorizer, &lister, "ann", "list blue - pods"));
-    assert!(!allowed(&authorizer, &lister, "eve", "list blue - pods"));
+    assert!(is_allowed_for(&authorizer, &lister, "ann", "list blue - pods"));
+    assert!(!is_allowed_for(&authorizer, &lister, "eve", "list blue - pods"));
 }
 
 #[test]
-fn reasons_do_not_repeat_the_request() {
+fn decision_reasons_do_not_repeat_the_request() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let decide = |username: &str, request: &str| authorizer.authorize(&attributes(&user(username), request), &lister);
     // The API server reports the request itself; `kubectl auth can-i` then prints only "no".
@@ -179,6 +182,6 @@ fn ten_thousand_bindings_are_found_by_subject() {
         lister.apply(&binding(&namespace, &format!("b{index}"), "ClusterRole/reader", &format!("User:u{index}")));
     }
     let authorizer = UnionAuthorizer::new();
-    assert!(allowed(&authorizer, &lister, "u4242", "get ns42 - pods"));
-    assert!(!allowed(&authorizer, &lister, "u4242", "get ns43 - pods"));
+    assert!(is_allowed_for(&authorizer, &lister, "u4242", "get ns42 - pods"));
+    assert!(!is_allowed_for(&authorizer, &lister, "u4242", "get ns43 - pods"));
 }

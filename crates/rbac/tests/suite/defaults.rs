@@ -18,7 +18,7 @@ fn controller() -> ControllerRole {
     ControllerRole { name: "deployment-controller".into(), rules: vec![rule] }
 }
 
-fn cluster() -> FakeLister {
+fn lister_with_defaults() -> FakeLister {
     let lister = FakeLister::default();
     objects(&[controller()]).iter().for_each(|object| lister.apply(object));
     lister.apply(&crate::support::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
@@ -125,7 +125,7 @@ const MATRIX: &[(&str, &str, bool)] = &[
 
 #[test]
 fn default_roles_grant_the_same_access_as_in_kubernetes() {
-    let (authorizer, lister) = (UnionAuthorizer::new(), cluster());
+    let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_defaults());
     for (username, request, expected) in MATRIX {
         let decision = authorizer.authorize(&attributes(&user(username), request), &lister);
         assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{username}: {request}: {decision:?}");
@@ -174,7 +174,7 @@ fn every_resource_named_in_a_default_role_exists() {
 }
 
 #[test]
-fn aggregated_roles_are_complete_from_the_start() {
+fn default_aggregated_roles_already_contain_their_aggregated_rules() {
     let all = objects(&[]);
     let roles: Vec<(ObjectMeta, Value)> = all
         .iter()

@@ -112,7 +112,7 @@ fn updating_a_role_or_binding_requires_all_of_its_permissions() {
 }
 
 #[test]
-fn adding_an_aggregation_label_requires_the_permissions_of_the_role() {
+fn adding_an_aggregation_label_to_a_role_requires_holding_its_permissions() {
     let labelled = |rule: &str| {
         let mut role = role("", "r", rule);
         role["metadata"]["labels"] = json!({ "rbac.authorization.k8s.io/aggregate-to-view": "true" });
@@ -177,7 +177,7 @@ fn coverage_is_checked_for_each_permission() {
 }
 
 #[test]
-fn other_kinds_are_not_checked() {
+fn resources_in_other_api_groups_are_not_checked() {
     let requester = user("eve");
     let object = json!({ "rules": [{ "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"] }] });
     let write = RoleWrite {

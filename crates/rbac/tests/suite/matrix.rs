@@ -15,13 +15,13 @@ const RARE_VERBS: [&str; 7] = ["impersonate", "approve", "sign", "bind", "escala
 
 /// `GROUP RESOURCE[/SUBRESOURCE][=NAME]`. The core group is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ResourceName {
+pub struct Target {
     pub group: String,
     pub resource: String,
     name: String,
 }
 
-impl ResourceName {
+impl Target {
     fn parse(text: &str) -> Self {
         let (group, rest) = text.trim().split_once(' ').expect("GROUP RESOURCE");
         let (resource, name) = rest.split_once('=').unwrap_or((rest, ""));
@@ -40,12 +40,12 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns all tested resources: every resource that either file lists.
-pub fn resources() -> BTreeSet<ResourceName> {
-    let user_facing = lines(include_str!("../../cases/people.txt"))
-        .map(|l| ResourceName::parse(l.split('|').next().expect("a resource")));
+pub fn resources() -> BTreeSet<Target> {
+    let user_facing =
+        lines(include_str!("../../cases/people.txt")).map(|l| Target::parse(l.split('|').next().expect("a resource")));
     let system = lines(include_str!("../../cases/system.txt"))
         .filter(|l| l.starts_with(' '))
-        .map(|l| ResourceName::parse(l.split('|').next().expect("a resource")))
+        .map(|l| Target::parse(l.split('|').next().expect("a resource")))
         .filter(|target| target.group != "*");
     user_facing.chain(system).collect()
 }
@@ -53,31 +53,31 @@ pub fn resources() -> BTreeSet<ResourceName> {
 /// The expected permissions of a role.
 #[derive(Default)]
 struct Permissions {
-    allowed: BTreeSet<(ResourceName, &'static str)>,
+    allowed: BTreeSet<(Target, &'static str)>,
     on_all_resources: BTreeSet<&'static str>,
 }
 
 impl Permissions {
-    fn allow(&mut self, target: &ResourceName, verb: &'static str) {
+    fn allow(&mut self, target: &Target, verb: &'static str) {
         if target.group == "*" {
             self.on_all_resources.insert(verb);
         } else {
             self.allowed.insert((target.clone(), verb));
         }
     }
-    fn covers(&self, target: &ResourceName, verb: &'static str) -> bool {
-        let unnamed = ResourceName { name: String::new(), ..target.clone() };
+    fn covers(&self, target: &Target, verb: &'static str) -> bool {
+        let unnamed = Target { name: String::new(), ..target.clone() };
         self.on_all_resources.contains(verb)
             || self.allowed.contains(&(target.clone(), verb))
             || self.allowed.contains(&(unnamed, verb))
     }
 }
 
-fn expected() -> BTreeMap<String, Permissions> {
+fn expected_permissions() -> BTreeMap<String, Permissions> {
     let mut roles: BTreeMap<String, Permissions> = BTreeMap::new();
     for line in lines(include_str!("../../cases/people.txt")) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
-        let target = ResourceName::parse(columns[0]);
+        let target = Target::parse(columns[0]);
         for (role, letters) in ["view", "edit", "admin"].into_iter().zip(&columns[1..]) {
             let role = roles.entry(role.into()).or_default();
             let verbs_for = |letter: char| -> &[&'static str] {
@@ -101,7 +101,7 @@ fn expected() -> BTreeMap<String, Permissions> {
             continue;
         }
         let (target, allowed) = line.split_once('|').expect("RESOURCE | VERBS");
-        let (target, role) = (ResourceName::parse(target), roles.get_mut(&current_role).expect("a role first"));
+        let (target, role) = (Target::parse(target), roles.get_mut(&current_role).expect("a role first"));
         for word in allowed.split_whitespace() {
             verbs().filter(|v| word == "*" || *v == word).for_each(|verb| role.allow(&target, verb));
         }
@@ -110,7 +110,7 @@ fn expected() -> BTreeMap<String, Permissions> {
 }
 
 /// Returns the attributes of a request by `requester`.
-pub fn request_for(requester: &UserInfo, target: &ResourceName, verb: &str) -> Attributes {
+pub fn request_for(requester: &UserInfo, target: &Target, verb: &str) -> Attributes {
     let (resource, subresource) = target.resource.split_once('/').unwrap_or((&target.resource, ""));
     Attributes {
         user: requester.clone(),
@@ -127,7 +127,7 @@ pub fn request_for(requester: &UserInfo, target: &ResourceName, verb: &str) -> A
 
 #[test]
 fn every_default_role_allows_exactly_the_documented_permissions() {
-    let (expected, resources, default_objects) = (expected(), resources(), objects(&[]));
+    let (expected, resources, default_objects) = (expected_permissions(), resources(), objects(&[]));
     let (mut checks, mut mismatches) = (0, Vec::new());
     for (role, expected) in &expected {
         let (authorizer, lister, requester) = (UnionAuthorizer::new(), FakeLister::default(), user("u"));
@@ -150,7 +150,7 @@ fn every_default_role_allows_exactly_the_documented_permissions() {
 }
 
 #[test]
-fn every_default_cluster_role_of_kubernetes_is_in_the_matrix() {
+fn every_default_kubernetes_cluster_role_is_in_the_matrix() {
     let skipped_prefixes = ["system:aggregate-to-", "kybern:"];
     let default_roles: BTreeSet<String> = objects(&[])
         .iter()
@@ -158,12 +158,13 @@ fn every_default_cluster_role_of_kubernetes_is_in_the_matrix() {
         .filter_map(|o| o["metadata"]["name"].as_str().map(str::to_owned))
         .filter(|name| !skipped_prefixes.iter().any(|prefix| name.starts_with(prefix)))
         .collect();
-    assert_eq!(expected().into_keys().collect::<BTreeSet<_>>(), default_roles);
+    assert_eq!(expected_permissions().into_keys().collect::<BTreeSet<_>>(), default_roles);
 }
 
 #[test]
 fn every_resource_that_is_served_is_in_the_matrix() {
-    let tested: BTreeSet<(String, String)> = resources().into_iter().map(|w| (w.group, w.resource)).collect();
+    let tested: BTreeSet<(String, String)> =
+        resources().into_iter().map(|target| (target.group, target.resource)).collect();
     let mut missing = Vec::new();
     for row in kybern_api::kinds::table() {
         let main_resource = [row.plural.to_string()].into_iter();

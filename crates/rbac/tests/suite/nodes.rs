@@ -213,21 +213,21 @@ fn node_may_only_access_its_own_objects() {
 }
 
 /// One line of `cases/node.txt`.
-struct Line {
+struct NodeCase {
     namespace: &'static str,
     /// The object name and the allowed verbs for three cases: the node's own object, another node's object, and a
     /// request without a name.
     names: [(&'static str, &'static str); 3],
 }
 
-fn node_lines() -> BTreeMap<(&'static str, &'static str), Line> {
+fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
     let text = include_str!("../../cases/node.txt");
     let line = |line: &'static str| {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let words: Vec<&str> = columns[0].split(' ').collect();
         let group = if words[0] == "core" { "" } else { words[0] };
         let names = [(words[3], columns[1]), (words[4], columns[2]), ("", columns[3])];
-        ((group, words[1]), Line { namespace: if words[2] == "-" { "" } else { words[2] }, names })
+        ((group, words[1]), NodeCase { namespace: if words[2] == "-" { "" } else { words[2] }, names })
     };
     text.lines().filter(|l| !l.starts_with('#')).map(line).collect()
 }
@@ -236,8 +236,8 @@ fn node_lines() -> BTreeMap<(&'static str, &'static str), Line> {
 #[test]
 fn node_permissions_match_the_case_file_exactly() {
     let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
-    let (lines, mut checks, mut mismatches) = (node_lines(), 0, Vec::new());
-    let no_access = Line { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
+    let (lines, mut checks, mut mismatches) = (node_cases(), 0, Vec::new());
+    let no_access = NodeCase { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
     let resources = crate::matrix::resources();
     for target in lines.keys() {
         let is_served = resources.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
@@ -291,7 +291,7 @@ fn lister_with_ingresses() -> FakeLister {
 }
 
 /// Node, request, and whether it is allowed.
-const INGRESS: &[(&str, &str, bool)] = &[
+const INGRESS_MATRIX: &[(&str, &str, bool)] = &[
     ("plain", "get ns - secrets c-kybern", true),
     ("plain", "watch ns - secrets ?metadata.name=c-kybern", true),
     ("plain", "get ns - secrets c-edge", false),
@@ -318,7 +318,7 @@ const INGRESS: &[(&str, &str, bool)] = &[
 #[test]
 fn a_node_reads_the_certificates_of_the_ingresses_it_serves() {
     let (authorizer, lister) = (UnionAuthorizer::new(), lister_with_ingresses());
-    for (node, request, expected) in INGRESS {
+    for (node, request, expected) in INGRESS_MATRIX {
         let node = user(&format!("system:node:{node},system:nodes"));
         let decision = authorizer.authorize(&attributes(&node, request), &lister);
         assert_eq!(matches!(decision, Decision::Allow(_)), *expected, "{}: {request}: {decision:?}", node.name);

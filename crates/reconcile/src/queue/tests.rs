@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 type TestQueue = WorkQueue<&'static str>;
 
-fn try_next(q: &TestQueue) -> Option<&'static str> {
-    q.next().now_or_never()
+fn try_next(queue: &TestQueue) -> Option<&'static str> {
+    queue.next().now_or_never()
 }
 
 /// Processes the next key. Returns how many milliseconds it took to become available.
-async fn process_next(q: &TestQueue, key: &'static str, result: WorkResult) -> u128 {
+async fn process_next(queue: &TestQueue, key: &'static str, result: WorkResult) -> u128 {
     let start = Instant::now();
-    assert_eq!(q.next().await, key);
-    q.finish(&key, result, None);
+    assert_eq!(queue.next().await, key);
+    queue.finish(&key, result, None);
     start.elapsed().as_millis()
 }
 
@@ -22,72 +22,72 @@ fn failed() -> WorkResult {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_in_progress_is_not_processed_twice() {
-    let q = TestQueue::default();
-    q.add("a");
-    q.add("a");
-    assert_eq!(q.next().await, "a");
-    q.add("a");
-    assert!(try_next(&q).is_none());
-    q.finish(&"a", WorkResult::Idle, None);
-    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 0);
-    assert!(try_next(&q).is_none());
+    let queue = TestQueue::default();
+    queue.add("a");
+    queue.add("a");
+    assert_eq!(queue.next().await, "a");
+    queue.add("a");
+    assert!(try_next(&queue).is_none());
+    queue.finish(&"a", WorkResult::Idle, None);
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, 0);
+    assert!(try_next(&queue).is_none());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_key_is_queued_again_after_the_requested_time() {
-    let q = TestQueue::default();
-    q.add("a");
-    assert_eq!(q.next().await, "a");
-    q.finish(&"a", WorkResult::Idle, Some(Duration::from_secs(2)));
-    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 2000);
-    assert!(tokio::time::timeout(Duration::from_secs(600), q.next()).await.is_err());
+    let queue = TestQueue::default();
+    queue.add("a");
+    assert_eq!(queue.next().await, "a");
+    queue.finish(&"a", WorkResult::Idle, Some(Duration::from_secs(2)));
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, 2000);
+    assert!(tokio::time::timeout(Duration::from_secs(600), queue.next()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_backoff_grows_until_an_attempt_succeeds() {
-    let q = TestQueue::default();
-    q.add("a");
+    let queue = TestQueue::default();
+    queue.add("a");
     let mut waits = Vec::new();
     for _ in 0..16 {
-        waits.push(process_next(&q, "a", failed()).await);
+        waits.push(process_next(&queue, "a", failed()).await);
     }
     assert_eq!(waits[..5], [0, 5, 10, 20, 40]);
     assert_eq!(waits[15], MAX_BACKOFF.as_millis());
-    process_next(&q, "a", WorkResult::Idle).await;
-    q.add("a");
-    assert_eq!(process_next(&q, "a", failed()).await, 0);
-    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 5);
+    process_next(&queue, "a", WorkResult::Idle).await;
+    queue.add("a");
+    assert_eq!(process_next(&queue, "a", failed()).await, 0);
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, 5);
 }
 
 #[tokio::test(start_paused = true)]
 async fn changes_by_others_shorten_the_backoff_but_own_writes_do_not() {
-    let q = TestQueue::default();
-    q.add("a");
+    let queue = TestQueue::default();
+    queue.add("a");
     for _ in 0..14 {
-        process_next(&q, "a", failed()).await;
+        process_next(&queue, "a", failed()).await;
     }
     // The status is written, but another write fails. The event arrives before or after the plan ends.
-    assert_eq!(q.next().await, "a");
-    q.add_for_change("a", 7);
-    q.finish(&"a", WorkResult::Failed(vec![7]), None);
-    q.add_for_change("a", 7);
-    assert_eq!(process_next(&q, "a", WorkResult::Failed(vec![8])).await, MAX_BACKOFF.as_millis());
-    q.add_for_change("a", 9);
+    assert_eq!(queue.next().await, "a");
+    queue.add_for_change("a", 7);
+    queue.finish(&"a", WorkResult::Failed(vec![7]), None);
+    queue.add_for_change("a", 7);
+    assert_eq!(process_next(&queue, "a", WorkResult::Failed(vec![8])).await, MAX_BACKOFF.as_millis());
+    queue.add_for_change("a", 9);
     let soon = (MAX_BACKOFF / URGENT_RETRY_DIVISOR).as_millis();
-    assert_eq!(process_next(&q, "a", failed()).await, soon);
-    assert_eq!(q.next().now_or_never(), None);
-    q.retry_failed(|key| *key == "b");
-    q.retry_failed(|key| *key == "a");
-    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, soon);
+    assert_eq!(process_next(&queue, "a", failed()).await, soon);
+    assert_eq!(queue.next().now_or_never(), None);
+    queue.retry_failed(|key| *key == "b");
+    queue.retry_failed(|key| *key == "a");
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, soon);
 }
 
 #[tokio::test(start_paused = true)]
 async fn stale_views_are_retried_quickly_and_then_with_a_backoff() {
-    let q = TestQueue::default();
-    q.add("a");
+    let queue = TestQueue::default();
+    queue.add("a");
     let mut waits = Vec::new();
     for _ in 0..30 {
-        waits.push(process_next(&q, "a", WorkResult::Stale(Vec::new())).await);
+        waits.push(process_next(&queue, "a", WorkResult::Stale(Vec::new())).await);
     }
     assert_eq!(waits[..6], [0, 5, 10, 20, 20, 20]);
     assert!(waits.is_sorted() && waits[29] == MAX_BACKOFF.as_millis(), "{waits:?}");
@@ -95,56 +95,56 @@ async fn stale_views_are_retried_quickly_and_then_with_a_backoff() {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_that_only_triggers_itself_slows_down() {
-    let q = TestQueue::default();
-    q.add("a");
-    let (start, mut writes) = (Instant::now(), 0);
+    let queue = TestQueue::default();
+    queue.add("a");
+    let (start, mut plans) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(600) {
-        assert_eq!(q.next().await, "a");
+        assert_eq!(queue.next().await, "a");
         // The event for one of the two writes of the previous plan only arrives now.
-        q.add_for_change("a", writes * 2);
-        writes += 1;
-        q.add_for_change("a", writes * 2 + 1);
-        q.finish(&"a", WorkResult::Written(vec![writes * 2, writes * 2 + 1]), None);
+        queue.add_for_change("a", plans * 2);
+        plans += 1;
+        queue.add_for_change("a", plans * 2 + 1);
+        queue.finish(&"a", WorkResult::Written(vec![plans * 2, plans * 2 + 1]), None);
     }
-    assert!((100..130).contains(&writes), "{writes} plans");
+    assert!((100..130).contains(&plans), "{plans} plans");
     // A change by another client ends the backoff and resets the count.
-    q.add_for_change("a", 0);
+    queue.add_for_change("a", 0);
     for _ in 0..50 {
-        process_next(&q, "a", WorkResult::Written(Vec::new())).await;
-        q.add_for_change("a", 0);
+        process_next(&queue, "a", WorkResult::Written(Vec::new())).await;
+        queue.add_for_change("a", 0);
     }
-    assert_eq!(process_next(&q, "a", WorkResult::Idle).await, 0);
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn retries_share_a_rate_limit_and_recover_after_an_outage() {
-    let q: WorkQueue<u32> = WorkQueue::default();
-    (0..2000).for_each(|key| q.add(key));
+    let queue: WorkQueue<u32> = WorkQueue::default();
+    (0..2000).for_each(|key| queue.add(key));
     let (start, mut tries) = (Instant::now(), 0);
-    while let Ok(key) = tokio::time::timeout_at(start + Duration::from_secs(60), q.next()).await {
+    while let Ok(key) = tokio::time::timeout_at(start + Duration::from_secs(60), queue.next()).await {
         tries += 1;
-        q.finish(&key, WorkResult::Failed(Vec::new()), None);
+        queue.finish(&key, WorkResult::Failed(Vec::new()), None);
     }
     assert!((2000..2000 + 800).contains(&tries), "{tries} tries in a minute");
     let outage_end = Instant::now();
     for _ in 0..2000 {
-        let key = q.next().await;
-        q.finish(&key, WorkResult::Idle, None);
+        let key = queue.next().await;
+        queue.finish(&key, WorkResult::Idle, None);
     }
     assert!(outage_end.elapsed() <= MAX_BACKOFF, "all keys were tried again in {:?}", outage_end.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn several_workers_share_the_keys() {
-    let q = Arc::new(WorkQueue::default());
+    let queue = Arc::new(WorkQueue::default());
     let workers: Vec<_> = (0..3)
         .map(|_| {
-            let q = Arc::clone(&q);
-            tokio::spawn(async move { q.next().await })
+            let queue = Arc::clone(&queue);
+            tokio::spawn(async move { queue.next().await })
         })
         .collect();
     tokio::task::yield_now().await;
-    (0..3).for_each(|n| q.add(n));
+    (0..3).for_each(|n| queue.add(n));
     let mut keys = Vec::new();
     for w in workers {
         keys.push(w.await.expect("worker"));

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Protects an allocated claim from deletion.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// Maximum number of attempts to update a claim that is being modified concurrently.
-const ATTEMPTS_MAX: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 impl Binder {
     /// Writes the allocations of claims and reserves them for a pod. Returns the revisions of the updated claims.
@@ -46,7 +46,7 @@ impl Binder {
     /// Updates a claim. On a conflict, retries with the current version.
     async fn allocate_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<u64, Status> {
         let mut claim = Arc::clone(&planned.claim);
-        for _ in 1..ATTEMPTS_MAX {
+        for _ in 1..MAX_ATTEMPTS {
             match self.try_allocate_claim(pod, planned, &claim).await {
                 Err(status) if status.reason == Reason::Conflict => claim = self.current_claim(planned).await?,
                 result => return result,

@@ -41,7 +41,7 @@ impl Binder {
                 format!("claim {namespace}/{name} did not match the pod's requests"),
             ));
         }
-        let status = json!({"extendedResourceClaimStatus": status(pod, desired)});
+        let status = json!({"extendedResourceClaimStatus": extended_claim_status(pod, desired)});
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         self.writer.patch(self.pod_path(pod, "status"), MERGE_PATCH, &patch).await?;
         Ok(PlannedClaim { claim, ..planned.clone() })
@@ -71,7 +71,7 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
 }
 
 /// Returns the pod's `extendedResourceClaimStatus`: the claim, and the request for each container's resource.
-fn status(pod: &PodInfo, claim: &ResourceClaim) -> Value {
+fn extended_claim_status(pod: &PodInfo, claim: &ResourceClaim) -> Value {
     let is_claimed = |name: &str| requests(claim).any(|(request, ..)| request == name);
     let claimed = pod.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));
     let mappings = claimed.map(|request| {

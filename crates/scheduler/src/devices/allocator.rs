@@ -14,11 +14,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of devices of a claim.
-const RESULTS_MAX: usize = 32;
+const MAX_DEVICES_PER_CLAIM: usize = 32;
 /// Maximum number of devices of all claims of a pod.
-const DEVICES_MAX: usize = 512;
+const MAX_DEVICES_PER_POD: usize = 512;
 /// Maximum number of choices that are tried on a node.
-const STEPS_MAX: usize = 10_000;
+const MAX_STEPS: usize = 10_000;
 
 const NOT_ALLOCATED: &str = "cannot allocate all claims";
 const TIMED_OUT: &str = "timed out trying to allocate devices";
@@ -248,7 +248,7 @@ impl Search<'_, '_> {
         }
         let allocator = self.allocator;
         let request = &allocator.requests[index];
-        if count > RESULTS_MAX || count > 1 && !self.has_candidates(request, alternative, from, count)? {
+        if count > MAX_DEVICES_PER_CLAIM || count > 1 && !self.has_candidates(request, alternative, from, count)? {
             return Ok(false);
         }
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
@@ -296,11 +296,11 @@ impl Search<'_, '_> {
     /// Adds a choice. Returns false if the maximum number of devices is reached.
     fn push(&mut self, choice: Choice) -> Result<bool, String> {
         self.steps += 1;
-        if self.steps > STEPS_MAX {
+        if self.steps > MAX_STEPS {
             return Err(TIMED_OUT.into());
         }
         let claim_devices = self.chosen.iter().filter(|other| other.claim == choice.claim).count();
-        if claim_devices >= RESULTS_MAX || self.chosen.len() >= DEVICES_MAX {
+        if claim_devices >= MAX_DEVICES_PER_CLAIM || self.chosen.len() >= MAX_DEVICES_PER_POD {
             return Ok(false);
         }
         self.chosen.push(choice);

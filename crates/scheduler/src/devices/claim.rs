@@ -120,8 +120,8 @@ impl ResourceClaim {
         self.allocation.iter().flat_map(|allocation| &allocation.devices)
     }
     /// Returns true if the claim is reserved for a pod.
-    pub(crate) fn is_used_by(&self, pod: &str) -> bool {
-        self.consumers.iter().any(|uid| uid == pod)
+    pub(crate) fn is_used_by(&self, pod_uid: &str) -> bool {
+        self.consumers.iter().any(|uid| uid == pod_uid)
     }
 }
 
