@@ -1,5 +1,5 @@
-//! Messages for the witness process. It serves no API, so the servers relay them through the peer port, which accepts
-//! only members.
+//! Messages for the witness process. The witness serves no API, so the servers relay these messages to its peer port,
+//! which accepts connections only from members.
 
 use crate::context::MemberContext;
 use crate::membership::members;
@@ -17,7 +17,7 @@ pub trait MessageHandler: Send + Sync + 'static {
     /// Handles a message and returns the response.
     ///
     /// # Errors
-    /// The reason why the message is refused.
+    /// Returns the reason if the handler refuses the message.
     async fn handle(&self, message: Bytes) -> Result<Bytes, String>;
 }
 

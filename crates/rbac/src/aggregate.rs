@@ -1,4 +1,5 @@
-//! Aggregation of ClusterRoles. The controller reads and writes the objects.
+//! Computes the rules of aggregated ClusterRoles. Reading and writing the objects is left to the aggregation
+//! controller.
 
 use crate::rules::{Rule, rules_of};
 use kybern_api::object::ObjectMeta;

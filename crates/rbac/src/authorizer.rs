@@ -18,11 +18,11 @@ pub const MASTERS: &str = "system:masters";
 /// The decision of an authorizer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// The request is allowed, for this reason.
+    /// The request is allowed. The string is the reason.
     Allow(String),
     /// The request is denied, regardless of other authorizers.
     Deny(String),
-    /// This authorizer neither allows nor denies the request, for this reason.
+    /// This authorizer neither allows nor denies the request. The string is the reason, and may be empty.
     NoOpinion(String),
     /// The decision needs an external call: run [`Authorizer::resolve_pending`], then call
     /// [`Authorizer::authorize`] again.
@@ -66,7 +66,7 @@ pub struct RbacAuthorizer {
 }
 
 impl RbacAuthorizer {
-    /// Returns all rules of `user` in `namespace`, or the cluster-wide rules if `namespace` is empty.
+    /// Returns all rules that apply to `user` in `namespace`, or only the cluster-wide rules if `namespace` is empty.
     pub fn rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Vec<Rule> {
         let mut rules = Vec::new();
         let _: ControlFlow<()> = self.index.visit(user, namespace, objects, |grant| {
@@ -76,7 +76,7 @@ impl RbacAuthorizer {
         rules
     }
 
-    /// Returns the explanation of the grant that allows the request.
+    /// Returns a description of the binding that allows the request, or `None` if no binding allows it.
     fn allow_reason(&self, attributes: &Attributes, objects: &dyn Lister) -> Option<String> {
         let found = self.index.visit(&attributes.user, &attributes.namespace, objects, |grant| {
             if grant.rules.iter().any(|rule| rule.covers(attributes)) {
@@ -118,8 +118,8 @@ impl UnionAuthorizer {
         &self.rbac
     }
 
-    /// Returns all rules of `user` in `namespace`, and whether the list is complete. It is incomplete for nodes, whose
-    /// permissions cannot be expressed as rules.
+    /// Returns all rules that apply to `user` in `namespace`, and whether the list is complete. It is incomplete for
+    /// nodes, whose permissions cannot be expressed as rules.
     pub(crate) fn held_rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> (Vec<Rule>, bool) {
         let mut rules = Vec::new();
         if user.is_in(MASTERS) {

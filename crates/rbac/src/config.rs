@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
-/// Maximum number of webhooks. It is limited because a request may have to wait for each of them.
+/// Maximum number of webhooks. There is a limit because a request may have to wait for each webhook in turn.
 pub const MAX_WEBHOOKS: usize = 8;
-/// Maximum timeout of a webhook.
+/// Maximum timeout for a webhook call.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An entry in the list of authorizers. `W` is [`WebhookSettings`] in a parsed configuration, and the webhook
@@ -32,7 +32,7 @@ pub struct WebhookSettings {
     pub name: String,
     /// Path of the kubeconfig with the webhook's address and credentials.
     pub kubeconfig: PathBuf,
-    /// Timeout of a request.
+    /// Timeout for a call to the webhook.
     pub timeout: Duration,
     /// How long a response that allows the request is cached.
     pub authorized_ttl: Duration,
@@ -45,7 +45,8 @@ pub struct WebhookSettings {
 }
 
 impl WebhookSettings {
-    /// Creates the settings of a webhook with Kubernetes' defaults. If the webhook fails, the next authorizer decides.
+    /// Creates webhook settings with Kubernetes' defaults: in particular, if the webhook fails, the next authorizer
+    /// decides.
     pub fn new(name: &str, kubeconfig: PathBuf) -> Self {
         Self {
             name: name.to_owned(),
@@ -116,10 +117,10 @@ impl AuthorizationConfiguration {
     /// Returns the authorizers in order.
     ///
     /// # Errors
-    /// The first error, with the path of its field.
+    /// The first validation error, prefixed with the path of the invalid field.
     pub fn authorizers(self) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
         if !VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthorizationConfiguration" {
-            return Err(format!("must be AuthorizationConfiguration of {}", VERSIONS[0]));
+            return Err(format!("must have kind AuthorizationConfiguration and apiVersion {}", VERSIONS[0]));
         }
         let mut names = BTreeSet::new();
         let mut authorizers = Vec::new();

@@ -45,7 +45,7 @@ impl RoleWrite<'_> {
     }
 }
 
-/// Checks one write.
+/// Checks one write of a role or binding for privilege escalation.
 ///
 /// A user may write a role if they hold all its rules, or have the verb `escalate` on it. A user may write a
 /// binding if they hold all rules of its role, or have the verb `bind` on the role.
@@ -113,7 +113,7 @@ impl EscalationCheck<'_> {
         })
     }
 
-    /// Returns the rules in `granted` that the user lacks, one per line.
+    /// Returns the rules in `granted` that the user lacks, one per line, or `None` if the user holds them all.
     fn missing_rules(&self, granted: &[Rule]) -> Option<String> {
         let (held, _) = self.authorizer.held_rules(self.write.user, self.write.namespace, self.objects);
         let lines: Vec<String> = uncovered(granted, &held).iter().map(format_rule).collect();
@@ -186,8 +186,8 @@ pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
     missing
 }
 
-/// Splits a rule into permissions for one verb and one resource (or path), and for one object name if the rule
-/// has names.
+/// Splits a rule into single permissions. Each has one verb and one resource (or URL path), and one object name if the
+/// rule lists `resourceNames`.
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
     let one_item = |text: &String| vec![text.clone()];
     let mut permissions = Vec::new();
@@ -215,8 +215,8 @@ fn single_permissions(rule: &Rule) -> Vec<Rule> {
     permissions
 }
 
-/// Returns true if `rule` contains a permission from [`single_permissions`]. A wildcard in the permission is only
-/// covered by a wildcard.
+/// Returns true if `rule` covers `permission`, which must come from [`single_permissions`]. A wildcard in the
+/// permission is only covered by a wildcard in the rule.
 fn contains(rule: &Rule, permission: &Rule) -> bool {
     if !permission.verbs.iter().all(|verb| has(&rule.verbs, verb)) {
         return false;

@@ -1,5 +1,5 @@
-//! Maps subjects to rules. After a change, only changed roles and bindings are parsed, and only the affected namespaces
-//! are rebuilt. A query takes two or three hash lookups for each of the user's groups.
+//! An index from subjects to their rules. When roles or bindings change, only the changed objects are parsed, and only
+//! the affected namespaces are rebuilt. A query takes two or three hash lookups for each of the user's groups.
 
 use crate::rules::Rule;
 use arc_swap::ArcSwapOption;
@@ -59,8 +59,8 @@ struct Grants {
 }
 
 impl Index {
-    /// Calls `callback` for every grant of `user` in `namespace`. If `namespace` is empty, only cluster-wide grants
-    /// count.
+    /// Calls `callback` for every grant that applies to `user` in `namespace`. If `namespace` is empty, only
+    /// cluster-wide grants are visited.
     pub(crate) fn visit<B>(
         &self,
         user: &UserInfo,
@@ -82,7 +82,8 @@ impl Index {
             return found;
         }
         let mut parsed = self.parsed.lock();
-        // The revisions are read before the objects, so a concurrent change only causes another rebuild.
+        // The revisions are read before the objects, so a concurrent change is never missed: at worst, it causes
+        // another rebuild.
         let revisions = revisions(objects);
         if let Some(found) = snapshot_if_current(&revisions) {
             return found;
@@ -135,7 +136,7 @@ struct ParsedObjects {
 type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 
 impl ParsedObjects {
-    /// Applies the changes since `previous` was built.
+    /// Builds a new snapshot by applying the changes that were made since `previous` was built.
     fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
         let list_if_changed = |i: usize| {
             let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
@@ -283,7 +284,8 @@ struct SubjectView {
 }
 
 impl SubjectView {
-    /// Resolves a subject. A service account without a namespace belongs to the binding's namespace.
+    /// Converts the subject to a user or group name. A service account without a namespace belongs to the binding's
+    /// namespace.
     fn resolve(self, binding_namespace: &SmolStr) -> Option<Subject> {
         let namespace = if self.namespace.is_empty() { binding_namespace } else { &self.namespace };
         match self.kind.as_str() {

@@ -4,14 +4,14 @@
 //! calls webhooks through [`kybern_api::external::HttpClient`].
 //!
 //! Entry points:
-//! - [`UnionAuthorizer`]: the API server's authorizer. It allows system:masters, then calls the Node authorizer,
-//!   RBAC and webhooks in the order of its [`config`].
+//! - [`UnionAuthorizer`]: the API server's authorizer. It allows everything for `system:masters`. For other users, it
+//!   calls the Node, RBAC and webhook authorizers in the order given by its [`config`].
 //! - [`Authorizer::check_escalation`]: checks writes of roles and bindings.
 //! - [`bootstrap`]: the default roles and bindings.
 //! - [`aggregate`]: aggregation of ClusterRoles.
 //!
 //! Invariants: a request is denied unless a rule allows it. A decision always reflects all roles and bindings that the
-//! lister returns at that moment.
+//! lister returns at the time of the request.
 
 mod aggregate;
 mod authorizer;

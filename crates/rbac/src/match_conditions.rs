@@ -11,7 +11,7 @@ use serde_json::{Value as JsonValue, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of conditions of a webhook.
+/// Maximum number of conditions per webhook.
 const MAX_CONDITIONS: usize = 64;
 
 /// The compiled conditions.
@@ -139,7 +139,7 @@ mod tests {
 
     fn matches(sources: &[&str], attributes: &Attributes) -> Result<bool, String> {
         let sources: Vec<String> = sources.iter().map(|source| (*source).to_owned()).collect();
-        check(&sources, "c").expect("good conditions");
+        check(&sources, "c").expect("valid conditions");
         MatchConditions::compile(&sources).matches(attributes)
     }
 

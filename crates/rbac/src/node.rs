@@ -1,9 +1,9 @@
 //! The Node authorizer: a node may read the objects that its pods reference, and write its own objects.
 //!
-//! Unlike in Kubernetes, there is no graph to maintain. A node may read a Secret if a pod on the node references it. A
-//! pod never loses a reference during its lifetime (ephemeral containers only add references), so the authorizer caches
-//! the referencing pod and later only checks that it still exists. A node may also read the certificates of the
-//! Ingresses that it serves, and the Secrets that it needs to mount the volumes of its pods.
+//! Unlike Kubernetes, Kybern does not maintain a graph of references. A node may read a Secret if a pod on the node
+//! references it. A pod never loses a reference during its lifetime (ephemeral containers only add references), so the
+//! authorizer caches the referencing pod and later only checks that the pod still exists. A node may also read the TLS
+//! Secrets of the Ingresses that it serves, and the Secrets that it needs to mount its pods' volumes.
 
 use crate::authorizer::Decision;
 use crate::rules::Rule;
@@ -25,7 +25,7 @@ mod ingress;
 mod references;
 mod volumes;
 
-/// Maximum number of cached pods.
+/// Maximum number of entries in the cache of referencing pods.
 const CACHE_LIMIT: usize = 65_536;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
@@ -35,7 +35,7 @@ pub struct NodeAuthorizer {
     referencing_pods: RwLock<HashMap<CacheKey, ReferencingPod>>,
 }
 
-/// A node and an object that it requests; the key of the cache.
+/// The key in the cache of referencing pods: a node, and an object that the node requests.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CacheKey {
     node: SmolStr,
@@ -54,7 +54,7 @@ pub(super) enum Referenced {
     ResourceClaim,
 }
 
-/// The pod that references the object.
+/// A pod on the node that references the requested object.
 #[derive(Debug, Clone)]
 struct ReferencingPod {
     pod: SmolStr,
@@ -67,7 +67,7 @@ enum Scope {
     /// Objects that the node's pods reference, or that the node itself needs. The node may get them, or list or watch a
     /// single object by name.
     Referenced(Referenced),
-    /// The volume of a referenced claim.
+    /// A PersistentVolume that is bound to a claim that one of the node's pods references.
     Volume,
     /// Pods bound to the node.
     Pods,
@@ -83,7 +83,8 @@ enum Scope {
     ResourceSlices,
 }
 
-/// Resources whose objects belong to one node. For all other resources, only [`node_rules`] applies.
+/// The resources in which a node may access only some objects, as `(group, resource, subresource, scope)`. For all
+/// other resources, only [`node_rules`] applies.
 static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
     ("", "secrets", "", Scope::Referenced(Referenced::Secret)),
     ("", "configmaps", "", Scope::Referenced(Referenced::ConfigMap)),
@@ -159,7 +160,7 @@ impl NodeAuthorizer {
         if is_related { Ok(()) } else { unrelated() }
     }
 
-    /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume of its pods.
+    /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume for one of its pods.
     fn needs_secret(&self, node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
         let is_used_on_node = |claim: &volumes::Reference| {
             self.references(node, Referenced::Claim, &claim.namespace, &claim.name, objects)
@@ -194,7 +195,7 @@ impl NodeAuthorizer {
     }
 }
 
-/// Returns the pods of a namespace that are bound to the node.
+/// Returns the pods in a namespace that are bound to the node.
 fn pods_on<'a>(
     objects: &dyn Lister,
     node: &'a str,
@@ -248,8 +249,8 @@ fn check_own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Resu
     }
 }
 
-/// Every node may read all Node objects, because it needs their addresses and pod CIDRs for its routes. It may only
-/// write its own Node.
+/// Checks access to a Node or CSINode. Every node may read all Node objects, because it needs their addresses and pod
+/// CIDRs for its routes. Otherwise, it may only access the object with its own name.
 fn check_own_object(node: &str, request: &Attributes) -> Result<(), String> {
     match request.verb.as_str() {
         "get" | "list" | "watch" if request.group.is_empty() => Ok(()),

@@ -1,4 +1,4 @@
-//! The rules of a role.
+//! RBAC policy rules, and how they match requests.
 
 use kybern_api::attributes::Attributes;
 use serde::{Deserialize, Serialize};
@@ -86,7 +86,7 @@ mod tests {
     }
 
     fn request(text: &str) -> Attributes {
-        // Format: verb group resource subresource name, or verb path
+        // Format: `VERB GROUP RESOURCE SUBRESOURCE NAME`, where `-` means empty, or `VERB PATH`
         let words: Vec<&str> = text.split_whitespace().collect();
         let word = |i: usize| words.get(i).map_or(String::new(), |w| w.replace('-', "").replace("core", ""));
         if words[1].starts_with('/') {

@@ -20,7 +20,7 @@ pub struct WebhookAuthorizer {
     url: String,
     client: Arc<dyn HttpClient>,
     clock: Arc<dyn Clock>,
-    /// The cached decisions, keyed by the spec of the review.
+    /// The cached decisions, keyed by the SubjectAccessReview's spec.
     decisions: ExpiringCache<Decision>,
 }
 
@@ -75,7 +75,7 @@ impl WebhookAuthorizer {
         }
     }
 
-    /// Returns the decision of the failure policy after an error.
+    /// Returns the decision that the failure policy prescribes after an error.
     fn failure_decision(&self, reason: String) -> Decision {
         if self.settings.fails_closed { Decision::Deny(reason) } else { Decision::NoOpinion(reason) }
     }
@@ -166,8 +166,8 @@ fn resource_attributes(attributes: &Attributes) -> Value {
     out
 }
 
-/// Returns the requirements of a field selector. An invalid selector yields no requirements, so the review covers the
-/// unfiltered request.
+/// Returns the requirements in a field selector. An invalid selector yields no requirements, so the webhook then
+/// reviews the request as if it had no selector.
 pub(crate) fn field_requirements(selector: &str) -> Vec<Value> {
     let to_json = |(key, equal, value): (&str, bool, SmolStr)| {
         let operator = if equal { "In" } else { "NotIn" };
@@ -211,7 +211,7 @@ mod tests {
             unreachable!("webhooks only receive POST requests")
         }
         fn post<'a>(&'a self, _: &'a str, _: Vec<u8>) -> HttpFuture<'a> {
-            unreachable!("the decision needs no review")
+            unreachable!("the webhook must not be called")
         }
     }
 

@@ -12,7 +12,8 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The unit of reconciliation: usually the namespace and name of an object of the primary kind.
+/// The unit of reconciliation: usually the namespace and name of an object of the controller's primary kind, such as a
+/// Deployment for the Deployment controller.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Key {
     /// Distinguishes the keys of a controller that reconciles several kinds of objects. Empty for other controllers.
@@ -24,7 +25,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Creates a key of the primary kind.
+    /// Creates a key for an object of the primary kind.
     pub fn new(namespace: impl Into<SmolStr>, name: impl Into<SmolStr>) -> Self {
         Self { kind: SmolStr::default(), namespace: namespace.into(), name: name.into() }
     }
@@ -64,16 +65,16 @@ impl Watch {
     pub fn mapped<K: Kind>(keys: impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static) -> Self {
         Self { resource: typed::resource::<K>(), keys: Arc::new(keys) }
     }
-    /// Watches the primary kind: every change affects the object itself.
+    /// Watches the primary kind: a change to an object affects that object's own key.
     pub fn primary<K: Kind>() -> Self {
         Self::mapped::<K>(|delta, _| delta.latest().map(Key::of).into_iter().collect())
     }
-    /// Watches a kind that plans read, but whose changes affect no keys.
+    /// Watches a kind that the plan function reads, but whose changes do not trigger a reconciliation.
     pub fn read_only<K: Kind>() -> Self {
         Self::mapped::<K>(|_, _| Vec::new())
     }
-    /// Watches objects of the kind `K` that are controlled by objects of the kind `O`. A change affects the old and the
-    /// new owner.
+    /// Watches objects of kind `K` that are controlled by objects of kind `O`. A change affects the keys of both the
+    /// old and the new owner.
     pub fn owned<K: Kind, O: Kind>() -> Self {
         Self::mapped::<K>(|delta, _| {
             let owner = |item: &Item| {
@@ -91,7 +92,7 @@ impl Watch {
     }
 }
 
-/// A permission that a controller needs for its writes. It becomes a rule of the controller's role.
+/// A permission that a controller needs for its writes. It becomes a rule in the controller's role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
     /// API group; `*` for all.
@@ -105,11 +106,11 @@ pub struct Access {
 }
 
 impl Access {
-    /// Returns the permission to use `verbs` on a typed kind.
+    /// Returns the permission to use `verbs` on objects of kind `K`.
     pub fn to<K: Kind>(verbs: &'static [&'static str]) -> Self {
         Self { group: K::GROUP.into(), resource: K::URL_PATH_SEGMENT.into(), verbs, names: Vec::new() }
     }
-    /// Returns the permission to use `verbs` on a subresource of a typed kind.
+    /// Returns the permission to use `verbs` on a subresource of kind `K`.
     pub fn sub<K: Kind>(subresource: &str, verbs: &'static [&'static str]) -> Self {
         Self { resource: format!("{}/{subresource}", K::URL_PATH_SEGMENT), ..Self::to::<K>(verbs) }
     }
@@ -143,7 +144,7 @@ pub struct ControllerDef {
     pub plan: PlanFn,
 }
 
-/// The permissions of a component: the rules of a role `system:controller:NAME`.
+/// The permissions of a controller or another component: the rules in the ClusterRole `system:controller:NAME`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Role {
     /// Name of the component; its identity is the service account `kube-system/NAME`.
@@ -168,7 +169,7 @@ pub fn role(def: &ControllerDef) -> Role {
     Role { name: def.name, rules }
 }
 
-/// Returns rules for get, list and watch of these resources, one for each API group.
+/// Returns rules that allow get, list and watch on these resources, one rule for each API group.
 pub fn read_rules<'a>(resources: impl Iterator<Item = &'a Resource>) -> Vec<PolicyRule> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for r in resources {

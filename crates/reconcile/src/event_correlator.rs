@@ -9,8 +9,8 @@ use std::hash::Hash;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Events with the same reason about one object are similar. Once they have this many distinct messages, further ones
-/// are combined.
+/// Events are similar if they are about the same object and have the same reason and type. Starting with this many
+/// distinct messages, similar events with new messages are combined into one.
 const MAX_SIMILAR: usize = 10;
 /// Maximum time between two similar events. After a longer gap, counting starts again.
 const MAX_GAP: Duration = Duration::from_secs(600);
@@ -18,7 +18,7 @@ const MAX_GAP: Duration = Duration::from_secs(600);
 const BURST: u32 = 25;
 /// Interval after which one more event about the object can be written.
 const REFILL_INTERVAL: Duration = Duration::from_secs(300);
-/// Prefix of the message of a combined event.
+/// Prefix for the message of a combined event.
 const COMBINED_PREFIX: &str = "(combined from similar events): ";
 /// Maximum number of entries in each cache.
 pub(crate) const MAX_ENTRIES: usize = 4096;
@@ -36,7 +36,7 @@ impl<K, V> Default for LruCache<K, V> {
 }
 
 impl<K: Eq + Hash, V> LruCache<K, V> {
-    /// Returns the value of a key, and creates it if it does not exist.
+    /// Returns the value for a key, inserting it first if it does not exist.
     pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         self.uses += 1;
         if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(&key) {
@@ -67,7 +67,7 @@ impl Subject {
     }
 }
 
-/// Identifies a series: events with the same key are counted instead of repeated.
+/// Identifies a series of repeated events. They share one Event object, whose `count` is increased.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct SeriesKey {
     pub(crate) subject: Subject,
@@ -80,13 +80,13 @@ pub(crate) struct SeriesKey {
 }
 
 impl SeriesKey {
-    /// Returns true if the message changes with every event.
+    /// Returns true if the series combines similar events, so that its message changes with every event.
     pub(crate) fn is_combined(&self) -> bool {
         self.message.is_none()
     }
 }
 
-/// Different messages with the same reason about one object.
+/// The distinct messages in recent events that are about the same object and have the same reason and type.
 struct SimilarEvents {
     messages: HashSet<String>,
     last: Instant,
@@ -100,7 +100,8 @@ pub(crate) struct EventCorrelator {
 }
 
 impl EventCorrelator {
-    /// Returns the series that an event belongs to. Adds the prefix to the message of a combined event.
+    /// Returns the series that an event belongs to. If the event is combined with similar ones, adds `COMBINED_PREFIX`
+    /// to its message.
     pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
         let (subject, reason) = (Subject::of(event), event.reason.clone());
         let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field: None };
@@ -166,7 +167,7 @@ mod tests {
             );
         }
         assert_eq!(written_message(&mut correlator, "pod 10"), "(combined from similar events): pod 10");
-        assert_eq!(written_message(&mut correlator, "pod 1"), "pod 1", "existing events are still counted");
+        assert_eq!(written_message(&mut correlator, "pod 1"), "pod 1", "a known message is not combined");
         tokio::time::advance(MAX_GAP + Duration::from_secs(1)).await;
         assert_eq!(written_message(&mut correlator, "pod 11"), "pod 11");
     }

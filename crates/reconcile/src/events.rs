@@ -1,4 +1,4 @@
-//! The event recorder: writes the events of plans to the API, counts repeated ones, and limits their number.
+//! The event recorder: writes events to the API, counts repeated ones, and limits their rate.
 
 use crate::event_correlator::{EventCorrelator, LruCache, SeriesKey};
 use crate::plan::EventRecord;
@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_PENDING: usize = 8192;
 /// Maximum number of events in a batch. Identical events in a batch result in a single write.
 const MAX_BATCH_SIZE: usize = 256;
-/// Maximum number of concurrent writes, so that the events of a large rollout are not delayed by minutes.
+/// Maximum number of concurrent writes. Written one at a time, the events from a large rollout would be delayed by
+/// minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
 /// Records events without blocking. A separate task writes them.
@@ -45,8 +46,8 @@ impl EventRecorder {
         let source = EventSource { component: Some(component.into()), host: None };
         Self::start_with(writer, source, clock, ids, cancel)
     }
-    /// Like [`EventRecorder::start`], for a component that runs on every node. The source of its events includes the
-    /// node.
+    /// Like [`EventRecorder::start`], but takes the whole `source`. A component that runs on every node uses it to
+    /// include the node's name.
     pub fn start_with(
         writer: Writer,
         source: EventSource,
@@ -135,7 +136,7 @@ impl EventSink {
         pending
     }
 
-    /// Writes the event of a series. Returns the series in its new state.
+    /// Creates or updates the Event object for a series. Returns the series in its new state.
     async fn write(&self, pending: PendingEvent) -> (SeriesKey, Series) {
         let PendingEvent { key, record, series } = pending;
         if !series.name.is_empty() && self.update_count(&series, key.is_combined().then_some(&record.message)).await {
@@ -203,10 +204,10 @@ impl EventSink {
     }
 }
 
-/// Returns the name of an event. Event times are whole seconds, and events of the same second are sorted by name.
-/// Therefore the name contains the nanoseconds, as in events of kubelets and other clients.
+/// Returns a name for an event. Event timestamps are whole seconds, so events within the same second are sorted by
+/// name. To keep them in order, the name contains the time in nanoseconds, as it does for kubelets and other clients.
 fn event_name(object_name: &str, now: Timestamp, suffix: &str) -> String {
-    // Leaves room for the time and the suffix within the 253 characters of a name.
+    // A name has at most 253 characters. Leave room for the time and the suffix.
     let base: String = object_name.chars().take(231).collect();
     format!("{base}.{:x}{suffix}", now.as_nanosecond())
 }

@@ -22,7 +22,7 @@ const NAME_ATTEMPTS: usize = 5;
 /// A change that must be visible in the informers before the key is planned again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expectation {
-    /// The informer of the resource has reached the revision of a write.
+    /// The resource's informer has reached the revision of a write.
     Revision(Resource, u64),
     /// The object with this UID is gone, is being deleted, or has been replaced by another object with the same name.
     Deletion(ObjectRef, SmolStr),
@@ -48,7 +48,7 @@ impl Expectation {
 /// The reason why a plan was not completed.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanFailure {
-    /// The view was outdated. This is not an error.
+    /// The plan was computed from outdated informer data. This is expected from time to time and is not an error.
     #[error("the view is outdated: {0}")]
     Stale(String),
     /// The server rejected a request or could not be reached.
@@ -76,7 +76,7 @@ impl PlanOutcome {
     }
 }
 
-/// Executes plans with one identity.
+/// Executes plans, sending all requests as the same API user.
 pub struct Executor {
     writer: Writer,
     recorder: EventRecorder,
@@ -230,7 +230,7 @@ impl Executor {
                 self.record_outcome(events, &to.name, None);
                 Ok(expectation())
             }
-            // Another client has deleted it. The informer will receive the change.
+            // Another client has already deleted the object. The informer will receive the change.
             Err(status) if status.reason == Reason::NotFound => Ok(expectation()),
             Err(status) if status.reason == Reason::Conflict => Err(PlanFailure::Stale(status.message)),
             Err(status) => {
@@ -303,8 +303,8 @@ impl Executor {
     }
 }
 
-/// Waits until the informers show the writes of a plan. There is deliberately no time limit: planning with a view that
-/// lacks the controller's own writes would create duplicates.
+/// Waits until the informers have observed a plan's writes. There is deliberately no time limit: planning with a view
+/// that lacks the controller's own writes would create duplicates.
 pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Informer>]) {
     for expectation in expectations {
         let Some(informer) = informers.iter().find(|i| i.resource() == expectation.resource()) else { continue };

@@ -1,8 +1,8 @@
 //! The leader's Lease, which each new leader acquires without waiting for it to expire.
 //!
-//! Kybern's controllers run on the Raft leader: the Raft term determines the leader, and the store rejects writes of an
-//! earlier term. The Lease only informs other clients. It is written once per term, so an idle cluster has no writes
-//! for it.
+//! Kybern's controllers run on the Raft leader, and the store rejects writes from an earlier Raft term, so the Lease is
+//! not used for leader election. It only tells other clients who the leader is. It is written once per term and never
+//! renewed, so it causes no writes in an idle cluster.
 
 use crate::rate_limit::backoff;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};

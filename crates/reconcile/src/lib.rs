@@ -11,8 +11,8 @@
 //! Invariants:
 //! - A controller never processes the same key twice at the same time.
 //! - A key is planned again only after the informers show its last plan's writes, so stale views cause no duplicates.
-//! - Only [`executor`] writes, and nothing is polled.
-//! - Work that fails, or replaces failed objects, is slowed down regardless of the plans ([`queue`], `rate_limit`).
+//! - Only [`executor`] writes objects, and controllers react to watches instead of polling.
+//! - Retries and replacements of failed objects are rate-limited, whatever a plan asks for ([`queue`], `rate_limit`).
 
 pub mod def;
 mod event_correlator;
@@ -30,7 +30,7 @@ pub mod view;
 /// The reason why a plan function failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A stored object does not match its type.
+    /// A stored object cannot be decoded into its Rust type.
     #[error("cannot decode {0}")]
     Decode(String, #[source] serde_json::Error),
     /// A value cannot be converted to JSON.

@@ -9,7 +9,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use std::time::Duration;
 
-/// Metrics of all controllers of a process.
+/// Metrics for all controllers in a process.
 #[derive(Debug, Clone)]
 pub struct ControllerMetrics {
     panics: Family<ControllerLabel, Counter>,
@@ -28,7 +28,7 @@ struct QueueLabel {
     name: &'static str,
 }
 
-/// Metrics of one work queue.
+/// Metrics for one work queue.
 #[derive(Debug, Clone)]
 pub struct QueueMetrics {
     adds: Counter,
@@ -59,7 +59,7 @@ impl ControllerMetrics {
         registry.register("workqueue_queue_duration_seconds", help, self.waits.clone());
     }
 
-    /// Returns the number of panics of a controller.
+    /// Returns how many times a controller has panicked.
     pub fn panics(&self, controller: &'static str) -> u64 {
         self.panics.get_or_create(&ControllerLabel { controller }).get()
     }

@@ -32,7 +32,7 @@ impl ObjectRef {
             name: object.metadata.name.clone(),
         }
     }
-    /// Returns a reference to an object of a typed kind.
+    /// Returns a reference to an object of kind `K`.
     pub fn typed<K: k8s_openapi::Resource>(namespace: impl Into<SmolStr>, name: impl Into<SmolStr>) -> Self {
         Self { resource: typed::resource::<K>(), namespace: namespace.into(), name: name.into() }
     }
@@ -76,7 +76,7 @@ pub struct OutcomeEvents {
 /// A change to make.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Create an object. The executor generates a name from `generateName`.
+    /// Create an object. If it has no name, the executor generates one from `generateName`.
     Create {
         /// The collection.
         to: ObjectRef,
@@ -118,7 +118,7 @@ pub enum Action {
     Event(EventRecord),
 }
 
-/// A condition that must hold on the server, not only in the view, before the plan continues.
+/// A condition that must hold on the API server, not only in the informers' view, before the plan continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Precondition {
     /// No object with this name and UID exists. If the UID is empty, no object with this name exists.
@@ -142,7 +142,7 @@ pub enum Precondition {
         /// The namespace.
         namespace: SmolStr,
     },
-    /// No object of this collection was created or changed after the view's revision.
+    /// No object in this collection was created or changed after the view's revision.
     Unchanged {
         /// The collection.
         resource: Resource,
@@ -159,11 +159,12 @@ pub enum Precondition {
 pub enum PlanStep {
     /// A single action.
     Do(Action),
-    /// Independent actions, which run concurrently in rounds of 1, 2, 4, ... actions, so that an error that affects all
-    /// of them occurs only once.
+    /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and a failure ends the batch, so
+    /// an error that would affect all of them occurs only once.
     Batch(Vec<Action>),
-    /// Groups of actions that each replace a failed object. The actions of a group run in order. The runtime's rate
-    /// limit determines how many groups run now; the key is planned again for the rest.
+    /// Groups of actions, where each group replaces one failed object. The actions in a group run in order. The
+    /// runtime's rate limit determines how many groups run now; the key is planned again later for the remaining
+    /// groups.
     Replace(Spacing, Vec<Vec<Action>>),
     /// Continue only if this condition holds. Otherwise the plan ends, and the key is retried soon.
     Require(Precondition),
@@ -267,7 +268,8 @@ where
     Ok(Action::Create { to, object: typed::to_value(object).map_err(Error::Encode)?, events })
 }
 
-/// Returns a merge patch from `old` to `new`, with the revision of `old` as precondition. None if they are equal.
+/// Returns a merge patch from `old` to `new`, with the revision of `old` as a precondition. Returns `None` if they are
+/// equal.
 ///
 /// # Errors
 /// Fails if the objects cannot be converted to JSON.
@@ -286,8 +288,8 @@ where
     Ok(Some(Action::Patch { to, subresource, media_type: MERGE_PATCH, patch }))
 }
 
-/// Returns a merge patch that changes the status of an object of the kind `K` from `old` to `new`, with the object's
-/// revision as precondition. None if they are equal.
+/// Returns a merge patch that changes the status of `object` (of kind `K`) from `old` to `new`, with the object's
+/// revision as a precondition. Returns `None` if the two statuses are equal.
 ///
 /// # Errors
 /// Fails if a status cannot be converted to JSON.
@@ -302,7 +304,7 @@ pub fn update_status<K: k8s_openapi::Resource>(
     Ok(Some(patch_status::<K>(object, diff)))
 }
 
-/// Returns a merge patch for the status of an object of the kind `K`, with the object's revision as precondition.
+/// Returns a merge patch for the status of `object` (of kind `K`), with the object's revision as a precondition.
 pub fn patch_status<K: k8s_openapi::Resource>(object: &Object, status: Value) -> Action {
     Action::Patch {
         to: ObjectRef::to(&typed::resource::<K>(), object),
@@ -312,13 +314,14 @@ pub fn patch_status<K: k8s_openapi::Resource>(object: &Object, status: Value) ->
     }
 }
 
-/// Returns an action that deletes exactly this object, by its UID.
+/// Returns an action that deletes this object. Its UID is a precondition, so a newer object with the same name is not
+/// deleted.
 pub fn delete(resource: &Resource, object: &Object, events: Option<OutcomeEvents>) -> Action {
     let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };
     Action::Delete { to: ObjectRef::to(resource, object), options, events }
 }
 
-/// Returns a reference to a typed object for events.
+/// Returns a reference to `object` (of kind `K`), for use as an event's `involvedObject`.
 pub fn reference<K: k8s_openapi::Resource>(object: &Object) -> ObjectReference {
     let text = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
     ObjectReference {

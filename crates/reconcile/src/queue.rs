@@ -2,12 +2,12 @@
 //!
 //! The queue keeps a controller from busy-looping, regardless of its plans:
 //!
-//! - A key that failed has a backoff, which doubles with each failure. The writes of its own last plan do not shorten
-//!   the backoff. A change by another client does: the key is retried within `URGENT_RETRY`, or a fraction of a
-//!   long backoff.
-//! - Failed keys need a token from a bucket that the whole queue shares. A key that finally succeeds returns its
-//!   tokens, so after an outage, all keys recover quickly.
-//! - A key that keeps writing, triggered only by its own writes, is treated as failed after `MAX_SELF_TRIGGERED` times.
+//! - A key that failed has a backoff, which doubles with each failure. Changes made by the key's own last plan do not
+//!   shorten the backoff. A change by another client does: the key is retried within `URGENT_RETRY`, or, if its backoff
+//!   is long, within a fraction of that backoff.
+//! - Each failure takes a token from a bucket that the whole queue shares, and retries wait while the bucket is empty.
+//!   A key that finally succeeds returns its tokens, so after an outage, all keys recover quickly.
+//! - A key whose writes keep triggering its next plan also gets a backoff after `MAX_SELF_TRIGGERED` plans in a row.
 
 use crate::metrics::QueueMetrics;
 use crate::rate_limit::{TokenBucket, backoff};
@@ -23,8 +23,8 @@ use tokio::time::Instant;
 const MIN_BACKOFF: Duration = Duration::from_millis(5);
 /// Maximum backoff after failures.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum backoff of a failed key after a change by another client. If the key's backoff divided by
-/// [`URGENT_RETRY_DIVISOR`] is longer, that is the maximum instead.
+/// After a change by another client, a failed key's backoff is shortened to this duration, or to the backoff divided by
+/// [`URGENT_RETRY_DIVISOR`] if that is longer.
 const URGENT_RETRY: Duration = Duration::from_secs(1);
 /// A change by another client shortens a long backoff by this factor at most, so that keys that have been failing for a
 /// long time are not retried after every related change.
@@ -36,11 +36,12 @@ const STALE_TRIES: u32 = 10;
 /// Maximum number of consecutive plans for a key that write something and were triggered only by the key's own writes.
 /// Creating 50,000 pods takes 100 such plans.
 const MAX_SELF_TRIGGERED: u32 = 100;
-/// Number of revisions of a key's own writes that are kept, in addition to the revisions of its last plan.
+/// Maximum number of write revisions from a key's earlier plans that are remembered, in addition to those from its last
+/// plan.
 const MAX_OWN_REVISIONS: usize = 1024;
 /// Size of the shared token bucket: the number of failures, across all keys, before retries are rate-limited.
 const BURST: u32 = 100;
-/// Interval after which one more key may be retried, as in Kubernetes' controllers.
+/// Interval at which a token is added to the shared bucket, as in Kubernetes' controllers.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of processing a key, with the revisions of its writes.
@@ -95,7 +96,8 @@ impl<K> Drop for State<K> {
 /// The recent writes and failures of a key. It is kept until a plan has nothing left to write.
 #[derive(Debug)]
 struct KeyHistory {
-    /// Sorted revisions of the writes of the last plans. The event for a write may arrive during the next plan.
+    /// The revisions that the key's recent plans wrote, sorted. Earlier plans are included because the watch event for
+    /// a write may not arrive until the next plan.
     revisions: Vec<u64>,
     finished_at: Instant,
     /// The backoff, counted from `finished_at`. Zero if the key has not failed.
@@ -111,7 +113,7 @@ struct KeyHistory {
 }
 
 impl KeyHistory {
-    /// Returns true for a change that was not made by one of the last plans.
+    /// Returns true if the cause is a change that none of the key's recent plans made.
     fn is_external_change(&self, cause: Cause) -> bool {
         matches!(cause, Cause::Change(revision) if self.revisions.binary_search(&revision).is_err())
     }
@@ -310,8 +312,8 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         match result {
             WorkResult::Idle => None,
             WorkResult::Written(revisions) => {
-                // Reset the count after a pause, so that keys that are only processed occasionally are never slowed
-                // down.
+                // Reset `self_triggered` after a pause, so that keys that are only processed occasionally are never
+                // slowed down.
                 let was_quiet = now.saturating_duration_since(finished_at + wait) >= URGENT_RETRY;
                 let self_triggered = if was_quiet { 0 } else { self_triggered.saturating_add(1) };
                 let wait = match self_triggered.saturating_sub(MAX_SELF_TRIGGERED) {

@@ -58,14 +58,14 @@ impl TokenBucket {
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum delay between replacements for a key.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
-/// Maximum number of concurrent replacements for one key.
+/// Maximum number of replacements in a single plan.
 const MAX_PER_PLAN: u32 = 25;
 /// Number of replacements that a controller can make in a burst, across all keys.
 const BURST: u32 = 100;
 /// Interval after which a controller may make one more replacement.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Limits the replacements that a controller makes.
+/// Limits how fast a controller replaces failed objects.
 ///
 /// A pod that its node rejects fails within milliseconds, and its controller creates the next one. Every write in this
 /// loop succeeds, so the queue's backoff would not slow it down.
@@ -100,8 +100,8 @@ impl Default for ReplacementLimiter {
 }
 
 impl ReplacementLimiter {
-    /// Removes from a plan the replacements that must wait, and requeues the key for them. Returns true if any were
-    /// removed.
+    /// Removes the replacements that are not allowed yet from a plan, and requeues the key so that they run later.
+    /// Returns true if any were removed.
     pub(crate) fn limit(&self, key: &Key, plan: &mut Plan) -> bool {
         if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {
             return false;

@@ -1,4 +1,4 @@
-//! Runs controllers: watches fill the queues, and workers plan and execute.
+//! Runs controllers: watches add keys to a queue, and workers compute and execute a plan for each key.
 
 use crate::def::{ControllerDef, Key, KeyFn, Watch};
 use crate::events::EventRecorder;
@@ -29,12 +29,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Maximum number of namespace notifications that can be pending for a busy controller. If it misses some, it retries
-/// all failed keys.
+/// Maximum number of [`PermissionChanges`] notifications that can be pending for a busy controller. If the controller
+/// misses some, it retries all failed keys.
 const MAX_PENDING_NAMESPACES: usize = 256;
 
-/// Creates the transport of a component, authenticated as the service account `kube-system/NAME` or, for the shared
-/// informers, as the controller manager itself.
+/// Creates the transport for the component with the given name, authenticated as the service account `kube-system/NAME`
+/// or, for the shared informers, as the controller manager itself.
 pub type TransportFactory = Arc<dyn Fn(&str) -> Arc<dyn Transport> + Send + Sync>;
 
 /// Notifies controllers of namespaces in which previously rejected requests may now be allowed. Controllers do not
@@ -49,8 +49,8 @@ impl Default for PermissionChanges {
 }
 
 impl PermissionChanges {
-    /// Watches the resources that determine whether requests are allowed, and notifies controllers of the namespace of
-    /// each key that a watch returns.
+    /// Watches the resources that determine whether requests are allowed, such as ResourceQuotas. For each key that a
+    /// change maps to, notifies the controllers about the key's namespace.
     pub async fn watch(self, informers: SharedInformerFactory, watches: Vec<Watch>) {
         let follow = |watch: Watch| {
             let (informer, sender) = (informers.all(&watch.resource), self.0.clone());
@@ -68,7 +68,7 @@ impl PermissionChanges {
     }
 }
 
-/// The shared dependencies of all controllers of a process.
+/// The dependencies that all controllers in a process share.
 #[derive(Clone)]
 pub struct Runtime {
     /// Informers, one for each resource.
@@ -79,13 +79,14 @@ pub struct Runtime {
     pub clock: Arc<dyn Clock>,
     /// Generates name suffixes.
     pub ids: Arc<dyn IdGenerator>,
-    /// The clock for measuring elapsed time, which never jumps. The informers' extract functions use the same clock.
+    /// The clock for measuring elapsed time, which never jumps. The functions that extract data from objects for the
+    /// informers use the same clock.
     pub steady: SteadyClock,
-    /// Raft term of the leader, which fences every write.
+    /// The leader's Raft term. It is sent with every write, so that the store rejects writes from a former leader.
     pub term: u64,
     /// Reports namespaces in which previously rejected requests may now be allowed.
     pub permissions: PermissionChanges,
-    /// Metrics of the controllers.
+    /// Metrics for the controllers.
     pub metrics: ControllerMetrics,
 }
 
@@ -238,7 +239,8 @@ impl Controller {
         (self.finish_plan(key, outcome, postponed), plan.requeue)
     }
 
-    /// Clears the last failure of a key, unless the failed action was only postponed.
+    /// Clears the last failure of a key, unless the rate limiter has postponed replacements: the action that failed may
+    /// not have been retried yet.
     fn clear_failure(&self, key: &Key, postponed: bool) {
         if !postponed {
             self.failures.lock().remove(key);
@@ -269,8 +271,9 @@ impl Controller {
     }
 }
 
-/// Returns true if the authorizer denied a request. Admission plugins also reject requests as Forbidden, for example if
-/// a quota is exhausted, a service account is missing or the namespace is being deleted.
+/// Returns true if the authorizer denied a request. The reason Forbidden alone does not show this, because admission
+/// plugins also use it, for example if a quota is exhausted, a service account is missing or the namespace is being
+/// deleted.
 fn lacks_permission(status: &Status) -> bool {
     status.reason == Reason::Forbidden && status.message.contains("is forbidden: User \"")
 }

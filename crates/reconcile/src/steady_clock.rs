@@ -1,4 +1,4 @@
-//! A clock that never jumps: the wall-clock time at the start plus the elapsed monotonic time.
+//! A clock that never jumps: the wall-clock time at startup plus the monotonic time that has elapsed since.
 
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::Clock;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// A clock for measuring how long ago something was observed, such as a node's heartbeat. It is unaffected by changes
-/// of the wall clock, which could otherwise make all nodes appear dead at the same time.
+/// to the wall clock, which could otherwise make all nodes appear dead at the same time.
 #[derive(Clone)]
 pub struct SteadyClock {
     clock: Arc<dyn Clock>,

@@ -1,4 +1,4 @@
-//! The input of a plan: snapshots of the controller's informers, and the time.
+//! The input to a plan function: snapshots of the controller's informers, and the time.
 
 use crate::Error;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Read-only snapshots of several resources. The snapshot of a resource is taken when it is first accessed.
 pub struct View {
     sources: Arc<[Source]>,
-    /// Allocated on first access, because most key functions never read their view.
+    /// Allocated on first access, because most of the functions that map a change to keys never read their view.
     snapshots: OnceCell<Box<[OnceCell<Store>]>>,
 }
 
@@ -39,7 +39,7 @@ impl Source {
     }
 }
 
-/// The store of a resource that is not watched.
+/// Returned for resources that are not watched.
 static EMPTY_STORE: std::sync::LazyLock<Store> = std::sync::LazyLock::new(Store::default);
 
 impl View {
@@ -57,7 +57,7 @@ impl View {
         let index = self.sources.iter().position(|s| s.resource().plural == plural && s.resource().group == group);
         index.map_or(&EMPTY_STORE, |i| self.snapshot(i))
     }
-    /// Returns the store of a typed kind.
+    /// Returns the store for kind `K`.
     pub fn of<K: Kind>(&self) -> &Store {
         self.store(K::GROUP, K::URL_PATH_SEGMENT)
     }
@@ -65,28 +65,28 @@ impl View {
     pub fn all(&self) -> impl Iterator<Item = (&Resource, &Store)> {
         self.sources.iter().enumerate().map(|(index, source)| (source.resource(), self.snapshot(index)))
     }
-    /// Returns an object of a typed kind.
+    /// Returns an object of kind `K`, without decoding it.
     pub fn get<K: Kind>(&self, namespace: &str, name: &str) -> Option<&Item> {
         self.of::<K>().get(&NamespacedName::new(namespace, name))
     }
-    /// Returns an object of a typed kind, decoded.
+    /// Returns an object of kind `K`, decoded.
     ///
     /// # Errors
-    /// Fails if the stored object does not match the type.
+    /// Fails if the stored object cannot be decoded as `K`.
     pub fn find<K: Kind + serde::de::DeserializeOwned>(&self, namespace: &str, name: &str) -> Result<Option<K>, Error> {
         self.get::<K>(namespace, name).map(decode).transpose()
     }
 }
 
-/// Decodes an item. Drop the result after use, because it is large.
+/// Decodes an item. Do not keep the result for long, because decoded objects use a lot of memory.
 ///
 /// # Errors
-/// Fails if the stored object does not match the type.
+/// Fails if the stored object cannot be decoded as `T`.
 pub fn decode<T: serde::de::DeserializeOwned>(item: &Item) -> Result<T, Error> {
     item.object.deserialize().map_err(|e| Error::Decode(item.object.metadata.key(), e))
 }
 
-/// The input of a plan function.
+/// The input to a plan function.
 pub struct PlanContext<'a> {
     /// The watched objects.
     pub view: &'a View,
@@ -94,7 +94,7 @@ pub struct PlanContext<'a> {
     pub now: Timestamp,
     /// Monotonic time, for measuring how long ago something was observed.
     pub steady: Timestamp,
-    /// The error of the previous plan of this key, if it failed.
+    /// The error message from the previous plan for this key, if that plan failed.
     pub failure: Option<&'a str>,
 }
 

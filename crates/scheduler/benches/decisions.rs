@@ -1,5 +1,5 @@
 //! Measures the scheduler on 5,000 nodes: decisions per second, and the duration of a search for preemption victims
-//! with 20,000 pods running. Also measures the allocation of 1,000 devices of one node. Prints a table; fails if a
+//! with 20,000 pods running. Also measures the allocation of 1,000 devices on one node. Prints a table; fails if a
 //! target is missed.
 
 use kybern_api::object::Object;
@@ -22,7 +22,7 @@ fn pod(tree: &Value) -> SimulatedPod {
     SimulatedPod::read(&object(tree)).expect("a pod")
 }
 
-/// Returns a pod of a workload, with the fields of `extra_spec` added to its spec.
+/// Returns a pod that belongs to workload number `app`, with the fields in `extra_spec` added to its spec.
 fn workload_pod(name: &str, app: usize, extra_spec: &Value) -> SimulatedPod {
     let mut spec = json!({"schedulerName": "default-scheduler",
         "containers": [{"name": "c", "image": "web:1", "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}}}]});
@@ -106,7 +106,7 @@ fn preemption_time(extra_spec: &Value) -> Duration {
         spec[field] = value.clone();
     }
     let important = workload_pod("important", 1, &spec);
-    // The first search computes the counts that the others reuse.
+    // The first search is not timed: it computes cached pod counts that later searches reuse.
     assert!(
         matches!(simulation.decide(&important), ScheduleResult::Preempt(_, 2)),
         "{:?}",
@@ -175,6 +175,6 @@ fn main() -> ExitCode {
     let spread_spec = json!({"topologySpreadConstraints": [{"maxSkew": 5000, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(1)}]});
     report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&spread_spec), limit);
-    report_duration("1,000 claims for 1,000 devices of a node", allocate_devices(), Duration::from_millis(100));
+    report_duration("1,000 claims for 1,000 devices on a node", allocate_devices(), Duration::from_millis(100));
     if is_target_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -1,5 +1,5 @@
-//! The scheduler's only IO: allocates devices, binds volumes and pods, deletes preemption victims, and reports
-//! unschedulable pods.
+//! Carries out the scheduler's decisions: allocates devices, binds volumes and pods, deletes preemption victims, and
+//! reports unschedulable pods.
 
 mod claims;
 mod extended;
@@ -28,7 +28,7 @@ use std::time::Duration;
 /// Annotation on volumes whose claimRef was set by a controller rather than by their creator.
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
-/// Carries out decisions through the API.
+/// Carries out scheduling decisions through the API.
 #[derive(Clone)]
 pub(crate) struct Binder {
     writer: Writer,
@@ -142,8 +142,8 @@ impl Binder {
         wait_result.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, "context deadline exceeded")))
     }
 
-    /// Waits until all claims of a plan are bound, and checks that the node still exists and can access their volumes:
-    /// a provisioner may have created a volume elsewhere.
+    /// Waits until all claims in a plan are bound. Then checks that the node still exists and can access their volumes,
+    /// because a provisioner may have created a volume that is only accessible from other nodes.
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
         let VolumeInformers { claims, volumes, nodes } = &self.informers;
         let is_pending = |store: &Store| matches!(are_claims_bound(plan, node, store), Ok(false));
@@ -198,8 +198,8 @@ impl Binder {
         self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await.map(|_| ())
     }
 
-    /// Reports why a pod is unschedulable, and its nominated node (None leaves it unchanged). Only patches the status
-    /// fields that differ.
+    /// Reports why a pod is unschedulable, and sets its nominated node: `None` leaves it unchanged, and an empty name
+    /// clears it. Only patches the status fields that differ.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated: Option<&SmolStr>) {
         self.record_event(pod, true, "FailedScheduling", message.to_owned());
         let mut status = serde_json::Map::new();
@@ -213,7 +213,7 @@ impl Binder {
         self.patch_status(pod, status).await;
     }
 
-    /// Clears the nominated node of a pod that lost it to a pod of higher priority.
+    /// Clears a pod's nomination, after a pod with a higher priority has taken its node.
     pub(crate) async fn clear_nomination(&self, pod: &PodInfo) {
         self.patch_status(pod, serde_json::Map::from_iter([("nominatedNodeName".to_owned(), Value::Null)])).await;
     }
@@ -235,8 +235,8 @@ impl Binder {
         })
     }
 
-    /// Deletes a victim of `pod` and reports the reason in its conditions. A victim that no longer exists counts as
-    /// deleted.
+    /// Deletes a victim that `pod` preempts, after recording the reason in the victim's conditions. A victim that no
+    /// longer exists counts as deleted.
     ///
     /// # Errors
     /// Returns the server's Status.
@@ -286,8 +286,8 @@ impl Binder {
     }
 }
 
-/// Converts NotFound for an object that a pod depends on to Conflict, so that the pod is retried. NotFound is reserved
-/// for the pod itself, and ends the retries.
+/// Converts a NotFound error about an object that a pod depends on into a Conflict, so that the pod is retried.
+/// NotFound must only mean that the pod itself is gone, because it ends the retries.
 fn dependency_error(status: Status) -> Status {
     match status.reason {
         Reason::NotFound => Status::new(Reason::Conflict, status.message),
@@ -295,13 +295,13 @@ fn dependency_error(status: Status) -> Status {
     }
 }
 
-/// Returns the error of a binding whose volumes cannot be used. [`Status::internal`] would add a prefix to the message,
-/// which kube-scheduler's events do not have.
+/// Returns the error for a binding whose volumes cannot be used. It avoids [`Status::internal`], which adds a message
+/// prefix that kube-scheduler's events do not have.
 fn binding_error(message: String) -> Status {
     Status::new(Reason::InternalError, message)
 }
 
-/// Returns true if all claims of a plan are bound.
+/// Returns true if all claims in a plan are bound.
 ///
 /// # Errors
 /// Fails if a claim can no longer be bound: it was deleted, or its provisioner cleared the selected node to request
@@ -317,7 +317,8 @@ fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<
     }
     for claim in &plan.provision {
         let current = read_claim(claim)?;
-        // The change that follows the planned revision is the one that sets the selected node.
+        // At the revision that was used for planning, the claim has no selected node yet. The binder sets it in the
+        // next revision, so only newer revisions can show that it was cleared.
         if !current.bound && current.revision > claim.revision && current.selected_node != *node {
             return Err(binding_error(format!("provisioning failed for PVC {:?}", claim.name.name)));
         }

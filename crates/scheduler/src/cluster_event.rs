@@ -4,7 +4,7 @@ use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use kybern_client::store::NamespacedName;
 
-/// A set of kinds of cluster events, as bits.
+/// A bit set in which each bit stands for one kind of cluster event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub(crate) struct EventKinds(u16);
 
@@ -25,7 +25,7 @@ impl EventKinds {
     pub(crate) const CLAIM: Self = Self(1 << 6);
     /// A ResourceClaim was added or changed.
     pub(crate) const RESOURCE_CLAIM: Self = Self(1 << 7);
-    /// A volume was added or changed.
+    /// A PersistentVolume was added or changed.
     pub(crate) const VOLUME: Self = Self(1 << 8);
     /// A StorageClass, CSIDriver or CSIStorageCapacity was added or changed.
     pub(crate) const STORAGE: Self = Self(1 << 9);
@@ -33,7 +33,7 @@ impl EventKinds {
     pub(crate) const CSI_NODE: Self = Self(1 << 10);
     /// A namespace's labels changed.
     pub(crate) const NAMESPACE: Self = Self(1 << 11);
-    /// A device class or the devices of a driver changed.
+    /// A DeviceClass or a ResourceSlice changed.
     pub(crate) const DEVICES: Self = Self(1 << 12);
     /// A node was added or changed.
     pub(crate) const NODES: Self = Self(1 | 1 << 1);
@@ -53,13 +53,13 @@ impl EventKinds {
 pub(crate) enum ClusterEvent<'a> {
     /// A node was added.
     NodeAdded(&'a NodeInfo),
-    /// A node changed: old, new.
+    /// A node changed. The fields are its old and its new state.
     NodeChanged(&'a NodeInfo, &'a NodeInfo),
     /// A node was removed.
     NodeRemoved(&'a NodeInfo),
     /// A pod was assigned to a node.
     AssignedPodAdded(&'a PodInfo),
-    /// An assigned pod changed: old, new.
+    /// An assigned pod changed. The fields are its old and its new state.
     AssignedPodChanged(&'a PodInfo, &'a PodInfo),
     /// An assigned pod was removed.
     AssignedPodRemoved(&'a PodInfo),
@@ -71,9 +71,9 @@ pub(crate) enum ClusterEvent<'a> {
         /// True if the claim has released its devices.
         frees_devices: bool,
     },
-    /// A device class or the devices of a driver changed.
+    /// A DeviceClass or a ResourceSlice changed.
     Devices,
-    /// A volume was added or changed.
+    /// A PersistentVolume was added or changed.
     Volume,
     /// A StorageClass, CSIDriver or CSIStorageCapacity was added or changed.
     Storage,

@@ -85,7 +85,7 @@ pub(crate) struct Budget {
     selector: Selector,
     /// Number of pods that may be evicted (`disruptionsAllowed`).
     pub(crate) allowed: i64,
-    /// Names of the pods whose eviction has been allowed already (`disruptedPods`).
+    /// Names of the pods whose eviction has already been allowed (`disruptedPods`).
     disrupted: Vec<SmolStr>,
 }
 
@@ -137,7 +137,7 @@ pub(crate) struct ClusterObjects {
     budgets: HashMap<SmolStr, HashMap<SmolStr, Budget>>,
 }
 
-/// Sets the value of a key, or removes the key if there is no value. Returns the previous value.
+/// Sets the value for a key, or removes the key if `value` is `None`. Returns the previous value.
 fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Option<V>) -> Option<V> {
     match value {
         Some(value) => map.insert(key, value),
@@ -145,7 +145,7 @@ fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Optio
     }
 }
 
-/// Sets or removes the value of a namespaced object.
+/// Sets or removes the value for a namespaced object.
 fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: NamespacedName, value: Option<V>) {
     let inner = map.entry(name.namespace.clone()).or_default();
     set(inner, name.name, value);
@@ -159,7 +159,7 @@ impl ClusterObjects {
     pub(crate) fn namespace(&self, name: &str) -> Option<&LabelList> {
         self.namespaces.get(name)
     }
-    /// Returns the disruption budgets of a namespace.
+    /// Returns the disruption budgets in a namespace.
     pub(crate) fn budgets(&self, namespace: &str) -> impl Iterator<Item = &Budget> {
         self.budgets.get(namespace).into_iter().flat_map(HashMap::values)
     }
@@ -167,8 +167,8 @@ impl ClusterObjects {
     pub(crate) fn has_budgets(&self) -> bool {
         !self.budgets.is_empty()
     }
-    /// Returns the selector for default topology spread constraints: the requirements of all Services that select the
-    /// pod, and of its controller. None if there are no requirements.
+    /// Returns the selector for default topology spread constraints. It combines the selectors of the pod's controller
+    /// and of all Services that select the pod. Returns `None` if that yields no requirements.
     pub(crate) fn default_selector(&self, pod: &PodInfo) -> Option<Selector> {
         let mut combined_requirements: Vec<Requirement> = Vec::new();
         let mut add = |selector: &Selector| {
@@ -312,6 +312,6 @@ fn read_selector(object: &Object) -> Result<SelectorView, serde_json::Error> {
 }
 
 fn label_selector(value: Option<&Value>) -> Selector {
-    // Validation admits only known operators.
+    // API validation rejects unknown operators, so this does not fail for stored objects.
     Selector::from_object(value).unwrap_or(Selector::Nothing)
 }

@@ -1,4 +1,5 @@
-//! The scheduling cycle: one decision as a function of pod, profile, snapshot and random numbers.
+//! The scheduling cycle, which decides where one pod goes. The result depends only on the pod, the profile, the
+//! snapshot and the random numbers.
 
 use crate::filters::{Histogram, PreparedFilters};
 use crate::framework::{FilterStatus, WhatIf};
@@ -21,7 +22,7 @@ pub(crate) enum Decision {
 /// Describes why no node fits, and what happens to the pod's nomination.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FitError {
-    /// Kubernetes' message: the number of nodes for each reason.
+    /// The same message as in Kubernetes, with the number of nodes that were rejected for each reason.
     pub(crate) message: String,
     /// The plugins that rejected nodes.
     pub(crate) plugins: UnschedulablePlugins,
@@ -45,9 +46,9 @@ struct FeasibleNodes {
     candidates: Vec<usize>,
     reasons: Histogram,
     rejected_by: UnschedulablePlugins,
-    /// Rejected nodes on which preemption might help.
+    /// Slots of the rejected nodes on which preemption might help.
     potential_nodes: Vec<usize>,
-    /// Number of node slots of the snapshot that were examined.
+    /// Number of slots (positions in the snapshot's node list) that were examined.
     examined: usize,
 }
 

@@ -1,5 +1,6 @@
-//! Runs the cases in `cases/*.yaml`. A case has nodes, placed pods, other objects and one pod, and the expected result:
-//! the feasible nodes with the best score, the message, or the victims.
+//! Runs the cases in `cases/*.yaml`. A case describes a cluster (nodes, placed pods and other objects), one pod to
+//! schedule, and the expected result: the nodes that tie for the best score, or the failure message and any preemption
+//! victims.
 
 use super::*;
 use crate::profile::ProfileSettings;
@@ -17,7 +18,7 @@ struct Case {
     pods: Vec<Value>,
     #[serde(default)]
     objects: Vec<Value>,
-    /// A profile of a KubeSchedulerConfiguration.
+    /// An entry in the `profiles` of a KubeSchedulerConfiguration.
     #[serde(default)]
     profile: Value,
     pod: Value,
@@ -25,7 +26,7 @@ struct Case {
     chosen: BTreeSet<String>,
     #[serde(default)]
     refused: Option<String>,
-    /// Node and victims.
+    /// The node that is expected to be nominated, and the names of the preemption victims on it.
     #[serde(default)]
     victims: Option<(String, Vec<String>)>,
 }
@@ -123,7 +124,7 @@ fn a_large_cluster_is_sampled_round_robin() {
             .set_node(testing::node(&json!({"metadata": {"name": name}, "status": {"allocatable": {"pods": "9"}}})));
     }
     let profile = profile(&Value::Null);
-    // 50 % minus 1000/125.
+    // The default share of nodes is (50 - 1000 / 125) %, which is 42 %.
     assert_eq!(profile.feasible_nodes_to_find(1000), 420);
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {"containers": [{}]}}));
     assert_eq!(feasible(&pod, &profile, &mut snapshot).len(), 420);

@@ -47,7 +47,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     let view = restored.view();
     assert_eq!(view.revision(), original_view.revision() + REVISION_BUMP);
     let (original, copy) = (contents(original_view.as_ref()), contents(view.as_ref()));
-    assert_eq!((original.len(), copy.len()), (200, 200), "199 keys and the key \"stamped\"");
+    assert_eq!((original.len(), copy.len()), (200, 200), "199 numbered keys and the key \"stamped\"");
     for (original, copy) in original.iter().zip(&copy) {
         assert_eq!(
             (&copy.key, copy.mod_revision, copy.version),
@@ -116,5 +116,5 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
     check(tokio::time::timeout(TIMEOUT, read_member(survivor.dir(), expected.revision())).await.unwrap());
     let dir = survivor.kill();
     check(MemberData::read(dir.path()).unwrap().unwrap());
-    assert!(MemberData::read(TempDir::new().unwrap().path()).unwrap().is_none(), "an empty directory");
+    assert!(MemberData::read(TempDir::new().unwrap().path()).unwrap().is_none(), "an empty directory has no data");
 }

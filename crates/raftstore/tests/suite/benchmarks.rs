@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 const VALUE_BYTES: usize = 1_024;
 
-/// Runs `clients` clients that each write sequentially. Returns the writes per second and the median latency.
+/// Runs the given number of clients concurrently, each with one write in flight. Returns the writes per second and the
+/// median latency.
 async fn measure_writes(store: Arc<dyn Store>, clients: usize, duration: Duration) -> (f64, Duration) {
     let value = "x".repeat(VALUE_BYTES);
     let start = Instant::now();
@@ -94,11 +95,11 @@ fn object(number: usize) -> String {
     fields.collect::<Vec<_>>().join(",")
 }
 
-/// Returns megabytes on disk: SST files by family and level, other files by type.
+/// Returns the disk usage in megabytes: SST files by column family and level, other files by type.
 fn disk_usage_megabytes(dir: &Path) -> BTreeMap<String, u64> {
     let mut sizes = BTreeMap::new();
     let open = || DB::open_cf_for_read_only(&Options::default(), dir, ["default", "log", "state", "events"], false);
-    // Opening fails if a file is deleted meanwhile.
+    // Opening fails if the member deletes a file at the same moment, so retry.
     let db = std::iter::repeat_with(open).take(1_000).find_map(Result::ok).expect("the database");
     for table in db.live_files().unwrap() {
         *sizes.entry(format!("{} L{}", table.column_family_name, table.level)).or_default() += table.size as u64;

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 /// Timeout of every wait in the tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Certificates of one CA for members on 127.0.0.1.
+/// TLS configurations for members on 127.0.0.1, with a certificate from a test CA.
 #[derive(Clone)]
 pub struct Tls {
     pub server: Arc<rustls::ServerConfig>,
@@ -95,7 +95,7 @@ pub fn copy_data(from: &Path) -> TempDir {
     copy
 }
 
-/// A member with a separate runtime, so that dropping it stops all its tasks immediately, like a kill.
+/// A member with its own Tokio runtime, so that dropping it stops all its tasks immediately, as if it were killed.
 pub struct Node {
     pub store: Arc<RaftStore>,
     pub port: u16,
@@ -178,12 +178,12 @@ impl Cluster {
         self.nodes.push(node);
     }
 
-    /// Restarts a killed member with its former port and data directory.
+    /// Restarts a killed member with its former port and data directory. Returns its new index in `nodes`.
     pub async fn restart(&mut self, dir: Arc<TempDir>, port: u16) -> usize {
         self.restart_with((dir, port), |_| {}).await
     }
 
-    /// Restarts a killed member with a modified configuration.
+    /// Restarts a killed member with a modified configuration. Returns its new index in `nodes`.
     pub async fn restart_with(&mut self, (dir, port): (Arc<TempDir>, u16), configure: impl Fn(&mut Config)) -> usize {
         loop {
             let mut config = config(dir.path(), None, port, &self.tls);
@@ -221,7 +221,7 @@ impl Cluster {
     }
 }
 
-/// The stores that a guarantee is tested with.
+/// The stores that a test in `guarantees.rs` runs against.
 pub struct TestStores {
     /// One store for each member, or just the memory store. The stores are dropped before the cluster, so that the
     /// members can close their databases.
@@ -249,7 +249,7 @@ impl TestStores {
     }
 }
 
-/// Returns a value whose size on disk equals its size in memory.
+/// Returns a pseudo-random string that RocksDB cannot compress, so that it is as large on disk as in memory.
 pub fn incompressible(length: usize) -> String {
     let mut random = 1u64;
     let letters = std::iter::repeat_with(|| {
@@ -303,12 +303,12 @@ pub async fn retry<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(requ
     tokio::time::timeout(TIMEOUT, attempts).await.expect("the request did not succeed in time")
 }
 
-/// Waits for the next item.
+/// Waits for the watch's next item.
 pub async fn next(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
     tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the watch returned no item")
 }
 
-/// Returns `(revision, key, value or "-")` of a watch's events up to a revision.
+/// Collects a watch's events up to revision `until`, each as `(revision, key, value)`. A deletion has the value "-".
 pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(Revision, String, String)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let mut received = Vec::new();

@@ -42,7 +42,7 @@ async fn a_member_with_different_data_refuses_all_requests() {
     });
     assert_eq!(damaged_ids.await, [id]);
 
-    // It still refuses everything after a restart.
+    // The damaged member refuses all requests, both now and after a restart.
     for _ in 0..2 {
         let damaged = &cluster.nodes[2].store;
         assert_eq!(damaged.id(), id);
@@ -70,7 +70,8 @@ async fn a_member_with_different_data_refuses_all_requests() {
     tokio::time::timeout(TIMEOUT, reported).await.expect("the damage is reported to the other members");
 }
 
-/// With two servers, it cannot be determined which one is damaged. Here it is the leader, whose data must not spread.
+/// With only two servers, there is no majority to tell which one is damaged. Here the leader is damaged, and its data
+/// must not spread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_servers_with_different_data_keep_serving_but_refuse_joins_until_one_is_removed() {
     let mut cluster = Cluster::new(2).await;

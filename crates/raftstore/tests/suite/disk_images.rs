@@ -65,7 +65,8 @@ async fn entries_missing_from_an_old_disk_image_are_replicated_again() {
     assert_eq!(put(&store(&cluster.nodes[index]), "after", "1").await, last_revision + 1);
 }
 
-/// An image taken before the others joined has no record of them, so its member continues as a cluster of one.
+/// A disk image that was taken before the other members joined has no record of them, so a member that restarts from it
+/// continues as a cluster of one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_diverged_from_an_old_disk_image_is_marked_damaged() {
     let mut cluster = Cluster::new(1).await;

@@ -1,5 +1,5 @@
-//! Disk usage of a member, and members with full disks: one full disk of three has no effect, and the cluster
-//! refuses data that a quorum cannot store.
+//! Tests of a member's disk usage, and of members with full disks. One full disk out of three does not block writes,
+//! but the cluster refuses data that a quorum cannot store.
 
 use crate::common::{Cluster, Node, TIMEOUT, delete_op, incompressible, ops, put, put_op};
 use kybern_raftstore::model::{Guard, Txn};
@@ -34,9 +34,9 @@ fn disk_usage(node: &Node) -> u64 {
     files.map(|file| file.blocks() * 512).sum()
 }
 
-/// Writes the same objects repeatedly while a member that will need the log is stopped. Besides the objects,
-/// the disk holds the log and the replay window, both of limited size, and data that RocksDB has not flushed or
-/// merged yet.
+/// Overwrites the same objects repeatedly while one member is stopped and would need the log to catch up. Besides the
+/// objects, the disk holds the log and the replay window for watches, both of limited size, and data that RocksDB has
+/// not flushed or merged yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     const OBJECTS: usize = 20;
@@ -136,7 +136,7 @@ async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() 
 async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     let (mut cluster, disks) = cluster_with_fake_disks().await;
     put(&(cluster.nodes[0].store.clone() as Arc<dyn Store>), "old", "1").await;
-    // Two full disks are enough: every entry would need one of them.
+    // Two full disks are enough to refuse data: every quorum includes at least one of them.
     for id in [1, 2] {
         disks.set_full(id, true);
     }

@@ -1,6 +1,7 @@
 //! The guarantees of the store, tested with the memory store, one member and three members.
 //!
-//! Revisions are compared relative to a test's first write, because adding members to a cluster also uses up revisions.
+//! Revisions are compared relative to a test's first write, because adding members to a cluster also consumes
+//! revisions.
 
 use crate::common::{Cluster, TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
 use bytes::Bytes;
@@ -37,7 +38,7 @@ fn retention(overrides: &[Retention]) -> Retention {
     overrides.first().copied().unwrap_or_default()
 }
 
-/// A window of about ten events.
+/// Returns a retention that keeps about the last ten events.
 fn short_retention() -> Retention {
     Retention { bytes: 3_000, age: Duration::from_secs(300) }
 }
@@ -137,7 +138,7 @@ async fn views_never_move_backwards(fixture: TestStores) {
 async fn each_write_increases_the_revision_by_one(fixture: TestStores) {
     let store = fixture.last();
     let first = put(store, "a", "1").await;
-    assert_eq!(put(store, "a", "1").await, first + 1, "an equal value is a write");
+    assert_eq!(put(store, "a", "1").await, first + 1, "putting the same value again is a write");
     assert_eq!(delete(store, "absent").await, first + 1, "deleting an absent key is not a write");
     let refused = store.txn(guarded(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
     assert_eq!(revision(&refused), first + 1, "a refused transaction is not a write");
@@ -208,7 +209,7 @@ async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     }
     let current = store.view().revision();
     let oldest = store.oldest();
-    assert!(oldest > first && oldest < current, "the window is short: {oldest} of {first} to {current}");
+    assert!(oldest > first && oldest < current, "expected {first} < oldest {oldest} < {current}");
     for revision in oldest - 1..=current {
         assert_eq!(store.view_at(revision).unwrap().get(b"k").unwrap().mod_revision, revision);
     }
@@ -291,7 +292,7 @@ async fn counters_are_exact_under_concurrency(fixture: TestStores) {
     store.read_barrier().await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "7");
     store.txn(ops(vec![add_to_counter(-100, i64::MAX)])).await.unwrap();
-    assert_eq!(store.get(b"count").unwrap().value, "0", "never below 0");
+    assert_eq!(store.get(b"count").unwrap().value, "0", "a counter never drops below 0");
 }
 
 async fn exceeding_a_counter_limit_fails_the_whole_transaction(fixture: TestStores) {
@@ -463,7 +464,7 @@ async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
     let final_error = loop {
         match next(&mut slow).await {
             Ok(WatchItem::Events(revision, _)) => {
-                assert_eq!(revision, last + 1, "all events arrive, or the watch ends");
+                assert_eq!(revision, last + 1, "no event is skipped before the watch ends");
                 last = revision;
             }
             Ok(WatchItem::Progress(_)) => {}
@@ -485,7 +486,7 @@ async fn old_events_are_evicted_from_the_window() {
     assert_eq!(store.oldest(), old);
     tokio::time::advance(Duration::from_secs(101)).await;
     assert_eq!(store.oldest(), recent);
-    assert_eq!(store.view_at(old).unwrap().get(b"k").unwrap().value, "1", "the state the window begins with");
+    assert_eq!(store.view_at(old).unwrap().get(b"k").unwrap().value, "1", "the window starts from this state");
     tokio::time::advance(Duration::from_secs(200)).await;
     assert_eq!(store.oldest(), recent + 1);
     assert_eq!(store.watch("k".into(), recent).err(), Some(Error::Compacted(recent + 1)));

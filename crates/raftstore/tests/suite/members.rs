@@ -52,7 +52,7 @@ async fn acknowledged_writes_survive_a_kill() {
     assert_eq!(member.view().count(b"k", b"l"), 50);
     let mut replay = member.watch("k0".into(), 2).unwrap();
     let values: Vec<String> = events_until(&mut replay, before.0).await.into_iter().map(|event| event.2).collect();
-    assert_eq!(values, ["1", "2"], "the window is restored");
+    assert_eq!(values, ["1", "2"], "the window of replayable events is restored");
     assert_eq!(put(&member, "k0", "3").await, before.0 + 1);
 }
 
@@ -72,7 +72,7 @@ async fn a_watch_window_released_from_memory_is_reloaded_after_a_restart() {
             "the released window is no longer in memory"
         );
         let mut newest = member.watch("k".into(), last_revision).unwrap();
-        assert_eq!(events_until(&mut newest, last_revision).await.len(), 1, "a slightly slow watcher continues");
+        assert_eq!(events_until(&mut newest, last_revision).await.len(), 1, "the latest event is still in memory");
         last_revision
     };
     let node = cluster.nodes.remove(0);
@@ -134,18 +134,18 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
     for node in &cluster.nodes {
         for (key, revision) in &expected_revisions {
             let found = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
-            assert_eq!(found, *revision, "{key}: acknowledged at this revision, or definitely not applied");
+            assert_eq!(found, *revision, "{key}: wrong revision (0 means that the write was not applied)");
         }
     }
 }
 
-/// The child process that [`acknowledged_writes_survive_killing_the_process`] kills, not a real test.
+/// Not a real test: this is the child process that [`acknowledged_writes_survive_killing_the_process`] kills.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by another test as a child process"]
 async fn writer_process() {
     let parent_dir = std::env::var(CHILD_DIR_ENV).unwrap();
     let mut node_dir = TempDir::new_in(&parent_dir).unwrap();
-    // The parent process reads the directory after this one was killed.
+    // The parent process reads the directory after it has killed this process.
     node_dir.disable_cleanup(true);
     let node = Node::start(Arc::new(node_dir), writer_config(Path::new(&parent_dir))).await;
     node.store.init_cluster().await.unwrap();
@@ -205,7 +205,7 @@ async fn a_key_expires_after_a_leader_change_and_never_early() {
     other.read_barrier().await.unwrap();
     let mut watch = other.watch("k".into(), other.get(b"k").unwrap().mod_revision + 1).unwrap();
     while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
-    assert!(start.elapsed() >= Duration::from_secs(3), "early: {:?}", start.elapsed());
+    assert!(start.elapsed() >= Duration::from_secs(3), "expired early: {:?}", start.elapsed());
     assert!(other.get(b"k").is_none());
 }
 
@@ -226,7 +226,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     let mut watch = caught_up.watch("k".into(), 0).unwrap();
     let revision = put(&writer, "k1", "after").await;
     assert_eq!(events_until(&mut watch, revision).await, [(revision, "k1".to_owned(), "after".to_owned())]);
-    assert!(matches!(caught_up.watch("k".into(), 2), Err(Error::Compacted(_))), "no gap is ever replayed");
+    assert!(matches!(caught_up.watch("k".into(), 2), Err(Error::Compacted(_))), "the skipped events are gone");
     // An installed snapshot must also be on disk.
     let node = cluster.nodes.remove(index);
     let dir = node.kill();
@@ -347,8 +347,8 @@ async fn a_peer_from_another_ca_or_cluster_is_refused() {
     assert_eq!(cluster.nodes.remove(0).store.members().len(), 1);
 }
 
-/// A barrier that was requested before the member joined gets the leader's ID before its address. It must then not wait
-/// for its deadline (5 s).
+/// If a read barrier is requested before the member has joined, the member learns the leader's ID before the leader's
+/// address. The barrier must still complete promptly, without waiting for its 5 s deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let cluster = Cluster::new(1).await;

@@ -1,4 +1,5 @@
-//! Members that join, move, fail and are replaced, and the behaviour of the others meanwhile.
+//! Tests of members that join, change their address, fail or are replaced, and of how the other members behave
+//! meanwhile.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, free_port, guarded, put, put_op, retry};
 use kybern_raftstore::MemberInfo;
@@ -63,7 +64,7 @@ async fn half_open_handshakes_time_out_and_do_not_block_members() {
     for mut connection in idle_connections {
         let mut received = Vec::new();
         let read_result = tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut received)).await;
-        assert!(read_result.is_ok(), "a connection without a handshake stays open");
+        assert!(read_result.is_ok(), "a connection without a handshake must be closed");
     }
 }
 
@@ -142,7 +143,7 @@ async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
             }
         }
     };
-    tokio::time::timeout(TIMEOUT, attempts).await.expect("the write failed in spite of retries")
+    tokio::time::timeout(TIMEOUT, attempts).await.expect("the write failed despite retries")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -214,8 +215,8 @@ async fn a_member_can_change_its_address() {
     cluster.nodes[index].store.wait_for(write_revision, TIMEOUT).await.unwrap();
 }
 
-/// The other member has no quorum, so it cannot commit the new address. It has the longer log, so only it can become
-/// the leader.
+/// The member that keeps its address has no quorum on its own, so it cannot commit the other member's new address. But
+/// it has the longer log, so it is the only one that can become the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_members_can_change_its_address() {
     let mut cluster = Cluster::new(2).await;
@@ -230,7 +231,7 @@ async fn one_of_two_members_can_change_its_address() {
     let (dir, _) = cluster.kill(1 - leader);
     let mut leadership = writer.leadership();
     let stepped_down = tokio::time::timeout(TIMEOUT, leadership.wait_for(|current| !current.leading)).await;
-    assert!(matches!(stepped_down, Ok(Ok(_))), "it is still the leader");
+    assert!(matches!(stepped_down, Ok(Ok(_))), "a leader without a quorum must step down");
     drop(stepped_down);
     let index = cluster.restart(dir, free_port()).await;
     retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
@@ -260,7 +261,7 @@ async fn a_member_needed_for_the_quorum_cannot_be_removed() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
     let dead_id = cluster.nodes.remove(if leader == 2 { 1 } else { 2 }).store.id();
-    // Wait until the stopped member counts as dead. Until then, another member could be removed.
+    // Wait until the leader considers the stopped member dead. Before that, it would allow removing a live member.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let needed_id = cluster.nodes[1].store.id();
     let result = cluster.nodes[0].store.remove_member(needed_id).await;

@@ -49,7 +49,7 @@ async fn one_of_three_members_becomes_a_new_cluster() {
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
     let former_member = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old_cluster.tls)).await;
-    assert!(former_member.store.ensure_member(Some(&peer)).await.is_err(), "it belongs to the old cluster");
+    assert!(former_member.store.ensure_member(Some(&peer)).await.is_err(), "a member of the old cluster cannot join");
     drop(former_member);
     let dir = Arc::new(TempDir::new().unwrap());
     let mut joining =
@@ -93,7 +93,7 @@ async fn only_the_data_of_a_stopped_server_can_be_recovered() {
     assert!(matches!(open_error(cluster.nodes[0].dir()), StartError::Open { .. }), "the member is still running");
     let (witness, _) = cluster.kill(2);
     assert!(matches!(open_error(witness.path()), StartError::WrongRole { .. }));
-    assert!(matches!(MemberData::read(witness.path()), Err(StartError::WrongRole { .. })), "it has no keys to save");
+    assert!(matches!(MemberData::read(witness.path()), Err(StartError::WrongRole { .. })), "a witness has no keys");
     let empty = TempDir::new().unwrap();
     assert!(matches!(open_error(empty.path()), StartError::Uninitialized(_)));
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "nothing was created");

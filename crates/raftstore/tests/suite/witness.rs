@@ -1,4 +1,4 @@
-//! Two servers and a witness survive the loss of any one of them.
+//! Tests of a cluster with two servers and a witness, which survives the loss of any one of the three.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, incompressible, put, retry};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ async fn cluster_with_witness() -> Cluster {
     cluster
 }
 
-/// Waits until a member can reach a leader, and writes a key on it.
+/// Waits until a member can reach a leader, then writes a key through that member. Returns the write's revision.
 async fn write(node: &Node, key: &str) -> u64 {
     let store = store(node);
     retry(|| async { store.read_barrier().await }).await;
@@ -64,8 +64,8 @@ fn is_witness(node: &Node) -> bool {
     node.store.members().iter().any(|m| m.id == node.store.id() && m.member.is_witness())
 }
 
-/// One server is down while the other server accepts many writes. Then the other server is lost, and the first
-/// restarts.
+/// Server A is down while server B accepts many writes. Then B is lost and A restarts, so A can get these writes only
+/// from the witness.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
@@ -84,7 +84,7 @@ async fn the_witness_replicates_writes_that_only_it_has() {
         for (revision, key) in &written {
             assert_eq!(survivor.store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(*revision), "{key}");
         }
-        assert!(survivor.store.leadership().borrow().leading, "the witness has handed over");
+        assert!(survivor.store.leadership().borrow().leading, "the witness has handed over leadership");
         assert_eq!(cluster.nodes[0].store.view().count(b"", b""), 0, "the witness holds no keys");
         let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
         assert_same_data(&cluster.nodes[survivor_index], &cluster.nodes[restarted_index]).await;
@@ -107,7 +107,7 @@ async fn no_write_is_lost_if_the_witness_log_is_too_short() {
     let value = incompressible(10_000);
     let writer = store(&cluster.nodes[0]);
     let write_until_incomplete = async {
-        // The witness reports this after it has purged its log.
+        // The witness reports its log as incomplete once it has purged entries that the stopped server needs.
         for n in 0.. {
             put(&writer, &format!("k{}", n % 50), &value).await;
             writer.read_barrier().await.unwrap();
@@ -117,12 +117,14 @@ async fn no_write_is_lost_if_the_witness_log_is_too_short() {
         }
         put(&writer, "last", "1").await
     };
-    let last_revision = tokio::time::timeout(TIMEOUT, write_until_incomplete).await.expect("a report");
+    let last_revision = tokio::time::timeout(TIMEOUT, write_until_incomplete)
+        .await
+        .expect("a report that the witness's log is incomplete");
     drop(writer);
     let up_to_date_server = cluster.kill(0);
     let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
     let result = store(&cluster.nodes[survivor_index]).read_barrier().await;
-    assert!(matches!(result, Err(Error::NoLeader(_))), "it must wait for the other server: {result:?}");
+    assert!(matches!(result, Err(Error::NoLeader(_))), "the lagging server must wait for the other one: {result:?}");
     let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
     assert_same_data(&cluster.nodes[restarted_index], &cluster.nodes[survivor_index]).await;
     assert_eq!(cluster.nodes[survivor_index].store.get(b"last").unwrap().mod_revision, last_revision);

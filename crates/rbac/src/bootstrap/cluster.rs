@@ -36,11 +36,11 @@ pub(super) const NODE: &[Row] = &[
     ("resource.k8s.io", "resourceslices", "deletecollection"),
 ];
 
-/// Additional permissions of nodes. Kubernetes' `system:node` lacks them, because a kubelet polls the claims of its
-/// pods to see whether a volume has been expanded, whereas the agent watches them.
+/// Additional permissions for nodes. Kubernetes' `system:node` role lacks them: a kubelet polls its pods' claims to see
+/// whether a volume has been expanded, whereas Kybern's agent watches the claims.
 pub(super) const NODE_WATCHES: &[Row] = &[("core", "persistentvolumeclaims", "list watch")];
 
-/// The permissions of a separate kube-proxy.
+/// The permissions of kube-proxy, for clusters that deploy it separately.
 const NODE_PROXIER: &[Row] = &[
     ("core", "services endpoints", "list watch"),
     ("core", "nodes", READ),
@@ -174,7 +174,7 @@ const PLAIN_ROLES: &[(&str, &[Row])] = &[
         "system:certificates.k8s.io:legacy-unknown-approver",
         &[("certificates.k8s.io", "signers=kubernetes.io/legacy-unknown", "approve")],
     ),
-    // For the Ingress proxies of the nodes.
+    // For the Ingress proxy that runs on the nodes.
     ("kybern:ingress", &[("networking.k8s.io", "ingresses ingressclasses", READ)]),
     // Allows a joining server to fetch the cluster's keys.
     ("kybern:server-joiner", &[(PATHS, "/kybern/v1/server-bundle", "post")]),
@@ -215,8 +215,8 @@ const VIEW: &[Row] = &[
     ("resource.k8s.io", "resourceclaims resourceclaims/status resourceclaimtemplates", READ),
 ];
 
-/// Endpoints and EndpointSlices are not included, because write access would let a user redirect other workloads'
-/// traffic.
+/// The rules that the `edit` role adds to `view`. Endpoints and EndpointSlices are not included, because write access
+/// would let a user redirect other workloads' traffic.
 const EDIT: &[Row] = &[
     ("core", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy", READ),
     ("core", "serviceaccounts", "impersonate"),
@@ -267,16 +267,16 @@ pub(super) fn roles() -> Vec<Value> {
     plain.chain(user_facing).chain([metrics_reader()]).collect()
 }
 
-/// Users who may view pods may also view their resource usage. The role has a Kybern-specific name, because
-/// metrics-server installs a similar role.
+/// Returns the role that lets users who may view pods also view their resource usage. It has a Kybern-specific name,
+/// because metrics-server installs a similar role.
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
     let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();
     label(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
 }
 
-/// Returns two roles: one with the rules, and one that aggregates them with those of other labelled roles. The
-/// aggregated rules are included immediately, so the role works before any controller runs.
+/// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `rows`, and `NAME`, which aggregates all roles
+/// with the matching label. The rules of `NAME` are filled in from the start, so it works before any controller runs.
 fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2] {
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);

@@ -1,7 +1,7 @@
 //! The default roles and bindings of a cluster, as JSON to be created or reconciled.
 //!
-//! `cluster` contains the ClusterRoles, `namespaced` the Roles, and `bindings` the bindings. The roles of
-//! controllers are created from the permissions that the controllers declare.
+//! The module `cluster` contains the ClusterRoles, `namespaced` the Roles, and `bindings` the bindings. Each
+//! controller's role is created from the permissions that the controller declares.
 
 mod bindings;
 mod cluster;
@@ -20,7 +20,7 @@ const CONTROLLER_PREFIX: &str = "system:controller:";
 /// `(PATHS, paths, verbs)` is a rule for non-resource URLs.
 type Row = (&'static str, &'static str, &'static str);
 
-/// The first element of a [`Row`] for URL paths.
+/// Takes the place of the API groups in a [`Row`] to mark it as a rule for non-resource URLs.
 const PATHS: &str = "paths";
 
 /// The permissions of a controller, declared next to the controller.
@@ -43,7 +43,7 @@ pub fn objects(controllers: &[ControllerRole]) -> Vec<Value> {
     all
 }
 
-/// Returns the rules of all nodes. The Node authorizer restricts them to each node's own objects.
+/// Returns the rules that apply to every node. The Node authorizer restricts them to each node's own objects.
 pub(crate) fn node_rules() -> Vec<Rule> {
     rules(&[cluster::NODE, cluster::NODE_WATCHES].concat())
 }

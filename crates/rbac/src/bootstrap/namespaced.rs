@@ -27,7 +27,8 @@ const ROLES: &[(&str, &str, &[Row])] = &[
         "system::leader-locking-kube-scheduler",
         &[("core", "configmaps", "watch"), ("core", "configmaps=kube-scheduler", "get update")],
     ),
-    // Nodes read the first ConfigMap while the CAs are rotated, and the others to authenticate clients of the kubelet.
+    // Nodes read `kybern-certificates` during a CA rotation. They read the other two ConfigMaps to authenticate clients
+    // of the kubelet API.
     (
         "kube-system",
         "kybern:certificates",

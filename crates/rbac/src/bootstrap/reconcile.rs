@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::bootstrap::objects;
 
-    fn find(kind: &str, name: &str) -> Value {
+    fn default_object(kind: &str, name: &str) -> Value {
         objects(&[]).into_iter().find(|o| o["kind"] == kind && o["metadata"]["name"] == name).expect("a default")
     }
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn missing_rules_are_added_and_user_additions_are_kept() {
-        let desired = find("ClusterRole", "system:basic-user");
+        let desired = default_object("ClusterRole", "system:basic-user");
         let mut stored = desired.clone();
         stored["rules"] = json!([{ "verbs": ["get"], "apiGroups": ["x"], "resources": ["y"] }]);
         stored["metadata"]["labels"] = json!({ "own": "label" });
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn subjects_are_restored_unless_autoupdate_is_false() {
-        let desired = find("ClusterRoleBinding", "system:basic-user");
+        let desired = default_object("ClusterRoleBinding", "system:basic-user");
         let mut stored = desired.clone();
         stored["subjects"] = json!([{ "kind": "User", "name": "jane" }]);
         let result = reconciled(&stored, &desired).expect("a change");
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_binding_to_another_role_is_replaced() {
-        let desired = find("ClusterRoleBinding", "cluster-admin");
+        let desired = default_object("ClusterRoleBinding", "cluster-admin");
         let mut stored = desired.clone();
         stored["roleRef"]["name"] = "view".into();
         assert_eq!(reconciled(&stored, &desired), Some(desired));
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn rules_of_aggregated_roles_are_not_reconciled() {
-        let desired = find("ClusterRole", "view");
+        let desired = default_object("ClusterRole", "view");
         let mut stored = desired.clone();
         stored["rules"] = json!([]);
         assert_eq!(reconciled(&stored, &desired), None);

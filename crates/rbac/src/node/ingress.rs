@@ -11,7 +11,7 @@ fn stored_node(node: &str, objects: &dyn Lister) -> Option<Object> {
     objects.get("", "nodes", "", node)
 }
 
-/// Returns true if this is the proxy's service account and the node runs the proxy.
+/// Returns true if `namespace` and `name` identify the Ingress proxy's service account, and the node runs that proxy.
 pub(super) fn may_use_proxy_account(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     (namespace, name) == (NAMESPACE, SERVICE_ACCOUNT)
         && stored_node(node, objects).is_some_and(|n| serves_ingresses(&n.metadata))

@@ -39,7 +39,7 @@ struct Spec {
     resource_claims: Vec<ResourceClaimName>,
 }
 
-/// The claims that were created for the pod.
+/// The fields of the pod's status that name the ResourceClaims created for the pod.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Status {

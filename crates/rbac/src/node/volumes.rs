@@ -1,4 +1,4 @@
-//! The Secrets that a node needs to mount the volumes of CSI drivers.
+//! The Secrets that a node needs to mount CSI volumes.
 
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
@@ -28,7 +28,7 @@ pub(super) struct Reference {
     pub(super) name: String,
 }
 
-/// The Secret references that nodes use. The other references of a CSI volume are for the driver's controllers.
+/// The Secret references in a CSI volume that nodes use. Its other Secret references are for the driver's controllers.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Csi {
@@ -61,8 +61,8 @@ impl Spec {
 
 /// Returns the claims whose volumes can only be mounted with this Secret.
 pub(super) fn claims_with_secret(objects: &dyn Lister, namespace: &str, name: &str) -> Vec<Reference> {
-    // Stored objects are compact JSON, so the encoded form of every matching volume contains this text. `ame` matches
-    // the end of both `name` and `secretName`.
+    // Stored objects are compact JSON, so the encoded form of every matching volume contains this text. It starts with
+    // `ame` in order to match the end of both keys, `name` and `secretName`.
     let needle = format!("ame\":\"{name}\"");
     let volumes = objects.list("", "persistentvolumes", None).into_iter();
     volumes

@@ -71,14 +71,14 @@ fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
     assert!(is_allowed("list blue - pods"));
     LISTS.set(0);
     assert!(is_allowed("get - - pods x") && !is_allowed("watch - - pods"));
-    assert_eq!(LISTS.get(), 0, "the index is up to date");
+    assert_eq!(LISTS.get(), 0, "an up-to-date index lists nothing");
     lister.apply(&role("", "reader", "watch|core|pods"));
     assert!(is_allowed("watch - - pods") && !is_allowed("list - - pods"));
     assert_eq!(LISTS.get(), 1, "only the changed resource is listed");
     lister.remove(RBAC, "clusterroles", "", "reader");
     assert!(!is_allowed("watch - - pods"));
     lister.apply(&role("", "reader", "watch|core|pods"));
-    assert!(is_allowed("watch - - pods"), "the binding takes effect when its role exists");
+    assert!(is_allowed("watch - - pods"), "the binding takes effect again once its role exists");
     lister.remove(RBAC, "clusterrolebindings", "", "all");
     assert!(!is_allowed("watch - - pods"));
 }
@@ -148,7 +148,8 @@ fn malformed_objects_grant_nothing_and_break_nothing() {
 fn decision_reasons_do_not_repeat_the_request() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let decide = |username: &str, request: &str| authorizer.authorize(&attributes(&user(username), request), &lister);
-    // The API server reports the request itself; `kubectl auth can-i` then prints only "no".
+    // The API server's 403 message already describes the request. With an empty reason, `kubectl auth can-i` prints
+    // only "no".
     assert_eq!(decide("x", "list default - pods"), Decision::NoOpinion(String::new()));
     assert_eq!(decide("x", "get /metrics"), Decision::NoOpinion(String::new()));
     assert_eq!(

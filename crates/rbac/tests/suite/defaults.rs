@@ -114,7 +114,7 @@ const MATRIX: &[(&str, &str, bool)] = &[
     ("system:node:n1,system:nodes", "update kube-system - configmaps kybern-revoked-certificates", false),
     ("system:node:n1,system:nodes", "get kube-system - configmaps other", false),
     ("system:node:n1,system:nodes", "list kube-system - configmaps", false),
-    // An agent's token may not fetch the keys of a server.
+    // An agent's join token must not be able to fetch the keys that servers share.
     ("b,system:bootstrappers:kybern:agents", "post /kybern/v1/server-bundle", false),
     ("b,system:bootstrappers:kybern:servers", "post /kybern/v1/server-bundle", true),
     ("b,system:bootstrappers", "create - certificates.k8s.io certificatesigningrequests", false),
@@ -148,13 +148,14 @@ fn every_default_object_is_complete_and_unique() {
         let namespace = text(object, "/metadata/namespace");
         let kind = text(object, "/roleRef/kind");
         let scope = if kind == "Role" { namespace } else { String::new() };
-        assert!(seen.contains(&(kind, scope, text(object, "/roleRef/name"))), "{object} binds a role that exists");
+        assert!(seen.contains(&(kind, scope, text(object, "/roleRef/name"))), "{object} must bind a role that exists");
     }
 }
 
 #[test]
 fn every_resource_named_in_a_default_role_exists() {
-    // Removed groups that roles still name for old clients, and groups and resources that are not stored.
+    // Names that are not in the table of kinds: a removed group that roles still list for old clients, and groups and
+    // resources that are not stored.
     let exceptions = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP];
     for object in objects(&[]) {
         for rule in rules_of(&object) {

@@ -77,7 +77,7 @@ fn binding_may_only_grant_permissions_that_its_author_holds() {
         ("local", binding("", "b", "ClusterRole/secrets", "User:eve"), false),
         ("binder", binding("", "b", "ClusterRole/everything", "User:binder"), true),
         ("escalator", binding("", "b", "ClusterRole/everything", "User:eve"), false),
-        // A role that does not exist yet may have any rules later.
+        // A role that does not exist yet could be created with any rules, so binding it requires the `bind` verb.
         ("everything", binding("", "b", "ClusterRole/later", "User:eve"), true),
         ("reader", binding("", "b", "ClusterRole/later", "User:eve"), false),
     ];
@@ -92,7 +92,7 @@ fn updating_a_role_or_binding_requires_all_of_its_permissions() {
     let wildcard_binding = binding("", "b", "ClusterRole/everything", "User:ann");
     let mut extended = wildcard_binding.clone();
     extended["subjects"].as_array_mut().expect("list").push(json!({ "kind": "User", "name": "reader" }));
-    assert!(check_escalation_as("reader", &extended, Some(&wildcard_binding)).is_err(), "one more subject");
+    assert!(check_escalation_as("reader", &extended, Some(&wildcard_binding)).is_err(), "a subject was added");
     assert!(check_escalation_as("reader", &wildcard_role, Some(&role("", "r", "get|core|pods"))).is_err());
     for old in [wildcard_role, wildcard_binding] {
         let mut with_owner = old.clone();
@@ -171,7 +171,7 @@ fn coverage_is_checked_for_each_permission() {
         assert_eq!(
             uncovered(std::slice::from_ref(&requested), std::slice::from_ref(&held)).is_empty(),
             covered,
-            "{requested:?} by {held:?}"
+            "requested {requested:?}, held {held:?}"
         );
     }
 }

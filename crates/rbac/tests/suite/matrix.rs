@@ -1,6 +1,6 @@
 //! Tests every default ClusterRole with every verb and every served resource. The expected results are in
-//! `cases/people.txt` and `cases/system.txt`, which list the permissions that Kubernetes documents for its default
-//! roles.
+//! `cases/people.txt` (the user-facing roles) and `cases/system.txt` (all other roles). Both list the permissions that
+//! Kubernetes documents for its default roles.
 
 use crate::support::{FakeLister, binding, user};
 use kybern_api::attributes::{Attributes, UserInfo};
@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 5] = ["create", "update", "patch", "delete", "deletecollection"];
-/// Verbs that only a few resources have.
+/// Verbs that apply to only a few resources.
 const RARE_VERBS: [&str; 7] = ["impersonate", "approve", "sign", "bind", "escalate", "proxy", "use"];
 
-/// `GROUP RESOURCE[/SUBRESOURCE][=NAME]`. The core group is empty.
+/// The target of a request, parsed from `GROUP RESOURCE[/SUBRESOURCE][=NAME]`. The group `core` is stored as an empty
+/// string.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
     pub group: String,
@@ -39,7 +40,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|l| !l.starts_with('#') && !l.trim().is_empty())
 }
 
-/// Returns all tested resources: every resource that either file lists.
+/// Returns all tested resources: every resource that `people.txt` or `system.txt` lists.
 pub fn resources() -> BTreeSet<Target> {
     let user_facing =
         lines(include_str!("../../cases/people.txt")).map(|l| Target::parse(l.split('|').next().expect("a resource")));
@@ -101,7 +102,8 @@ fn expected_permissions() -> BTreeMap<String, Permissions> {
             continue;
         }
         let (target, allowed) = line.split_once('|').expect("RESOURCE | VERBS");
-        let (target, role) = (Target::parse(target), roles.get_mut(&current_role).expect("a role first"));
+        let (target, role) =
+            (Target::parse(target), roles.get_mut(&current_role).expect("a role name before its rules"));
         for word in allowed.split_whitespace() {
             verbs().filter(|v| word == "*" || *v == word).for_each(|verb| role.allow(&target, verb));
         }

@@ -11,8 +11,8 @@ fn pod(name: &str, node: &str, spec: Value) -> Value {
     json!({ "metadata": { "name": name, "namespace": "ns", "uid": format!("{name}-uid") }, "spec": spec })
 }
 
-/// Returns the objects of two nodes. The pod on n1 has every kind of reference, each to an object with a different
-/// name.
+/// Returns a lister with objects for the nodes n1 and n2. The pod on n1 has every kind of reference, each to an object
+/// with a different name.
 fn lister() -> FakeLister {
     let lister = FakeLister::default();
     let spec = json!({
@@ -55,7 +55,13 @@ fn lister() -> FakeLister {
         "two",
         pod("two", "n2", json!({ "imagePullSecrets": [{ "name": "s-two" }], "serviceAccountName": "other" })),
     );
-    lister.put("", "pods", "ns", "loose", pod("loose", "", json!({ "imagePullSecrets": [{ "name": "s-loose" }] })));
+    lister.put(
+        "",
+        "pods",
+        "ns",
+        "unbound",
+        pod("unbound", "", json!({ "imagePullSecrets": [{ "name": "s-unbound" }] })),
+    );
     let mut mirror = pod("mirror", "n1", json!({ "imagePullSecrets": [{ "name": "s-mirror" }] }));
     mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "hash" });
     lister.put("", "pods", "ns", "mirror", mirror);
@@ -82,7 +88,7 @@ fn lister() -> FakeLister {
     lister
 }
 
-/// Requests of n1, and whether they are allowed.
+/// Requests from node n1, and whether they are allowed.
 const MATRIX: &[(&str, bool)] = &[
     ("get ns - secrets s-pull", true),
     ("get ns - secrets s-volume", true),
@@ -105,14 +111,14 @@ const MATRIX: &[(&str, bool)] = &[
     ("get ns - secrets s-plain", false),
     ("get ns - secrets s-selector", false),
     ("get ns - secrets s-two", false),
-    ("get ns - secrets s-loose", false),
+    ("get ns - secrets s-unbound", false),
     ("get ns - secrets s-mirror", false),
     ("get other - secrets s-pull", false),
     ("list ns - secrets", false),
     ("list - - secrets", false),
     ("list ns - secrets ?metadata.name=s-two", false),
     ("list ns - secrets ?type=Opaque", false),
-    // This is one term, despite the comma in its value.
+    // The comma is escaped, so this selector has only one term, which does not select by name.
     ("list ns - secrets ?type!=x\\,metadata.name=s-pull", false),
     ("update ns - secrets s-pull", false),
     ("delete ns - secrets s-pull", false),
@@ -142,7 +148,7 @@ const MATRIX: &[(&str, bool)] = &[
     ("get ns - serviceaccounts other", false),
     ("get ns - pods one", true),
     ("get ns - pods two", false),
-    ("get ns - pods loose", false),
+    ("get ns - pods unbound", false),
     ("list - - pods ?spec.nodeName=n1", true),
     ("watch - - pods ?spec.nodeName=n1,status.phase!=Failed", true),
     ("list - - pods ?spec.nodeName=n2", false),
@@ -232,7 +238,8 @@ fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
     text.lines().filter(|l| !l.starts_with('#')).map(line).collect()
 }
 
-/// Tests every served resource with every verb, for own, foreign and unnamed objects.
+/// Tests every served resource with every verb: for the node's own object, for another node's object, and without an
+/// object name.
 #[test]
 fn node_permissions_match_the_case_file_exactly() {
     let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
@@ -263,7 +270,8 @@ fn node_permissions_match_the_case_file_exactly() {
     assert!(checks > 5_000, "only {checks} requests were checked");
 }
 
-/// Returns nodes with and without an Ingress proxy, and Ingresses of Kybern's classes and of other classes.
+/// Returns a lister with nodes that do and do not run an Ingress proxy, and with Ingresses that use Kybern's classes
+/// and other classes.
 fn lister_with_ingresses() -> FakeLister {
     let lister = FakeLister::default();
     for (node, labels) in [
@@ -311,7 +319,7 @@ const INGRESS_MATRIX: &[(&str, &str, bool)] = &[
     ("unknown", "create kube-system - serviceaccounts/token ingress", false),
     ("plain", "create ns - serviceaccounts/token ingress", false),
     ("plain", "create kube-system - serviceaccounts/token other", false),
-    // The proxy's service account reads these, not the node.
+    // The proxy reads Ingresses with its own service account, not with the node's identity.
     ("plain", "list - networking.k8s.io ingresses", false),
 ];
 
@@ -346,7 +354,7 @@ fn access_to_a_secret_ends_with_the_last_pod_that_references_it() {
     assert!(can_read(), "another pod references it");
     lister.remove("", "pods", "ns", "again");
     assert!(!can_read());
-    // A pod with the same name that was recreated on another node gives no access.
+    // If the pod is recreated on another node under the same name, n1 loses access.
     lister.put("", "pods", "ns", "again", second_pod());
     assert!(can_read());
     let mut moved = pod("again", "n2", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));

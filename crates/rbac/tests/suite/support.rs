@@ -38,7 +38,7 @@ impl FakeLister {
         let object = Object { metadata: Arc::new(metadata), revision, bytes: body.to_string().into() };
         self.objects.lock().expect("lock").insert(key(group, resource, namespace, name), object);
     }
-    /// Creates or replaces an object of the RBAC group, taking the kind, namespace and name from the object.
+    /// Creates or replaces a role or binding, taking the kind, namespace and name from the object.
     pub fn apply(&self, object: &Value) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let plural = format!("{}s", text("/kind").to_lowercase());
@@ -85,8 +85,9 @@ pub fn user(text: &str) -> UserInfo {
     }
 }
 
-/// Parses `VERB NAMESPACE GROUP RESOURCE[/SUB] [NAME] [?FIELD-SELECTOR]`, where `-` means empty, or `VERB
-/// /PATH`.
+/// Parses a request in one of two formats, in which `-` means empty:
+/// - `VERB NAMESPACE GROUP RESOURCE[/SUB] [NAME] [?FIELD-SELECTOR]`
+/// - `VERB /PATH`
 pub fn attributes(user: &UserInfo, text: &str) -> Attributes {
     let words: Vec<&str> = text.split_whitespace().collect();
     let word = |i: usize| words.get(i).filter(|w| **w != "-").map_or(String::new(), |w| (*w).to_owned());

@@ -66,7 +66,8 @@ async fn changes_by_others_shorten_the_backoff_but_own_writes_do_not() {
     for _ in 0..14 {
         process_next(&queue, "a", failed()).await;
     }
-    // The status is written, but another write fails. The event arrives before or after the plan ends.
+    // One write succeeds (revision 7), but another one fails. The watch event for the successful write may arrive
+    // before or after the plan ends, so both cases are tested.
     assert_eq!(queue.next().await, "a");
     queue.add_for_change("a", 7);
     queue.finish(&"a", WorkResult::Failed(vec![7]), None);
@@ -107,7 +108,7 @@ async fn a_key_that_only_triggers_itself_slows_down() {
         queue.finish(&"a", WorkResult::Written(vec![plans * 2, plans * 2 + 1]), None);
     }
     assert!((100..130).contains(&plans), "{plans} plans");
-    // A change by another client ends the backoff and resets the count.
+    // A change by another client ends the backoff and resets the count of self-triggered plans.
     queue.add_for_change("a", 0);
     for _ in 0..50 {
         process_next(&queue, "a", WorkResult::Written(Vec::new())).await;

@@ -46,7 +46,7 @@ async fn worker_survives_a_panic_and_retries_the_object() {
         })],
         writes: Vec::new(),
         seeds: Vec::new(),
-        // A single worker, which must survive.
+        // There is only one worker, so the test fails unless it survives the panics.
         workers: 1,
         plan: Arc::new(move |_, key| {
             let tries = {

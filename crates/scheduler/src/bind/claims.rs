@@ -1,4 +1,4 @@
-//! Writes allocations and reservations into claims.
+//! Writes allocations and reservations into ResourceClaims.
 
 use super::{Binder, dependency_error};
 use crate::devices::claim::ResourceClaim;
@@ -21,7 +21,8 @@ const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 const MAX_ATTEMPTS: usize = 5;
 
 impl Binder {
-    /// Writes the allocations of claims and reserves them for a pod. Returns the revisions of the updated claims.
+    /// Writes the planned allocations into the claims and reserves them for a pod. Returns the revisions of the claims
+    /// that were updated, even if a later claim fails.
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
         for planned in &plan.0 {
@@ -55,7 +56,8 @@ impl Binder {
         self.try_allocate_claim(pod, planned, &claim).await
     }
 
-    /// Returns the current version of a claim, if the decision is still valid for it.
+    /// Returns the current version of a claim. Fails with a Conflict if the claim has changed in a way that invalidates
+    /// the plan.
     async fn current_claim(&self, planned: &PlannedClaim) -> Result<Arc<ResourceClaim>, Status> {
         let (old, resource) = (&planned.claim, typed::resource::<ApiClaim>());
         let (namespace, name) = (&old.name.namespace, &old.name.name);
@@ -107,7 +109,7 @@ impl Binder {
         }
     }
 
-    /// Patches a claim if it still has this revision. Returns its new revision.
+    /// Patches a claim if it is still at `revision`. Returns its new revision.
     async fn patch_claim(
         &self,
         claim: &ResourceClaim,

@@ -1,4 +1,4 @@
-//! Creates the claim for the extended resources of a pod.
+//! Creates the ResourceClaim for a pod's extended resources.
 
 use super::{Binder, dependency_error};
 use crate::devices::PlannedClaim;
@@ -13,7 +13,7 @@ use kybern_client::write::{DeleteOptions, ObjectPath};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Annotation of the claims that the scheduler creates for extended resources.
+/// Marks the claims that the scheduler creates for extended resources.
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
 impl Binder {
@@ -27,7 +27,7 @@ impl Binder {
         let (namespace, name) = (&desired.name.namespace, &desired.name.name);
         let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
         match self.writer.create(path, &new_claim(pod, desired)).await {
-            // An earlier attempt may have created it.
+            // AlreadyExists is not an error: an earlier attempt may have created the claim.
             Err(status) if status.reason != Reason::AlreadyExists => return Err(status),
             _ => {}
         }
@@ -48,7 +48,7 @@ impl Binder {
     }
 }
 
-/// Returns the name, the device class and the number of devices of each request.
+/// Returns the name, device class and device count for each request.
 fn requests(claim: &ResourceClaim) -> impl Iterator<Item = (&str, &str, Option<usize>)> {
     claim.requests.iter().flatten().map(|request| (request.name.as_str(), request.class.as_str(), request.count))
 }

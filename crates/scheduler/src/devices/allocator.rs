@@ -1,4 +1,5 @@
-//! Allocates devices for claims on one node. The result only depends on the claims, classes, node and inventory.
+//! Allocates devices for claims on one node. The result depends only on the claims, the classes, the node and the
+//! device inventory.
 //!
 //! Requests are processed in order, and each takes the first matching devices. If a later request fails, other devices
 //! are tried (backtracking), up to a limit. A device is skipped if an interchangeable one has already failed: otherwise
@@ -13,9 +14,9 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of devices of a claim.
+/// Maximum number of devices per claim.
 const MAX_DEVICES_PER_CLAIM: usize = 32;
-/// Maximum number of devices of all claims of a pod.
+/// Maximum number of devices across all of a pod's claims.
 const MAX_DEVICES_PER_POD: usize = 512;
 /// Maximum number of choices that are tried on a node.
 const MAX_STEPS: usize = 10_000;
@@ -29,7 +30,7 @@ pub(crate) struct Choice {
     pub(crate) claim: usize,
     /// The request's index in the claim.
     request: usize,
-    /// The alternative's index in the request.
+    /// The index of the alternative (a `firstAvailable` subrequest) in the request.
     alternative: usize,
     /// The device's index in the inventory.
     pub(crate) device: usize,
@@ -43,7 +44,8 @@ struct PreparedRequest {
     selectors: Vec<Vec<Arc<Selector>>>,
 }
 
-/// The claims of a pod that have no devices yet, prepared for all nodes.
+/// Allocates devices for those claims of a pod that have none yet. It is prepared once per pod and then used for every
+/// node.
 #[derive(Debug)]
 pub(crate) struct Allocator<'a> {
     pub(crate) claims: Vec<Arc<ResourceClaim>>,
@@ -105,7 +107,8 @@ struct Search<'s, 'a> {
 }
 
 impl Search<'_, '_> {
-    /// Returns the position and index of each device that the node may be able to access, starting at position `from`.
+    /// Returns the devices that the node may be able to access, as `(position in this list, index in the inventory)`,
+    /// starting at position `from`.
     fn candidate_devices(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
         let [local, shared] = self.allocator.inventory.candidate_devices(self.node);
         local.iter().chain(shared).copied().enumerate().skip(from)
@@ -198,8 +201,8 @@ impl Search<'_, '_> {
         others.into_iter().all(|other| value(other.device).is_some_and(is_compatible))
     }
 
-    /// Returns true if two free devices are identical in everything that the pod's claims depend on. If the allocation
-    /// fails with one of them, it also fails with the other.
+    /// Returns true if two free devices are identical in every respect that matters to the pod's claims. If the
+    /// allocation fails with one of them, it also fails with the other.
     fn is_interchangeable(&self, a: usize, b: usize) -> bool {
         let inventory = self.allocator.inventory;
         let attribute = |device: usize, name: &String| inventory.device(device).input.attribute(name);
@@ -308,7 +311,8 @@ impl Search<'_, '_> {
     }
 }
 
-/// Returns true if a constraint applies to a request: it lists the request or its parent request, or its list is empty.
+/// Returns true if a constraint applies to a request: the constraint's `requests` list is empty, or it names the
+/// request or its parent request.
 fn is_constrained(constraint: &DeviceConstraint, request: &str) -> bool {
     let parent = request.split('/').next().unwrap_or_default();
     let names = constraint.requests.as_deref().unwrap_or_default();

@@ -22,7 +22,7 @@ pub(crate) struct DeviceId {
     pub(crate) device: SmolStr,
 }
 
-/// A device request, or one of its alternatives.
+/// A device request, or one of its alternatives (the subrequests in `firstAvailable`).
 #[derive(Debug, Clone)]
 pub(crate) struct DeviceRequest {
     /// `request` or `request/alternative`.
@@ -31,13 +31,14 @@ pub(crate) struct DeviceRequest {
     pub(crate) selectors: Vec<Arc<str>>,
     /// Number of devices; `None` for all matching devices.
     pub(crate) count: Option<usize>,
-    /// True for admin access: devices in use may be chosen, and remain free for others.
+    /// True for admin access: devices that are already in use may be chosen, and choosing a device does not make it
+    /// unavailable to others.
     pub(crate) admin_access: bool,
     pub(crate) tolerations: Vec<DeviceToleration>,
     pub(crate) capacity: Vec<(SmolStr, Quantity)>,
 }
 
-/// A configuration for drivers, with the requests that it applies to (empty: all).
+/// A configuration for drivers, with the requests that it applies to. An empty list means all requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Configuration {
     pub(crate) requests: Vec<String>,
@@ -48,7 +49,7 @@ pub(crate) struct Configuration {
 #[derive(Debug, Clone)]
 pub(crate) struct Allocation {
     devices: Vec<DeviceId>,
-    /// The nodes on which they can be used; `None` for all nodes.
+    /// The nodes on which the devices can be used; `None` for all nodes.
     pub(crate) nodes: Option<NodeSelector>,
 }
 
@@ -119,7 +120,7 @@ impl ResourceClaim {
     pub(crate) fn devices_in_use(&self) -> impl Iterator<Item = &DeviceId> {
         self.allocation.iter().flat_map(|allocation| &allocation.devices)
     }
-    /// Returns true if the claim is reserved for a pod.
+    /// Returns true if the claim is reserved for the pod with this UID.
     pub(crate) fn is_used_by(&self, pod_uid: &str) -> bool {
         self.consumers.iter().any(|uid| uid == pod_uid)
     }

@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 /// Prefix of the implicit extended resource name that every class has. The class name follows it.
 const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-/// Maximum length of the pod name within the name of its claim.
+/// Maximum number of characters from a pod's name that are used in the name of its claim.
 const POD_NAME_MAX: usize = 200;
 
-/// Returns true if a node has a device plugin for a resource. After the plugin's removal, the amount is 0.
+/// Returns true if a node has a device plugin for a resource. When a plugin is removed, its resource stays in
+/// `allocatable` with an amount of 0.
 fn offers(node: &NodeInfo, resource: &SmolStr) -> bool {
     node.allocatable.get(resource).is_some_and(|amount| *amount > 0)
 }
@@ -37,14 +38,15 @@ impl DeviceObjects {
             return None;
         }
         let explicit = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
-        // If several classes have this name, the newest wins. Ties go to the first by name.
+        // If several classes declare this extended resource, the newest wins. Ties go to the class whose name sorts
+        // first.
         let newest_class = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
         let implicit = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
         newest_class.or_else(implicit).map(|(name, _)| name)
     }
 
-    /// Returns the claim for the extended resources that a pod needs and a node does not offer itself. The claim does
-    /// not exist yet, so it has no uid.
+    /// Returns the claim for the extended resources that a pod needs and that the node has no device plugin for. The
+    /// claim does not exist in the API yet, so it has no UID.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
         for extended in pod.extended_requests.iter().filter(|extended| !offers(node, &extended.resource)) {
@@ -58,7 +60,7 @@ impl DeviceObjects {
                 tolerations: Vec::new(),
                 capacity: Vec::new(),
             };
-            // An init container shares the request of a later container.
+            // An init container may share a request with a later container, so each request is added only once.
             if requests.iter().flatten().all(|existing| existing.name != request.name) {
                 requests.push(vec![request]);
             }
@@ -98,16 +100,16 @@ impl DeviceObjects {
     }
 }
 
-/// Allocates the claims of a pod, and devices for the extended resources that a node does not offer itself.
+/// Allocates devices for a pod's claims, and for those extended resources that a node has no device plugin for.
 pub(crate) struct NodeAllocator<'a> {
     devices: &'a DeviceObjects,
     pod: &'a PodInfo,
     claims: Vec<Arc<ResourceClaim>>,
     /// The pod's extended resources that are backed by a DeviceClass.
     claimable: BTreeSet<&'a SmolStr>,
-    /// The allocator for nodes that offer none of these resources.
+    /// The allocator for nodes that have a device plugin for none of the `claimable` resources.
     with_extended: Allocator<'a>,
-    /// The allocator for nodes that offer all of them. None if `claimable` is empty.
+    /// The allocator for nodes that have device plugins for all `claimable` resources. `None` if `claimable` is empty.
     without_extended: Option<Allocator<'a>>,
 }
 
