@@ -193,7 +193,9 @@ impl Authorizer for UnionAuthorizer {
             .map(|w| format!("webhook authorizer {} does not support user rule resolution", w.name()));
         let node_error = (!complete).then(|| "node authorizer does not support user rule resolution".to_owned());
         let errors: Vec<String> = node_error.into_iter().chain(webhook_error).collect();
-        let mut status = json!({ "resourceRules": resource_rules, "nonResourceRules": non_resource_rules, "incomplete": !errors.is_empty() });
+        let mut status = json!({
+            "resourceRules": resource_rules, "nonResourceRules": non_resource_rules, "incomplete": !errors.is_empty(),
+        });
         if !errors.is_empty() {
             status["evaluationError"] = errors.join(", ").into();
         }

@@ -73,7 +73,7 @@ fn object_type<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 
-/// Returns the CEL environment. Its variable `request_variable` is the spec of a SubjectAccessReview.
+/// Returns the CEL environment. Its variable `request` is the spec of a SubjectAccessReview.
 fn environment() -> Environment {
     let string_list = || Type::list(Type::String);
     let requirement = [("key", Type::String), ("operator", Type::String), ("values", string_list())];
@@ -104,7 +104,7 @@ fn environment() -> Environment {
     Environment::new().with_type("request", object_type("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
-/// Returns the value of the variable `request_variable`. Unlike the review that is sent to the webhook, it includes empty
+/// Returns the value of the variable `request`. Unlike the review that is sent to the webhook, it includes empty
 /// fields.
 fn request_variable(attributes: &Attributes) -> JsonValue {
     let user = &attributes.user;

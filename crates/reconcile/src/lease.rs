@@ -79,11 +79,7 @@ mod tests {
         let other = acquired_by(again.clone(), "s2_4", time_at(30));
         let summary = |l: &Lease| {
             let s = l.spec.clone().expect("spec");
-            (
-                s.lease_transitions,
-                s.acquire_time.map(|time_at| time_at.0.as_second()),
-                s.renew_time.map(|time_at| time_at.0.as_second()),
-            )
+            (s.lease_transitions, s.acquire_time.map(|t| t.0.as_second()), s.renew_time.map(|t| t.0.as_second()))
         };
         assert_eq!(summary(&first), (Some(0), Some(10), Some(10)));
         assert_eq!(summary(&again), (Some(0), Some(10), Some(20)));

@@ -237,9 +237,9 @@ async fn a_member_far_behind_gets_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_member_receives_a_snapshot_and_votes() {
     let mut cluster = Cluster::with_config(1, |config| config.log = SHORT_LOG).await;
-    let first_peer = store(&cluster.nodes[0]);
+    let writer = store(&cluster.nodes[0]);
     for n in 0..600 {
-        put(&first_peer, &format!("k{n}"), "1").await;
+        put(&writer, &format!("k{n}"), "1").await;
     }
     cluster.add(|_| {}).await;
     cluster.add(|_| {}).await;
