@@ -26,9 +26,9 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
-const CONCURRENT_WRITES: usize = 128;
+const MAX_CONCURRENT_WRITES: usize = 128;
 /// Maximum number of decisions before new events are processed.
-const BURST: usize = 64;
+const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
@@ -60,9 +60,9 @@ pub(crate) struct Scheduler {
     snapshot: Snapshot,
     profiles: Profiles,
     binder: Binder,
-    writes: Arc<Semaphore>,
+    write_permits: Arc<Semaphore>,
     tasks: JoinSet<TaskResult>,
-    random: u64,
+    random_state: u64,
     metrics: SchedulerMetrics,
 }
 
@@ -81,9 +81,9 @@ impl Scheduler {
             snapshot: Snapshot::default(),
             profiles,
             binder,
-            writes: Arc::new(Semaphore::new(CONCURRENT_WRITES)),
+            write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
             tasks: JoinSet::new(),
-            random: hasher.finish() | 1,
+            random_state: hasher.finish() | 1,
             metrics,
         }
     }
@@ -93,7 +93,7 @@ impl Scheduler {
         loop {
             // Process all pending events before the next decision.
             while let Ok((kind, delta)) = feeds.others.try_recv() {
-                self.handle_other(kind, &delta);
+                self.handle_other_object(kind, &delta);
             }
             while let Ok(delta) = feeds.nodes.try_recv() {
                 self.handle_node(&delta);
@@ -108,21 +108,21 @@ impl Scheduler {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let wake = self.queue.next_wake();
+            let wake_at = self.queue.next_wake();
             tokio::select! {
-                Some((kind, delta)) = feeds.others.recv() => self.handle_other(kind, &delta),
+                Some((kind, delta)) = feeds.others.recv() => self.handle_other_object(kind, &delta),
                 Some(delta) = feeds.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = feeds.pods.recv() => self.handle_pod(&delta),
                 Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
-                () = sleep_until(wake), if wake.is_some() => {}
+                () = sleep_until(wake_at), if wake_at.is_some() => {}
                 else => return,
             }
         }
     }
 
-    /// Schedules up to `BURST` pods. Returns true if more may be waiting.
+    /// Schedules up to `MAX_BURST` pods. Returns true if more may be waiting.
     fn decide_burst(&mut self) -> bool {
-        for _ in 0..BURST {
+        for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
             self.decide(pod);
         }
@@ -131,9 +131,9 @@ impl Scheduler {
 
     fn decide(&mut self, pod: Arc<PodInfo>) {
         let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
-        let random = &mut self.random;
+        let random_state = &mut self.random_state;
         let attempt = self.queue.attempt(&pod, Instant::now());
-        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random, bound));
+        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
         self.metrics.record_decision(attempt.started_at);
         match decision {
             Decision::Place(node) => {
@@ -198,9 +198,9 @@ impl Scheduler {
             return;
         }
         let Some(claim) = self.snapshot.objects.devices.stranded_claim(pod) else { return };
-        let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
+        let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
-            let _permit = writes.acquire_owned().await;
+            let _permit = write_permits.acquire_owned().await;
             binder.deallocate_claim(&claim).await;
             TaskResult::Reported
         });
@@ -224,11 +224,11 @@ impl Scheduler {
     }
 
     fn spawn_bind(&mut self, pod: Arc<PodInfo>, node: SmolStr, plan: BindPlan, attempt: Attempt) {
-        let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
+        let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
             // Binding volumes is slow and must not block other writes. The semaphore is never closed.
-            let _permit = if plan.volumes.is_empty() { writes.acquire_owned().await.ok() } else { None };
+            let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
                 let (revisions, allocation_result) = binder.allocate_claims(&pod, &plan.claims).await;
@@ -247,22 +247,22 @@ impl Scheduler {
     }
 
     fn spawn_report_unschedulable(&mut self, pod: Arc<PodInfo>, message: String, nominated: Option<SmolStr>) {
-        let renominated = nominated.as_ref().is_some_and(|n| *n != pod.nominated);
-        if !self.queue.should_report(&pod.uid, &message, Instant::now()) && !renominated {
+        let has_nomination_changed = nominated.as_ref().is_some_and(|n| *n != pod.nominated);
+        if !self.queue.should_report(&pod.uid, &message, Instant::now()) && !has_nomination_changed {
             return;
         }
-        let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
+        let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
-            let _permit = writes.acquire_owned().await;
+            let _permit = write_permits.acquire_owned().await;
             binder.report_unschedulable(&pod, &message, nominated.as_ref()).await;
             TaskResult::Reported
         });
     }
 
     fn spawn_evict(&mut self, pod: Arc<PodInfo>, node: SmolStr, victims: Vec<Arc<PodInfo>>) {
-        let (binder, writes) = (self.binder.clone(), Arc::clone(&self.writes));
+        let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
-            let _permit = writes.acquire_owned().await;
+            let _permit = write_permits.acquire_owned().await;
             let mut deleted = Vec::new();
             let mut failed = false;
             for victim in victims {
@@ -323,14 +323,14 @@ impl Scheduler {
         }
     }
 
-    fn handle_other(&mut self, kind: WatchedKind, delta: &Delta) {
+    fn handle_other_object(&mut self, kind: WatchedKind, delta: &Delta) {
         let (queue, profiles, now) = (&mut self.queue, &self.profiles, Instant::now());
-        let mut relabelled = false;
+        let mut namespace_labels_changed = false;
         let result = self.snapshot.objects.apply(kind, delta, &mut |event| {
-            relabelled |= matches!(event, ClusterEvent::Namespace);
+            namespace_labels_changed |= matches!(event, ClusterEvent::Namespace);
             queue.handle_event(event, profiles, now);
         });
-        if relabelled {
+        if namespace_labels_changed {
             self.snapshot.namespaces_changed();
         }
         if let Err(e) = result {

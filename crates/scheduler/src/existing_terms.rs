@@ -24,44 +24,44 @@ pub(crate) enum TermKind {
 pub(crate) struct ExistingTerm {
     pub(crate) term: Term,
     pub(crate) kind: TermKind,
-    by_slot: HashMap<usize, i64>,
+    weight_by_slot: HashMap<usize, i64>,
     /// Number of pods that have the term.
-    pods: usize,
+    pod_count: usize,
     /// Weights by domain. Empty if they must be recomputed.
-    domains: Vec<i64>,
+    weight_by_domain: Vec<i64>,
 }
 
 impl ExistingTerm {
     /// Returns the weight in a domain.
     pub(crate) fn weight(&self, domain: u32) -> i64 {
-        usize::try_from(domain).ok().and_then(|d| self.domains.get(d)).copied().unwrap_or(0)
+        usize::try_from(domain).ok().and_then(|d| self.weight_by_domain.get(d)).copied().unwrap_or(0)
     }
     fn add(&mut self, slot: usize, weight: i64, topology: Option<&Topology>) {
-        let slot_weight = self.by_slot.entry(slot).or_insert(0);
+        let slot_weight = self.weight_by_slot.entry(slot).or_insert(0);
         *slot_weight += weight;
         if *slot_weight == 0 {
-            self.by_slot.remove(&slot);
+            self.weight_by_slot.remove(&slot);
         }
         let Some(topology) = topology else { return };
-        if self.domains.is_empty() {
-            return self.recompute_domains(topology);
+        if self.weight_by_domain.is_empty() {
+            return self.recompute_domain_weights(topology);
         }
-        self.domains.resize(topology.len(), 0);
-        add_to_domain(&mut self.domains, topology.domain_of(slot), weight);
+        self.weight_by_domain.resize(topology.len(), 0);
+        add_to_domain(&mut self.weight_by_domain, topology.domain_of(slot), weight);
     }
-    fn recompute_domains(&mut self, topology: &Topology) {
-        self.domains = vec![0; topology.len()];
-        for (slot, weight) in &self.by_slot {
-            add_to_domain(&mut self.domains, topology.domain_of(*slot), *weight);
+    fn recompute_domain_weights(&mut self, topology: &Topology) {
+        self.weight_by_domain = vec![0; topology.len()];
+        for (slot, weight) in &self.weight_by_slot {
+            add_to_domain(&mut self.weight_by_domain, topology.domain_of(*slot), *weight);
         }
     }
 }
 
-fn add_to_domain(domains: &mut [i64], domain: u32, weight: i64) {
+fn add_to_domain(weight_by_domain: &mut [i64], domain: u32, weight: i64) {
     if domain == NO_DOMAIN {
         return;
     }
-    if let Some(sum) = usize::try_from(domain).ok().and_then(|d| domains.get_mut(d)) {
+    if let Some(sum) = usize::try_from(domain).ok().and_then(|d| weight_by_domain.get_mut(d)) {
         *sum += weight;
     }
 }
@@ -110,13 +110,13 @@ impl ExistingTerms {
             let existing = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
                 term: term.clone(),
                 kind,
-                by_slot: HashMap::new(),
-                pods: 0,
-                domains: Vec::new(),
+                weight_by_slot: HashMap::new(),
+                pod_count: 0,
+                weight_by_domain: Vec::new(),
             });
-            existing.pods = if sign > 0 { existing.pods + 1 } else { existing.pods.saturating_sub(1) };
+            existing.pod_count = if sign > 0 { existing.pod_count + 1 } else { existing.pod_count.saturating_sub(1) };
             existing.add(slot, sign * weight, topology(&term.topology));
-            if existing.pods == 0 {
+            if existing.pod_count == 0 {
                 self.by_key.remove(&key);
                 self.index.remove(&term.selector, &key);
             }
@@ -126,8 +126,8 @@ impl ExistingTerms {
     pub(crate) fn recount<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
         for existing in self.by_key.values_mut() {
             match topology(&existing.term.topology) {
-                Some(topology) => existing.recompute_domains(topology),
-                None => existing.domains.clear(),
+                Some(topology) => existing.recompute_domain_weights(topology),
+                None => existing.weight_by_domain.clear(),
             }
         }
     }
@@ -139,9 +139,9 @@ impl ExistingTerms {
     pub(crate) fn matching<'a>(
         &'a self,
         pod: &'a PodInfo,
-        namespace: Option<&'a LabelList>,
+        namespace_labels: Option<&'a LabelList>,
     ) -> impl Iterator<Item = &'a ExistingTerm> {
-        let selects_pod = move |existing: &&ExistingTerm| existing.term.selector.matches(pod, namespace);
+        let selects_pod = move |existing: &&ExistingTerm| existing.term.selector.matches(pod, namespace_labels);
         self.index.candidates(&pod.labels).filter_map(|key| self.by_key.get(key)).filter(selects_pod)
     }
 }

@@ -20,13 +20,13 @@ impl Histogram {
         }
     }
     /// Returns a message such as `0/5 nodes are available: 2 node(s) were unschedulable, 3 Insufficient cpu.`
-    pub(crate) fn message(&self, nodes: usize) -> String {
+    pub(crate) fn message(&self, total_nodes: usize) -> String {
         let parts = self.0.iter().filter(|(_, n)| *n > 0).map(|(reason, n)| format!("{n} {reason}"));
         let mut parts: Vec<String> = parts.collect();
         parts.sort();
         match parts.is_empty() {
-            true => format!("0/{nodes} nodes are available:"),
-            false => format!("0/{nodes} nodes are available: {}.", parts.join(", ")),
+            true => format!("0/{total_nodes} nodes are available:"),
+            false => format!("0/{total_nodes} nodes are available: {}.", parts.join(", ")),
         }
     }
 }
@@ -35,7 +35,7 @@ impl Histogram {
 pub(crate) struct PreparedFilters<'a> {
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,
-    tests: Vec<(usize, FilterFn<'a>)>,
+    filter_fns: Vec<(usize, FilterFn<'a>)>,
     /// The only eligible nodes, and the index of the filter that narrowed them down.
     pub(crate) node_names: Option<(HashSet<SmolStr>, usize)>,
 }
@@ -43,13 +43,13 @@ pub(crate) struct PreparedFilters<'a> {
 impl<'a> PreparedFilters<'a> {
     /// Prepares the filters. If a filter rejects all nodes, returns that filter's index and reason.
     pub(crate) fn new(profile: &'a Profile, pod: &'a PodInfo, snapshot: &'a Snapshot) -> Result<Self, (usize, String)> {
-        let mut prepared = Self { pod, snapshot, tests: Vec::new(), node_names: None };
+        let mut prepared = Self { pod, snapshot, filter_fns: Vec::new(), node_names: None };
         for (index, filter) in profile.filters.iter().enumerate() {
             match filter.pre_filter(pod, snapshot) {
                 PreFilterResult::Skip => {}
-                PreFilterResult::Test(test) => prepared.tests.push((index, test)),
+                PreFilterResult::Test(test) => prepared.filter_fns.push((index, test)),
                 PreFilterResult::Narrow(names, test) => {
-                    prepared.tests.push((index, test));
+                    prepared.filter_fns.push((index, test));
                     prepared.node_names = Some((names, index));
                 }
                 PreFilterResult::Reject(reason) => return Err((index, reason)),
@@ -86,7 +86,7 @@ impl<'a> PreparedFilters<'a> {
     }
     /// Returns the index of the first filter that rejects the node.
     fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, status: &mut FilterStatus) -> Option<usize> {
-        self.tests.iter().find_map(|(index, test)| {
+        self.filter_fns.iter().find_map(|(index, test)| {
             test(slot, what_if, status);
             (!status.is_empty()).then_some(*index)
         })

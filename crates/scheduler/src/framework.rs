@@ -53,24 +53,24 @@ impl<'a> WhatIf<'a> {
     /// Removes a pod from the node.
     pub(crate) fn remove(&mut self, pod: &'a PodInfo) {
         self.removed.push(pod);
-        self.count(pod, -1);
+        self.update_delta(pod, -1);
     }
     /// Reverts [`WhatIf::remove`] for a pod.
     pub(crate) fn reprieve(&mut self, pod: &PodInfo) {
         if let Some(at) = self.removed.iter().position(|removed| removed.uid == pod.uid) {
             let pod = self.removed.swap_remove(at);
-            self.count(pod, 1);
+            self.update_delta(pod, 1);
         }
     }
     /// Adds a pod to the node.
     pub(crate) fn add(&mut self, pod: &'a PodInfo) {
         self.added.push(pod);
-        self.count(pod, 1);
+        self.update_delta(pod, 1);
     }
     /// Removes all added pods.
     pub(crate) fn remove_added(&mut self) {
         for pod in std::mem::take(&mut self.added) {
-            self.count(pod, -1);
+            self.update_delta(pod, -1);
         }
     }
     /// Returns true if nothing is changed.
@@ -94,7 +94,7 @@ impl<'a> WhatIf<'a> {
         self.added.iter().map(|p| weight(p)).sum::<i64>() - self.removed.iter().map(|p| weight(p)).sum::<i64>()
     }
 
-    fn count(&mut self, pod: &'a PodInfo, sign: i64) {
+    fn update_delta(&mut self, pod: &'a PodInfo, sign: i64) {
         for (name, amount) in &pod.requests {
             match self.delta.iter_mut().find(|(n, _)| *n == name) {
                 Some((_, sum)) => *sum = sum.saturating_add(sign * amount),

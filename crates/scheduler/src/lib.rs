@@ -94,7 +94,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let transport = (config.transports)(NAME);
     let writer = Writer::new(Arc::clone(&transport), NAME, config.term);
     let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
-    let Some(feeds) = cancel.run_until_cancelled(feeds(&informers, &cancel)).await else { return };
+    let Some(feeds) = cancel.run_until_cancelled(subscribe_to_informers(&informers, &cancel)).await else { return };
     let recorder = |name: &str| {
         let (clock, ids) = (Arc::clone(&config.clock), Arc::clone(&config.ids));
         EventRecorder::start(writer.clone(), name, clock, ids, cancel.clone())
@@ -115,7 +115,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
 }
 
 /// Waits until all informers have synced, and subscribes to them.
-async fn feeds(informers: &SharedInformerFactory, cancel: &CancellationToken) -> Feeds {
+async fn subscribe_to_informers(informers: &SharedInformerFactory, cancel: &CancellationToken) -> Feeds {
     let (nodes, pods) = (informers.all(&typed::resource::<Node>()), informers.all(&typed::resource::<Pod>()));
     let others: Vec<_> = watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
     let (sender, receiver) = mpsc::unbounded_channel();

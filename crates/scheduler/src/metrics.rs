@@ -10,9 +10,9 @@ use tokio::time::Instant;
 /// The metrics of all schedulers of a process.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
-    decisions: Histogram,
+    decision_durations: Histogram,
     attempts: Family<AttemptLabels, Histogram, fn() -> Histogram>,
-    pods: Family<PodLabels, Histogram, fn() -> Histogram>,
+    pod_wait_durations: Family<PodLabels, Histogram, fn() -> Histogram>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -52,9 +52,9 @@ fn pod_histogram() -> Histogram {
 impl Default for SchedulerMetrics {
     fn default() -> Self {
         Self {
-            decisions: attempt_histogram(),
+            decision_durations: attempt_histogram(),
             attempts: Family::new_with_constructor(attempt_histogram as fn() -> Histogram),
-            pods: Family::new_with_constructor(pod_histogram as fn() -> Histogram),
+            pod_wait_durations: Family::new_with_constructor(pod_histogram as fn() -> Histogram),
         }
     }
 }
@@ -63,16 +63,16 @@ impl SchedulerMetrics {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         let help = "Time taken to choose a node for a pod.";
-        registry.register("scheduler_scheduling_algorithm_duration_seconds", help, self.decisions.clone());
+        registry.register("scheduler_scheduling_algorithm_duration_seconds", help, self.decision_durations.clone());
         let help = "Duration of an attempt to schedule a pod, including its binding.";
         registry.register("scheduler_scheduling_attempt_duration_seconds", help, self.attempts.clone());
         let help = "Time from a pod's arrival until it has a node.";
-        registry.register("scheduler_pod_scheduling_sli_duration_seconds", help, self.pods.clone());
+        registry.register("scheduler_pod_scheduling_sli_duration_seconds", help, self.pod_wait_durations.clone());
     }
 
     /// Records a decision that began at this time.
     pub(crate) fn record_decision(&self, started_at: Instant) {
-        self.decisions.observe(started_at.elapsed().as_secs_f64());
+        self.decision_durations.observe(started_at.elapsed().as_secs_f64());
     }
 
     /// Records the end of an attempt: `scheduled`, `unschedulable` or `error`.
@@ -82,7 +82,7 @@ impl SchedulerMetrics {
         if result == "scheduled" {
             // As in Kubernetes, attempt counts above 15 share one label value.
             let labels = PodLabels { attempts: attempt.number.min(16) };
-            self.pods.get_or_create(&labels).observe(attempt.queued_at.elapsed().as_secs_f64());
+            self.pod_wait_durations.get_or_create(&labels).observe(attempt.queued_at.elapsed().as_secs_f64());
         }
     }
 }

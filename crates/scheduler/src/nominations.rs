@@ -9,19 +9,19 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(crate) struct Nominations {
     by_node: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
-    nodes: HashMap<SmolStr, SmolStr>,
+    node_by_uid: HashMap<SmolStr, SmolStr>,
 }
 
 impl Nominations {
     /// Nominates a node for a pod.
     pub(crate) fn put(&mut self, pod: Arc<PodInfo>, node: SmolStr) {
         self.remove(&pod.uid);
-        self.nodes.insert(pod.uid.clone(), node.clone());
+        self.node_by_uid.insert(pod.uid.clone(), node.clone());
         self.by_node.entry(node).or_default().push(pod);
     }
     /// Removes a pod's nomination.
     pub(crate) fn remove(&mut self, uid: &str) {
-        let Some(node) = self.nodes.remove(uid) else { return };
+        let Some(node) = self.node_by_uid.remove(uid) else { return };
         if let Some(pods) = self.by_node.get_mut(&node) {
             pods.retain(|p| p.uid != uid);
             if pods.is_empty() {
@@ -31,11 +31,11 @@ impl Nominations {
     }
     /// Returns the node that a pod is nominated for.
     pub(crate) fn node_of(&self, uid: &str) -> Option<&SmolStr> {
-        self.nodes.get(uid)
+        self.node_by_uid.get(uid)
     }
     /// Returns true if there is no nomination.
     pub(crate) fn is_empty(&self) -> bool {
-        self.nodes.is_empty()
+        self.node_by_uid.is_empty()
     }
     /// Returns the other pods that are nominated for a node and have at least the priority of `pod`.
     pub(crate) fn ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {

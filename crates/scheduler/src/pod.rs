@@ -97,15 +97,16 @@ impl PodInfo {
     pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
         let PodView { spec, status } = object.deserialize()?;
         let metadata = &object.metadata;
-        let (claims, disks) = volumes(&spec, metadata);
+        let (claims, disks) = claims_and_disks(&spec, metadata);
         let required_features = required_features(&spec);
         let resource_claims = resource_claims(&spec, &status);
         let has_extended_claim = status.extended_resource_claim_status.is_some();
         let extended_requests = if has_extended_claim { Vec::new() } else { requests::extended_requests(&spec) };
         let requests = requests::requests(&spec, &status);
         let non_zero_requests = requests::non_zero_requests(&spec, &status, &requests);
-        let unschedulable_message = condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
-        let preempted = condition(&status.conditions, "DisruptionTarget", "True")
+        let unschedulable_message =
+            find_condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
+        let preempted = find_condition(&status.conditions, "DisruptionTarget", "True")
             .is_some_and(|c| c.reason == "PreemptionByScheduler");
         let (ports, images) = (requests::ports(&spec), images(&spec));
         let spread_constraints = spread_constraints(&spec, metadata);
@@ -205,7 +206,7 @@ fn spread_constraints(spec: &Spec, metadata: &ObjectMeta) -> Vec<SpreadConstrain
     constraints.map(|c| terms::spread_constraint(c, &metadata.namespace, &metadata.labels)).collect()
 }
 
-fn condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &str) -> Option<&'a spec::Condition> {
+fn find_condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &str) -> Option<&'a spec::Condition> {
     conditions.iter().find(|c| c.kind == kind && c.status == status)
 }
 
@@ -218,7 +219,7 @@ fn required_features(spec: &Spec) -> Vec<&'static str> {
 }
 
 /// Returns the claims and disks of a pod. The claim of an ephemeral volume is named after the pod and the volume.
-fn volumes(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
+fn claims_and_disks(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
     let claim = |v: &PodVolume| {
         let (name, ephemeral) = match (&v.persistent_volume_claim, &v.ephemeral) {
             (Some(claim), _) => (claim.claim_name.clone(), false),

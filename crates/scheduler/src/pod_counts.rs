@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// Maximum number of cached counts. The least recently used ones are evicted.
-const MAX_COUNTS: usize = 2048;
+const MAX_CACHED_SELECTORS: usize = 2048;
 
 /// An index that finds the selectors that may match a pod from the pod's labels.
 #[derive(Debug, Default)]
 pub(crate) struct LabelIndex {
     by_label: HashMap<SmolStr, HashMap<SmolStr, Vec<Arc<str>>>>,
-    others: Vec<Arc<str>>,
+    unindexed: Vec<Arc<str>>,
 }
 
 impl LabelIndex {
@@ -23,13 +23,13 @@ impl LabelIndex {
     pub(crate) fn insert(&mut self, selector: &PodSelector, key: Arc<str>) {
         match selector.index_label() {
             Some((label, value)) => self.by_label.entry(label).or_default().entry(value).or_default().push(key),
-            None => self.others.push(key),
+            None => self.unindexed.push(key),
         }
     }
     /// Removes the key of a selector.
     pub(crate) fn remove(&mut self, selector: &PodSelector, key: &str) {
         let Some((label, value)) = selector.index_label() else {
-            self.others.retain(|k| &**k != key);
+            self.unindexed.retain(|k| &**k != key);
             return;
         };
         let Some(by_value) = self.by_label.get_mut(&label) else { return };
@@ -45,7 +45,7 @@ impl LabelIndex {
     /// Returns the keys of all selectors that may match a pod with these labels.
     pub(crate) fn candidates<'a>(&'a self, labels: &'a LabelList) -> impl Iterator<Item = &'a Arc<str>> {
         let exact = labels.iter().filter_map(|(label, value)| self.by_label.get(label)?.get(value)).flatten();
-        exact.chain(&self.others)
+        exact.chain(&self.unindexed)
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct DomainCounts {
     domain: Vec<u32>,
     /// Count by domain.
     counts: Vec<i64>,
-    nodes: Vec<u32>,
+    nodes_by_domain: Vec<u32>,
     /// Number of domains (with nodes) for each count.
     domains_by_count: BTreeMap<i64, u32>,
     total: i64,
@@ -68,16 +68,22 @@ impl DomainCounts {
         let slots = by_slot.len();
         let domain: Vec<u32> =
             (0..slots).map(|s| if eligible(s) { topology.domain_of(s) } else { NO_DOMAIN }).collect();
-        let mut domains =
-            Self { counts: vec![0; topology.len()], nodes: vec![0; topology.len()], domain, ..Self::default() };
+        let mut domains = Self {
+            counts: vec![0; topology.len()],
+            nodes_by_domain: vec![0; topology.len()],
+            domain,
+            ..Self::default()
+        };
         for (slot, count) in by_slot.iter().enumerate() {
             if let Some(index) = domains.domain_index(slot) {
                 domains.counts[index] += count;
-                domains.nodes[index] += 1;
+                domains.nodes_by_domain[index] += 1;
                 domains.total += count;
             }
         }
-        for (count, _) in domains.counts.iter().zip(&domains.nodes).filter(|(_, nodes)| **nodes > 0) {
+        for (count, _) in
+            domains.counts.iter().zip(&domains.nodes_by_domain).filter(|(_, nodes_by_domain)| **nodes_by_domain > 0)
+        {
             *domains.domains_by_count.entry(*count).or_insert(0) += 1;
             domains.domain_count += 1;
         }
@@ -142,7 +148,7 @@ struct PodCount {
 pub(crate) struct PodCountCache {
     by_key: HashMap<Arc<str>, PodCount>,
     index: LabelIndex,
-    clock: u64,
+    use_counter: u64,
 }
 
 impl PodCountCache {
@@ -152,9 +158,9 @@ impl PodCountCache {
         self.index = LabelIndex::default();
     }
     /// Counts a pod that was added to a slot (`change` is 1) or removed from it (`change` is -1).
-    pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace: Option<&LabelList>, slot: usize, change: i64) {
+    pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace_labels: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
-            let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace)) else {
+            let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace_labels)) else {
                 continue;
             };
             let by_slot = Arc::make_mut(&mut pod_count.by_slot);
@@ -171,12 +177,12 @@ impl PodCountCache {
         Arc::clone(&self.get_or_compute(selector, count).by_slot)
     }
     /// Returns the number of pods that `selector` selects in each domain of a topology. `eligible` selects the nodes
-    /// that count, and `group` identifies that selection.
+    /// that count, and `eligibility_key` identifies that selection.
     pub(crate) fn domains(
         &mut self,
         selector: &PodSelector,
-        (key, topology): (&SmolStr, &Topology),
-        group: &Arc<str>,
+        (topology_key, topology): (&SmolStr, &Topology),
+        eligibility_key: &Arc<str>,
         count: impl FnOnce() -> Vec<i64>,
         eligible: impl Fn(usize) -> bool,
     ) -> Arc<DomainCounts> {
@@ -184,14 +190,14 @@ impl PodCountCache {
         let by_slot = &pod_count.by_slot;
         let counts = pod_count
             .domains
-            .entry((key.clone(), Arc::clone(group)))
+            .entry((topology_key.clone(), Arc::clone(eligibility_key)))
             .or_insert_with(|| Arc::new(DomainCounts::new(by_slot, topology, eligible)));
         Arc::clone(counts)
     }
     fn get_or_compute(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
-        self.clock += 1;
+        self.use_counter += 1;
         if !self.by_key.contains_key(&selector.key) {
-            self.evict();
+            self.evict_if_full();
             self.index.insert(selector, Arc::clone(&selector.key));
         }
         let pod_count = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| PodCount {
@@ -200,19 +206,19 @@ impl PodCountCache {
             domains: HashMap::new(),
             last_used: 0,
         });
-        pod_count.last_used = self.clock;
+        pod_count.last_used = self.use_counter;
         pod_count
     }
-    fn evict(&mut self) {
-        if self.by_key.len() < MAX_COUNTS {
+    fn evict_if_full(&mut self) {
+        if self.by_key.len() < MAX_CACHED_SELECTORS {
             return;
         }
         let mut last_used: Vec<u64> = self.by_key.values().map(|t| t.last_used).collect();
         last_used.sort_unstable();
-        let limit = last_used[last_used.len() / 2];
+        let median_last_used = last_used[last_used.len() / 2];
         let index = &mut self.index;
         self.by_key.retain(|key, pod_count| {
-            let keep = pod_count.last_used > limit;
+            let keep = pod_count.last_used > median_last_used;
             if !keep {
                 index.remove(&pod_count.selector, key);
             }
@@ -232,7 +238,7 @@ mod tests {
         let mut domains = DomainCounts {
             domain: vec![0, 1, 2, NO_DOMAIN],
             counts: vec![3, 1, 2],
-            nodes: vec![1, 1, 1],
+            nodes_by_domain: vec![1, 1, 1],
             domains_by_count: BTreeMap::from([(3, 1), (1, 1), (2, 1)]),
             total: 6,
             domain_count: 3,
@@ -246,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_the_last_selector_of_a_label_removes_its_entry() {
+    fn removing_the_last_selector_for_a_label_removes_its_entry() {
         let selector = PodSelector::non_terminating(&"n".into(), Selector::from_map(Some(&json!({"app": "web"}))));
         let mut index = LabelIndex::default();
         index.insert(&selector, "a".into());

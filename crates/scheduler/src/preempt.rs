@@ -30,7 +30,7 @@ struct Candidate {
     slot: usize,
     /// Sorted by priority, highest first.
     victims: Vec<Arc<PodInfo>>,
-    violations: usize,
+    budget_violations: usize,
 }
 
 /// Searches for victims. `potential_nodes` are the slots of the nodes on which removing pods might help.
@@ -90,7 +90,7 @@ fn find_candidates(
         status.clear();
         match select_victims(*slot, pod, snapshot, filters, &mut status) {
             Some(candidate) => {
-                has_non_violating |= candidate.violations == 0;
+                has_non_violating |= candidate.budget_violations == 0;
                 found.push(candidate);
             }
             None => status.reasons.iter().for_each(|r| reasons.add(r, 1)),
@@ -124,23 +124,23 @@ fn select_victims(
         return None;
     }
     lower_priority.sort_by(|a, b| importance(a).cmp(&importance(b)));
-    let (violating, non_violating) = split_by_budget(&lower_priority, snapshot);
+    let (violating, non_violating) = split_by_budget_violation(&lower_priority, snapshot);
     let mut victims: Vec<Arc<PodInfo>> = Vec::new();
-    let mut violations = 0;
-    for (protected, list) in [(true, violating), (false, non_violating)] {
-        for candidate in list {
-            what_if.reprieve(candidate);
+    let mut budget_violations = 0;
+    for (violates_budget, list) in [(true, violating), (false, non_violating)] {
+        for potential_victim in list {
+            what_if.reprieve(potential_victim);
             status.clear();
             filters.run_with_nominated_pods(slot, &mut what_if, status);
             if !status.is_empty() {
-                what_if.remove(candidate);
-                victims.push(Arc::clone(candidate));
-                violations += usize::from(protected);
+                what_if.remove(potential_victim);
+                victims.push(Arc::clone(potential_victim));
+                budget_violations += usize::from(violates_budget);
             }
         }
     }
     victims.sort_by(|a, b| importance(a).cmp(&importance(b)));
-    Some(Candidate { slot, victims, violations })
+    Some(Candidate { slot, victims, budget_violations })
 }
 
 /// Returns a sort key that puts the most important pods first: by priority, then by start time. Pods that have not
@@ -151,7 +151,7 @@ fn importance(pod: &PodInfo) -> (Reverse<i32>, bool, &str) {
 
 /// Splits the pods into those whose eviction would violate a disruption budget and the others. Earlier pods in the list
 /// count as evicted.
-fn split_by_budget<'a>(
+fn split_by_budget_violation<'a>(
     pods: &[&'a Arc<PodInfo>],
     snapshot: &Snapshot,
 ) -> (Vec<&'a Arc<PodInfo>>, Vec<&'a Arc<PodInfo>>) {
@@ -188,5 +188,5 @@ fn rank(candidate: &Candidate) -> Rank<'_> {
         .filter(|p| p.priority == highest_priority)
         .map(|p| (p.start_time.is_empty(), p.start_time.as_str()))
         .min();
-    (candidate.violations, highest_priority, sum, victims.len(), Reverse(earliest_start.unwrap_or_default()))
+    (candidate.budget_violations, highest_priority, sum, victims.len(), Reverse(earliest_start.unwrap_or_default()))
 }

@@ -67,19 +67,19 @@ struct QueuedPodInfo {
     state: QueueState,
     attempts: u32,
     /// The pod may skip its backoff as long as it has had at most this many attempts.
-    eager_attempts: u32,
+    last_eager_attempt: u32,
     arrival: u64,
     /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
     queued_at: Instant,
     /// No event can shorten the backoff below this time while other pods are ready.
-    not_before: Instant,
+    backoff_until: Instant,
     /// The last message that was reported for the pod, and when.
     last_report: Option<(String, Instant)>,
 }
 
 /// Pods of one scheduler that the same filters rejected. The relevance of an event's kind is checked once for the
 /// group.
-type Group = (SmolStr, UnschedulablePlugins);
+type RejectionGroup = (SmolStr, UnschedulablePlugins);
 
 /// The scheduling queue. Callers pass the time, so that tests can control it.
 #[derive(Default)]
@@ -89,7 +89,7 @@ pub(crate) struct Queue {
     active: BTreeSet<(Position, SmolStr)>,
     by_deadline: BTreeSet<(Instant, SmolStr)>,
     may_skip_backoff: BTreeSet<(Instant, SmolStr)>,
-    unschedulable: HashMap<Group, HashSet<SmolStr>>,
+    unschedulable: HashMap<RejectionGroup, HashSet<SmolStr>>,
     /// Pairs of a PersistentVolumeClaim and the UID of a queued pod that uses it.
     by_claim: BTreeSet<(NamespacedName, SmolStr)>,
     arrivals: u64,
@@ -106,7 +106,7 @@ impl Queue {
         let uid = pod.uid.clone();
         if let Some(entry) = self.entries.get_mut(&uid)
             && (matches!(entry.state, QueueState::InFlight | QueueState::Preempting(..))
-                || is_unchanged(&entry.pod, &pod))
+                || is_equal_ignoring_own_updates(&entry.pod, &pod))
         {
             // Nothing relevant has changed, so the pod keeps its state.
             entry.pod = pod;
@@ -128,10 +128,10 @@ impl Queue {
             pod,
             state,
             attempts: 0,
-            eager_attempts: EAGER_ATTEMPTS,
+            last_eager_attempt: EAGER_ATTEMPTS,
             arrival,
             queued_at,
-            not_before: now,
+            backoff_until: now,
             last_report: None,
         };
         self.insert(uid, entry);
@@ -154,7 +154,7 @@ impl Queue {
 
     /// Returns the next pod and marks it as in flight. If no pod is ready, a requeued pod may skip its backoff.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<Arc<PodInfo>> {
-        self.flush_backoff(now);
+        self.activate_due_pods(now);
         let uid = match self.active.pop_first() {
             Some((_, uid)) => uid,
             None => self.may_skip_backoff.first().map(|(_, uid)| uid.clone())?,
@@ -220,8 +220,8 @@ impl Queue {
         self.arrivals += 1;
         let entry = self.entries.get_mut(uid)?;
         entry.arrival = self.arrivals;
-        entry.not_before = now + self.backoff.after(entry.attempts);
-        Some(entry.not_before)
+        entry.backoff_until = now + self.backoff.after(entry.attempts);
+        Some(entry.backoff_until)
     }
 
     /// Requeues the unschedulable pods that an event may help. They become ready after their backoff.
@@ -256,7 +256,7 @@ impl Queue {
         let uids: Vec<SmolStr> = users.map(|(_, uid)| uid.clone()).collect();
         for uid in uids {
             let Some(entry) = self.entries.get_mut(&uid) else { continue };
-            entry.eager_attempts = entry.attempts.saturating_add(EAGER_ATTEMPTS);
+            entry.last_eager_attempt = entry.attempts.saturating_add(EAGER_ATTEMPTS);
             if let QueueState::Backoff(at) = entry.state {
                 self.may_skip_backoff.insert((at, uid));
             }
@@ -270,8 +270,11 @@ impl Queue {
             return;
         }
         let position = (Reverse(entry.pod.priority), entry.arrival);
-        let state =
-            if entry.not_before <= now { QueueState::Active(position) } else { QueueState::Backoff(entry.not_before) };
+        let state = if entry.backoff_until <= now {
+            QueueState::Active(position)
+        } else {
+            QueueState::Backoff(entry.backoff_until)
+        };
         self.set_state(uid, state);
     }
 
@@ -280,7 +283,7 @@ impl Queue {
         self.by_deadline.first().map(|(at, _)| *at)
     }
 
-    fn flush_backoff(&mut self, now: Instant) {
+    fn activate_due_pods(&mut self, now: Instant) {
         while let Some((at, uid)) = self.by_deadline.first().cloned() {
             if at > now {
                 return;
@@ -308,7 +311,7 @@ impl Queue {
             }
             QueueState::Backoff(at) => {
                 self.by_deadline.insert((at, uid.clone()));
-                if entry.attempts <= entry.eager_attempts {
+                if entry.attempts <= entry.last_eager_attempt {
                     self.may_skip_backoff.insert((at, uid.clone()));
                 }
             }
@@ -347,7 +350,7 @@ impl Queue {
 
 /// Returns true if two versions of a pod differ only in the fields that the scheduler's own status updates change,
 /// which must not requeue the pod.
-fn is_unchanged(a: &PodInfo, b: &PodInfo) -> bool {
+fn is_equal_ignoring_own_updates(a: &PodInfo, b: &PodInfo) -> bool {
     let without_own_status = |pod: &PodInfo| PodInfo {
         unschedulable_message: None,
         nominated: SmolStr::default(),
@@ -376,7 +379,7 @@ mod tests {
         Profiles::from([(settings.name.clone(), Profile::new(&settings))])
     }
     /// Returns the plugins of a pod that was rejected for insufficient resources.
-    fn no_resources(profiles: &Profiles) -> UnschedulablePlugins {
+    fn rejected_for_resources(profiles: &Profiles) -> UnschedulablePlugins {
         rejected_by(profiles, "NodeResourcesFit")
     }
     fn rejected_by(profiles: &Profiles, filter: &str) -> UnschedulablePlugins {
@@ -409,7 +412,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         assert!(pop(&mut q, now).is_some());
-        q.add_unschedulable("a", no_resources(&profiles), now);
+        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
         let (small, relabelled, large) = (node(500, "x"), node(500, "y"), node(2000, "y"));
         q.handle_event(&ClusterEvent::NodeChanged(&small, &relabelled), &profiles, now);
         q.handle_event(&ClusterEvent::NodeAdded(&small), &profiles, now);
@@ -424,7 +427,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 9), now);
         pop(&mut q, now);
-        q.add_unschedulable("a", no_resources(&profiles), now);
+        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
         q.add(pod("b", 0), now);
         q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
         assert_eq!(q.next_wake(), Some(now + SECOND));
@@ -439,7 +442,7 @@ mod tests {
         for attempt in 1..=EAGER_ATTEMPTS + 1 {
             assert_eq!(pop(&mut q, now).as_deref(), Some("a"), "attempt {attempt}");
             assert_eq!(q.should_report("a", "full", now), attempt == 1);
-            q.add_unschedulable("a", no_resources(&profiles), now);
+            q.add_unschedulable("a", rejected_for_resources(&profiles), now);
             q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
         }
         assert_eq!(pop(&mut q, now), None);
@@ -474,7 +477,7 @@ mod tests {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         pop(&mut q, now);
-        q.begin_preemption("a", no_resources(&profiles), now);
+        q.begin_preemption("a", rejected_for_resources(&profiles), now);
         q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now + SECOND);
         assert_eq!(pop(&mut q, now + SECOND), None);
         q.finish_preemption("a", true, now + SECOND);
@@ -482,11 +485,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn own_status_updates_do_not_requeue_a_pod_but_spec_changes_do() {
+    async fn the_schedulers_own_status_updates_do_not_requeue_a_pod_but_spec_changes_do() {
         let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
         q.add(pod("a", 0), now);
         pop(&mut q, now);
-        q.add_unschedulable("a", no_resources(&profiles), now);
+        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
         q.add(Arc::new(PodInfo { unschedulable_message: Some("0/1".into()), ..PodInfo::clone(&pod("a", 0)) }), now);
         assert_eq!(pop(&mut q, now), None);
         q.add(Arc::new(PodInfo { gated: true, ..PodInfo::clone(&pod("a", 0)) }), now);
@@ -496,7 +499,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn retries_back_off_and_removal_is_final() {
+    async fn retries_back_off_and_a_removed_pod_is_not_retried() {
         let (mut q, now) = (Queue::default(), Instant::now());
         q.add(pod("a", 0), now);
         pop(&mut q, now);

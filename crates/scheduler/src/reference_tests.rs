@@ -107,7 +107,7 @@ fn allocatable(node: &Value) -> [i64; 3] {
     [number(&a["cpu"]) * 1000, number(&a["memory"]), number(&a["example.com/gpu"])]
 }
 fn ports(pod: &Value) -> Vec<i64> {
-    let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|c| list(&c["ports"]));
+    let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|constraint| list(&constraint["ports"]));
     container_ports.map(|p| number(&p["hostPort"])).collect()
 }
 
@@ -158,40 +158,41 @@ impl ReferenceScheduler {
     }
 
     /// Returns the nodes whose pods count for a constraint of the pod.
-    fn eligible_nodes(&self, c: &Value, pod: &Value, keys: &[&str]) -> Vec<usize> {
+    fn eligible_nodes(&self, constraint: &Value, pod: &Value, keys: &[&str]) -> Vec<usize> {
         let fits = |node: &Value| {
-            (text(&c["nodeAffinityPolicy"]) == "Ignore" || matches_node_affinity(pod, node))
-                && (text(&c["nodeTaintsPolicy"]) != "Honor" || tolerates_node(pod, node))
+            (text(&constraint["nodeAffinityPolicy"]) == "Ignore" || matches_node_affinity(pod, node))
+                && (text(&constraint["nodeTaintsPolicy"]) != "Honor" || tolerates_node(pod, node))
                 && keys.iter().all(|k| label(node, k).is_some())
         };
         (0..self.nodes.len()).filter(|n| fits(&self.nodes[*n])).collect()
     }
-    fn count_matching_pods(&self, c: &Value, pod: &Value, n: usize) -> i64 {
+    fn count_matching_pods(&self, constraint: &Value, pod: &Value, n: usize) -> i64 {
         let namespace = &pod["metadata"]["namespace"];
         let is_counted = |p: &&Value| {
             p["metadata"]["namespace"] == *namespace
                 && p["metadata"]["deletionTimestamp"].is_null()
-                && selects(&c["labelSelector"], &p["metadata"]["labels"])
+                && selects(&constraint["labelSelector"], &p["metadata"]["labels"])
         };
         i64::try_from(self.pods_on(n).filter(is_counted).count()).expect("few")
     }
     fn spread_fits(&self, pod: &Value, n: usize) -> bool {
         let constraints = list(&pod["spec"]["topologySpreadConstraints"]);
         let constraints: Vec<&Value> =
-            constraints.iter().filter(|c| c["whenUnsatisfiable"] == "DoNotSchedule").collect();
-        let keys: Vec<&str> = constraints.iter().map(|c| text(&c["topologyKey"])).collect();
-        constraints.iter().all(|c| {
-            let key = text(&c["topologyKey"]);
+            constraints.iter().filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule").collect();
+        let keys: Vec<&str> = constraints.iter().map(|constraint| text(&constraint["topologyKey"])).collect();
+        constraints.iter().all(|constraint| {
+            let key = text(&constraint["topologyKey"]);
             let Some(node_domain) = label(&self.nodes[n], key) else { return false };
             let mut domains: BTreeMap<&str, i64> = BTreeMap::new();
-            for other in self.eligible_nodes(c, pod, &keys) {
+            for other in self.eligible_nodes(constraint, pod, &keys) {
                 let value = label(&self.nodes[other], key).expect("has all keys");
-                *domains.entry(value).or_insert(0) += self.count_matching_pods(c, pod, other);
+                *domains.entry(value).or_insert(0) += self.count_matching_pods(constraint, pod, other);
             }
-            let too_few_domains = i64::try_from(domains.len()).expect("few") < c["minDomains"].as_i64().unwrap_or(1);
+            let too_few_domains =
+                i64::try_from(domains.len()).expect("few") < constraint["minDomains"].as_i64().unwrap_or(1);
             let lowest = if too_few_domains { 0 } else { domains.values().copied().min().unwrap_or(0) };
-            let self_match = i64::from(selects(&c["labelSelector"], &pod["metadata"]["labels"]));
-            domains.get(node_domain).copied().unwrap_or(0) + self_match - lowest <= number(&c["maxSkew"])
+            let self_match = i64::from(selects(&constraint["labelSelector"], &pod["metadata"]["labels"]));
+            domains.get(node_domain).copied().unwrap_or(0) + self_match - lowest <= number(&constraint["maxSkew"])
         })
     }
 
@@ -278,32 +279,35 @@ impl ReferenceScheduler {
     fn spread_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
         let specified = list(&pod["spec"]["topologySpreadConstraints"]);
         let constraints: Vec<Value> = if specified.is_empty() {
-            self.default_spread(pod)
+            self.default_spread_constraints(pod)
         } else {
-            specified.iter().filter(|c| c["whenUnsatisfiable"] == "ScheduleAnyway").cloned().collect()
+            specified.iter().filter(|constraint| constraint["whenUnsatisfiable"] == "ScheduleAnyway").cloned().collect()
         };
         if constraints.is_empty() {
             return vec![0; candidates.len()];
         }
-        let keys: Vec<&str> =
-            if specified.is_empty() { vec![] } else { constraints.iter().map(|c| text(&c["topologyKey"])).collect() };
+        let keys: Vec<&str> = if specified.is_empty() {
+            vec![]
+        } else {
+            constraints.iter().map(|constraint| text(&constraint["topologyKey"])).collect()
+        };
         let scored: Vec<usize> =
             candidates.iter().copied().filter(|n| keys.iter().all(|k| label(&self.nodes[*n], k).is_some())).collect();
         let raw = |n: usize| -> i64 {
             let mut sum = 0.0;
-            for c in &constraints {
-                let key = text(&c["topologyKey"]);
+            for constraint in &constraints {
+                let key = text(&constraint["topologyKey"]);
                 let Some(value) = label(&self.nodes[n], key) else { continue };
                 let domains: BTreeSet<&str> =
                     scored.iter().map(|n| label(&self.nodes[*n], key).unwrap_or("")).collect();
-                let (size, count) = if key == HOST {
-                    (scored.len(), self.count_matching_pods(c, pod, n))
+                let (domain_count, count) = if key == HOST {
+                    (scored.len(), self.count_matching_pods(constraint, pod, n))
                 } else {
-                    let domain_nodes = self.eligible_nodes(c, pod, &keys).into_iter();
+                    let domain_nodes = self.eligible_nodes(constraint, pod, &keys).into_iter();
                     let domain_nodes = domain_nodes.filter(|o| label(&self.nodes[*o], key) == Some(value));
-                    (domains.len(), domain_nodes.map(|o| self.count_matching_pods(c, pod, o)).sum())
+                    (domains.len(), domain_nodes.map(|o| self.count_matching_pods(constraint, pod, o)).sum())
                 };
-                sum += count as f64 * ((size + 2) as f64).ln() + (number(&c["maxSkew"]) - 1) as f64;
+                sum += count as f64 * ((domain_count + 2) as f64).ln() + (number(&constraint["maxSkew"]) - 1) as f64;
             }
             sum.round() as i64
         };
@@ -316,7 +320,7 @@ impl ReferenceScheduler {
         };
         candidates.iter().map(score).collect()
     }
-    fn default_spread(&self, pod: &Value) -> Vec<Value> {
+    fn default_spread_constraints(&self, pod: &Value) -> Vec<Value> {
         let mut labels = serde_json::Map::new();
         let is_in_same_namespace = |s: &&Value| s["metadata"]["namespace"] == pod["metadata"]["namespace"];
         for service in self.services.iter().filter(is_in_same_namespace) {
@@ -414,11 +418,11 @@ impl Comparison {
         for i in 0..comparison.random.below(16) {
             let pod = comparison.random.pod(&format!("placed{i}"));
             let node = comparison.random.below(comparison.reference.nodes.len());
-            comparison.put(pod, node);
+            comparison.place_pod(pod, node);
         }
         comparison
     }
-    fn put(&mut self, pod: Value, node: usize) {
+    fn place_pod(&mut self, pod: Value, node: usize) {
         let name = testing::node(&self.reference.nodes[node]).name;
         self.snapshot.add_pod(testing::pod(&pod), &name, false);
         self.reference.pods.push((pod, node));
@@ -471,7 +475,7 @@ fn decisions_match_the_reference_scheduler() {
                 false => {
                     feasible_somewhere += 1;
                     let node = feasible_nodes[comparison.random.below(feasible_nodes.len())];
-                    comparison.put(pod, node);
+                    comparison.place_pod(pod, node);
                 }
             }
             comparison.mutate();

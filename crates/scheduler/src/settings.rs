@@ -49,10 +49,10 @@ impl Default for Settings {
 
 /// An invalid configuration: each error with its field path.
 #[derive(Debug, thiserror::Error)]
-#[error("invalid {KIND}: {}", list(.0))]
+#[error("invalid {KIND}: {}", format_causes(.0))]
 pub struct InvalidSettings(pub Vec<Cause>);
 
-fn list(causes: &[Cause]) -> String {
+fn format_causes(causes: &[Cause]) -> String {
     let messages: Vec<String> = causes.iter().map(|c| format!("{}: {}", c.field, c.message)).collect();
     messages.join("; ")
 }
@@ -70,14 +70,14 @@ impl Settings {
         }
         schema::check(&root, &schema::CONFIGURATION, &mut out);
         root.field("percentageOfNodesToScore").in_range(0..=100, &mut out);
-        let backoff = backoff(&root, &mut out);
+        let backoff = read_backoff(&root, &mut out);
         let extenders = root.field("extenders");
         if !extenders.is_empty() {
             extenders.forbidden("extenders are not supported", &mut out);
         }
         let mut profiles: Vec<ProfileSettings> = Vec::new();
         for field in root.field("profiles").items() {
-            let profile = profile(&field, &root, &mut out);
+            let profile = read_profile(&field, &root, &mut out);
             if profiles.iter().any(|p| p.name == profile.name) {
                 field.field("schedulerName").duplicate(&mut out);
             }
@@ -85,13 +85,13 @@ impl Settings {
         }
         if profiles.is_empty() {
             profiles = Self::default().profiles;
-            profiles.iter_mut().for_each(|p| p.percentage = percentage(&root, 0));
+            profiles.iter_mut().for_each(|p| p.percentage = percentage_of_nodes_to_score(&root, 0));
         }
         if out.is_empty() { Ok(Self { profiles, backoff }) } else { Err(InvalidSettings(out)) }
     }
 }
 
-fn backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
+fn read_backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
     let defaults = Backoff::default();
     let mut seconds = |name: &str, default: Duration| {
         let field = root.field(name);
@@ -112,15 +112,15 @@ fn backoff(root: &Field<'_, '_>, out: &mut Causes) -> Backoff {
     Backoff { initial, max }
 }
 
-fn percentage(field: &Field<'_, '_>, default: usize) -> usize {
+fn percentage_of_nodes_to_score(field: &Field<'_, '_>, default: usize) -> usize {
     field.field("percentageOfNodesToScore").int().and_then(|n| n.try_into().ok()).unwrap_or(default)
 }
 
-fn profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -> ProfileSettings {
+fn read_profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -> ProfileSettings {
     let name = field.field("schedulerName");
     let mut settings = ProfileSettings::defaults(if name.is_set() { name.text() } else { crate::SCHEDULER_NAME });
     field.field("percentageOfNodesToScore").in_range(0..=100, out);
-    settings.percentage = percentage(field, percentage(root, 0));
+    settings.percentage = percentage_of_nodes_to_score(field, percentage_of_nodes_to_score(root, 0));
     let plugins = field.field("plugins");
     for point in EXTENSION_POINTS {
         check_plugins(&plugins.field(point), out);

@@ -39,14 +39,14 @@ pub enum ScheduleResult {
 pub struct Simulation {
     snapshot: Snapshot,
     profile: Profile,
-    random: u64,
+    random_state: u64,
 }
 
 impl Simulation {
     /// Creates an empty cluster. `seed` initializes the random numbers.
     pub fn new(seed: u64) -> Self {
         let profile = Profile::new(&ProfileSettings::defaults(crate::SCHEDULER_NAME));
-        Self { snapshot: Snapshot::default(), profile, random: seed | 1 }
+        Self { snapshot: Snapshot::default(), profile, random_state: seed | 1 }
     }
     /// Adds a node.
     ///
@@ -98,8 +98,8 @@ impl Simulation {
     }
     /// Makes a decision for a pod.
     pub fn decide(&mut self, pod: &SimulatedPod) -> ScheduleResult {
-        let random = &mut self.random;
-        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |bound| random_below(random, bound)) {
+        let random_state = &mut self.random_state;
+        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound)) {
             Decision::Place(node) => ScheduleResult::Place(node.to_string()),
             Decision::Unschedulable(fit_error) => match fit_error.nomination {
                 Nomination::Node(node, victims) => ScheduleResult::Preempt(node.to_string(), victims.len()),

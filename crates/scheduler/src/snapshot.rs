@@ -99,7 +99,7 @@ pub(crate) struct Snapshot {
     /// Cache of the counts that decisions need; derived from the other fields.
     pod_counts: RefCell<PodCountCache>,
     /// True if node labels have changed since the weights of existing terms were computed.
-    stale: bool,
+    are_term_weights_stale: bool,
 }
 
 impl Snapshot {
@@ -170,41 +170,48 @@ impl Snapshot {
         selector.matches(pod, self.objects.namespace(&pod.name.namespace))
     }
     /// Returns the number of pods that `selector` selects in each domain of a topology, over the nodes that `eligible`
-    /// selects. `group` identifies that selection. Returns None if [`Snapshot::refresh`] has not prepared the topology.
+    /// selects. `eligibility_key` identifies that selection. Returns None if [`Snapshot::refresh`] has not prepared the topology.
     pub(crate) fn domains(
         &self,
         selector: &PodSelector,
-        key: &SmolStr,
-        group: &Arc<str>,
+        topology_key: &SmolStr,
+        eligibility_key: &Arc<str>,
         eligible: impl Fn(&NodeInfo) -> bool,
     ) -> Option<Arc<DomainCounts>> {
-        let topology = self.topologies.get(key)?;
+        let topology = self.topologies.get(topology_key)?;
         let fits = |slot: usize| self.node(slot).is_some_and(&eligible);
-        Some(self.pod_counts.borrow_mut().domains(selector, (key, topology), group, || self.count_pods(selector), fits))
+        Some(self.pod_counts.borrow_mut().domains(
+            selector,
+            (topology_key, topology),
+            eligibility_key,
+            || self.count_pods(selector),
+            fits,
+        ))
     }
     /// Returns the number of pods that `selector` selects, by slot.
     pub(crate) fn by_slot(&self, selector: &PodSelector) -> Arc<Vec<i64>> {
         self.pod_counts.borrow_mut().by_slot(selector, || self.count_pods(selector))
     }
     fn count_pods(&self, selector: &PodSelector) -> Vec<i64> {
-        let count_matching = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).count();
+        let count_matching =
+            |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).account_for_pod();
         self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
     }
 
     /// Prepares the data for a decision about a pod: builds its topologies, and recomputes the weights of existing
     /// terms if nodes have changed.
-    pub(crate) fn refresh(&mut self, pod: &PodInfo, defaults: &[SmolStr]) {
+    pub(crate) fn refresh(&mut self, pod: &PodInfo, default_topology_keys: &[SmolStr]) {
         if pod.needs_devices() {
             self.objects.devices.refresh();
         }
         let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology);
-        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology).chain(defaults);
+        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology).chain(default_topology_keys);
         let nodes = &self.nodes;
         let all_nodes = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
         for key in term_keys.chain(spread_keys) {
             self.topologies.ensure(key, all_nodes());
         }
-        if std::mem::take(&mut self.stale) {
+        if std::mem::take(&mut self.are_term_weights_stale) {
             for key in self.existing_terms.topologies() {
                 self.topologies.ensure(key, all_nodes());
             }
@@ -242,7 +249,7 @@ impl Snapshot {
         }
         if is_new {
             for pod in self.orphaned.remove(&name).unwrap_or_default() {
-                self.count(slot, &pod, 1);
+                self.account_for_pod(slot, &pod, 1);
             }
         }
         old
@@ -252,7 +259,7 @@ impl Snapshot {
         let slot = self.slots.remove(name)?;
         let pods = self.pods[slot].clone();
         for pod in &pods {
-            self.count(slot, pod, -1);
+            self.account_for_pod(slot, pod, -1);
         }
         if !pods.is_empty() {
             self.orphaned.insert(name.into(), pods);
@@ -322,7 +329,7 @@ impl Snapshot {
         let nodes = self.slots.len();
         self.topologies.update_node(slot, self.nodes[slot].as_ref(), nodes);
         self.pod_counts.get_mut().clear();
-        self.stale = true;
+        self.are_term_weights_stale = true;
     }
     fn set_flags(&mut self, slot: usize, new: NodeFlags) {
         let old = std::mem::replace(&mut self.flags[slot], new);
@@ -370,13 +377,13 @@ impl Snapshot {
     }
     fn add_to_node(&mut self, node: &SmolStr, pod: &Arc<PodInfo>) {
         match self.slot(node) {
-            Some(slot) => self.count(slot, pod, 1),
+            Some(slot) => self.account_for_pod(slot, pod, 1),
             None => self.orphaned.entry(node.clone()).or_default().push(Arc::clone(pod)),
         }
     }
     fn remove_from_node(&mut self, placed: &PlacedPod) {
         if let Some(slot) = self.slot(&placed.node) {
-            return self.count(slot, &placed.pod, -1);
+            return self.account_for_pod(slot, &placed.pod, -1);
         }
         if let Some(pods) = self.orphaned.get_mut(&placed.node) {
             pods.retain(|p| p.uid != placed.pod.uid);
@@ -386,7 +393,7 @@ impl Snapshot {
         }
     }
     /// Updates all per-slot data for a pod that was added (`sign` is 1) or removed (`sign` is -1).
-    fn count(&mut self, slot: usize, pod: &Arc<PodInfo>, sign: i64) {
+    fn account_for_pod(&mut self, slot: usize, pod: &Arc<PodInfo>, sign: i64) {
         for (resource, amount) in &pod.requests {
             let used = &mut self.column_mut(resource).used[slot];
             *used = used.wrapping_add(sign * amount);
@@ -409,8 +416,8 @@ impl Snapshot {
                 self.claims.remove(&claim.name);
             }
         }
-        let namespace = self.objects.namespace(&pod.name.namespace);
-        self.pod_counts.get_mut().count_pod(pod, namespace, slot, sign);
+        let namespace_labels = self.objects.namespace(&pod.name.namespace);
+        self.pod_counts.get_mut().count_pod(pod, namespace_labels, slot, sign);
         if !pod.affinity.is_empty() {
             let nodes = &self.nodes;
             for (_, _, term) in terms_of(pod) {
@@ -454,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_is_counted_once_from_assumption_to_removal() {
+    fn pod_is_counted_once_from_being_assumed_until_it_is_removed() {
         let mut s = Snapshot::default();
         s.set_node(node("a", 1000));
         assert!(matches!(s.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));

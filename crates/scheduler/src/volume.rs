@@ -44,7 +44,7 @@ pub(crate) struct Claim {
     /// True for the access mode ReadWriteOncePod.
     pub(crate) exclusive: bool,
     attributes_class: Option<String>,
-    modes: Vec<String>,
+    access_modes: Vec<String>,
     block: bool,
     size: i64,
     selector: Option<Selector>,
@@ -67,7 +67,7 @@ impl Claim {
         let annotation = |key: &str| claim.metadata.annotations.as_ref().and_then(|a| a.get(key)).cloned();
         let spec = claim.spec.unwrap_or_default();
         let volume: SmolStr = spec.volume_name.unwrap_or_default().into();
-        let modes = spec.access_modes.unwrap_or_default();
+        let access_modes = spec.access_modes.unwrap_or_default();
         let selector = spec.selector.map(serde_json::to_value).transpose()?;
         Ok(Arc::new(Self {
             name: NamespacedName::of(object),
@@ -79,9 +79,9 @@ impl Claim {
             lost: claim.status.and_then(|s| s.phase).as_deref() == Some("Lost"),
             deleting: object.metadata.deletion_timestamp.is_some(),
             selected_node: annotation(SELECTED_NODE).unwrap_or_default().into(),
-            exclusive: modes.iter().any(|m| m == "ReadWriteOncePod"),
+            exclusive: access_modes.iter().any(|m| m == "ReadWriteOncePod"),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
-            modes,
+            access_modes,
             block: is_block(spec.volume_mode.as_deref()),
             size: storage_bytes(spec.resources.and_then(|r| r.requests).as_ref()),
             selector: selector.map(|v| Selector::from_object(Some(&v)).unwrap_or(Selector::Nothing)),
@@ -100,7 +100,7 @@ pub(crate) struct Volume {
     pub(crate) csi: Option<(SmolStr, SmolStr)>,
     attributes_class: Option<String>,
     class: SmolStr,
-    modes: Vec<String>,
+    access_modes: Vec<String>,
     block: bool,
     size: i64,
     affinity: Option<NodeSelector>,
@@ -128,7 +128,7 @@ impl Volume {
             csi: spec.csi.or(migrated).map(|c| (c.driver.into(), c.volume_handle.into())),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             class: class.or(spec.storage_class_name).unwrap_or_default().into(),
-            modes: spec.access_modes.unwrap_or_default(),
+            access_modes: spec.access_modes.unwrap_or_default(),
             block: is_block(spec.volume_mode.as_deref()),
             size: storage_bytes(spec.capacity.as_ref()),
             affinity: spec.node_affinity.and_then(|a| a.required),
@@ -147,7 +147,7 @@ impl Volume {
     }
     /// Returns true if the volume could be bound to an unbound claim.
     fn fits_claim(&self, claim: &Claim) -> bool {
-        let has_modes = claim.modes.iter().all(|m| self.modes.contains(m));
+        let has_modes = claim.access_modes.iter().all(|m| self.access_modes.contains(m));
         let is_compatible = self.block == claim.block && self.attributes_class == claim.attributes_class;
         let fits = self.size >= claim.size && is_compatible && has_modes;
         let is_eligible = match &self.claim {

@@ -29,13 +29,13 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Self {
-        Self::start_with(Settings::default())
+        Self::start_with_settings(Settings::default())
     }
-    fn start_with(settings: Settings) -> Self {
-        Self::start_on(settings, |api| Arc::new(api))
+    fn start_with_settings(settings: Settings) -> Self {
+        Self::start_with_transport(settings, |api| Arc::new(api))
     }
     /// Starts the scheduler on the transport that `wrap` returns. The test itself uses the API directly.
-    fn start_on(settings: Settings, wrap: impl Fn(MemoryApi) -> Arc<dyn Transport>) -> Self {
+    fn start_with_transport(settings: Settings, wrap: impl Fn(MemoryApi) -> Arc<dyn Transport>) -> Self {
         let api = MemoryApi::default();
         let transport = wrap(api.clone());
         let writer = Writer::new(Arc::new(api.clone()), "test", 0);
@@ -158,7 +158,7 @@ fn events(c: &Cluster, reason: &str) -> Vec<Value> {
 }
 
 /// Asserts that a binding has failed with this error.
-fn assert_failed(c: &Cluster, error: &str) {
+fn assert_binding_failed(c: &Cluster, error: &str) {
     let failures = events(c, "FailedScheduling");
     assert!(
         failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
@@ -192,11 +192,11 @@ async fn a_pod_preempts_one_of_lower_priority() {
             &json!("default-scheduler: preempting to accommodate a higher priority pod")
         )
     );
-    let greater = c.tree("greater");
-    assert_eq!(greater["status"]["nominatedNodeName"], "a");
-    assert_eq!(greater["spec"]["nodeName"], Value::Null);
+    let preemptor = c.tree("greater");
+    assert_eq!(preemptor["status"]["nominatedNodeName"], "a");
+    assert_eq!(preemptor["spec"]["nodeName"], Value::Null);
     let preemptions = events(&c, "Preempted");
-    let text = format!("Preempted by pod {} on node a", greater["metadata"]["uid"].as_str().expect("a uid"));
+    let text = format!("Preempted by pod {} on node a", preemptor["metadata"]["uid"].as_str().expect("a uid"));
     assert_eq!(
         (preemptions.len(), &preemptions[0]["message"], &preemptions[0]["type"]),
         (1, &json!(text), &json!("Normal"))
@@ -293,7 +293,7 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
     c.create_node("b", "4").await;
     c.writer.delete(object_path(&c.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
     c.wait_until_idle().await;
-    assert_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
+    assert_binding_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
 
     // The provisioner clears the selected node if that node no longer exists or has no capacity.
     let clear_node = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
@@ -308,7 +308,7 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
         }
         assert_eq!(selected(), "b");
     }
-    assert_failed(&c, "binding volumes: provisioning failed for PVC \"data\"");
+    assert_binding_failed(&c, "binding volumes: provisioning failed for PVC \"data\"");
     assert_eq!(c.assigned_nodes(), Vec::<String>::new(), "the volume does not exist yet");
 }
 
@@ -342,7 +342,7 @@ async fn each_profile_schedules_its_own_pods() {
         "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
         "profiles": [{}, {"schedulerName": "careless", "plugins": {"filter": {"disabled": [{"name": "NodeResourcesFit"}]}}}],
     });
-    let c = Cluster::start_with(Settings::read(&config).expect("settings"));
+    let c = Cluster::start_with_settings(Settings::read(&config).expect("settings"));
     c.create_node("a", "1").await;
     for scheduler in ["default-scheduler", "careless", "nobody"] {
         let spec =
@@ -408,7 +408,9 @@ impl Transport for FaultyApi {
 
 #[tokio::test(start_paused = true)]
 async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resources() {
-    let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(2) }));
+    let c = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, failures: AtomicU32::new(2) })
+    });
     c.create_node("a", "2").await;
     c.create_pod("stuck", "1").await;
     c.wait_until_idle().await;
@@ -427,7 +429,9 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_binding_panics() {
-    let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
+    let c = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, failures: AtomicU32::new(1) })
+    });
     c.create_node("a", "1").await;
     c.wait_until_idle().await;
     c.create_pod("panicking", "1").await;
@@ -437,7 +441,9 @@ async fn a_pod_is_retried_if_its_binding_panics() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
-    let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(1) }));
+    let c = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, failures: AtomicU32::new(1) })
+    });
     c.create_node("a", "4").await;
     let volumes = typed::resource::<PersistentVolume>();
     let spec = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
@@ -450,7 +456,7 @@ async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_its_device_which_is_allocated_before_binding() {
+async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_bound() {
     let c = Cluster::start();
     c.create_node("a", "4").await;
     c.create_node("b", "4").await;
@@ -499,7 +505,9 @@ async fn a_pod_waits_for_its_device_which_is_allocated_before_binding() {
 
 #[tokio::test(start_paused = true)]
 async fn claim_conflicts_are_retried_without_failing_the_binding() {
-    let c = Cluster::start_on(Settings::default(), |api| Arc::new(FaultyApi { api, failures: AtomicU32::new(3) }));
+    let c = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, failures: AtomicU32::new(3) })
+    });
     c.create_node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {}});
     c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
@@ -523,8 +531,8 @@ async fn claim_conflicts_are_retried_without_failing_the_binding() {
     assert_eq!(c.assigned_nodes(), ["a"]);
     assert_eq!(events(&c, "FailedScheduling"), Vec::<Value>::new(), "the conflicts are not reported");
     let claim = c.api.tree(&claims, "default", "gpu").expect("a claim");
-    let (user, label) = (&claim["status"]["reservedFor"][0]["name"], &claim["metadata"]["labels"]["left"]);
-    assert_eq!((user, label), (&json!("p"), &json!("1")));
+    let (consumer, label) = (&claim["status"]["reservedFor"][0]["name"], &claim["metadata"]["labels"]["left"]);
+    assert_eq!((consumer, label), (&json!("p"), &json!("1")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -547,16 +555,16 @@ async fn a_pod_gets_a_claim_for_its_extended_resources() {
     }
     let pod = c.tree("first");
     assert_eq!(pod["spec"]["nodeName"], "a");
-    let claimed = &pod["status"]["extendedResourceClaimStatus"];
+    let claim_status = &pod["status"]["extendedResourceClaimStatus"];
     let request = "container-0-request-0";
     let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": request});
-    assert_eq!(claimed["requestMappings"], json!([mapping]));
-    let name = claimed["resourceClaimName"].as_str().expect("a name");
+    assert_eq!(claim_status["requestMappings"], json!([mapping]));
+    let name = claim_status["resourceClaimName"].as_str().expect("a name");
     let claim = c.api.tree(&typed::resource::<ResourceClaim>(), "default", name).expect("a claim");
     assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], pod["metadata"]["uid"]);
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
     assert_eq!(claim["status"]["reservedFor"][0]["name"], "first");
-    let waiting = c.tree("second")["status"]["conditions"][0]["message"].clone();
+    let pending_message = c.tree("second")["status"]["conditions"][0]["message"].clone();
     let text = "0/1 nodes are available: 1 cannot allocate all claims.";
-    assert!(waiting.as_str().is_some_and(|message| message.starts_with(text)), "{waiting}");
+    assert!(pending_message.as_str().is_some_and(|message| message.starts_with(text)), "{pending_message}");
 }

@@ -14,10 +14,10 @@ pub const CREDIT: u32 = 256 * 1024;
 /// Maximum number of open channels on one link.
 pub const MAX_CHANNELS: usize = 4096;
 /// Maximum size of a frame in bytes.
-const MAX_FRAME: usize = 32 * 1024;
+const MAX_FRAME_BYTES: usize = 32 * 1024;
 /// Maximum number of frames queued at the receiver. It equals the credit, because each frame may carry a single byte,
 /// such as a keystroke. It also limits empty frames (ends of streams), which use no credit.
-const MAX_QUEUED: usize = CREDIT as usize;
+const MAX_QUEUED_FRAMES: usize = CREDIT as usize;
 
 /// The contents of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub type FrameSink = Box<dyn Fn(u64, FrameBody) -> bool + Send + Sync>;
 /// One side of a message stream with channels.
 pub struct Link {
     out: FrameSink,
-    channels: Mutex<Option<HashMap<u64, Entry>>>,
+    channels: Mutex<Option<HashMap<u64, ChannelState>>>,
 }
 
 impl std::fmt::Debug for Link {
@@ -71,7 +71,7 @@ impl std::fmt::Debug for Link {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct ChannelState {
     inbound: mpsc::Sender<Data>,
     /// The reason why the channel was interrupted. It bypasses the queue, which may be full.
     error: Arc<OnceLock<ChannelError>>,
@@ -136,15 +136,19 @@ impl Link {
     /// Adds a channel with an ID that both sides have agreed on. Returns `None` if the link is closed or full, or if
     /// the ID is in use.
     pub fn register(self: &Arc<Self>, id: u64) -> Option<Channel> {
-        let (inbound, queue) = mpsc::channel(MAX_QUEUED);
+        let (inbound, queue) = mpsc::channel(MAX_QUEUED_FRAMES);
         let credit = Arc::new(Semaphore::new(CREDIT as usize));
         let peer_credit = Arc::new(Mutex::new(i64::from(CREDIT)));
         let error = Arc::new(OnceLock::new());
         {
             let mut channels = lock(&self.channels);
             let channels = channels.as_mut().filter(|c| c.len() < MAX_CHANNELS && !c.contains_key(&id))?;
-            let entry =
-                Entry { inbound, error: error.clone(), peer_credit: peer_credit.clone(), credit: credit.clone() };
+            let entry = ChannelState {
+                inbound,
+                error: error.clone(),
+                peer_credit: peer_credit.clone(),
+                credit: credit.clone(),
+            };
             channels.insert(id, entry);
         }
         let handle = Arc::new(ChannelHandle { id, link: self.clone() });
@@ -183,7 +187,7 @@ impl Link {
         lock(&self.channels).is_none()
     }
 
-    fn remove_channel(&self, id: u64) -> Option<Entry> {
+    fn remove_channel(&self, id: u64) -> Option<ChannelState> {
         lock(&self.channels).as_mut()?.remove(&id)
     }
 
@@ -194,7 +198,7 @@ impl Link {
     }
 }
 
-impl Entry {
+impl ChannelState {
     fn receive_data(&self, data: Data) -> Result<(), &'static str> {
         {
             let mut peer_credit = lock(&self.peer_credit);
@@ -233,15 +237,15 @@ impl Sender {
     /// [`ChannelError::Lost`] if the channel is closed. The channel's `Receiver` returns the actual reason.
     pub async fn send(&self, stream: u32, mut bytes: Bytes) -> Result<(), ChannelError> {
         while !bytes.is_empty() {
-            let first = self.credit.acquire().await.map_err(|_| ChannelError::Lost)?;
-            first.forget();
-            let max_extra = bytes.len().min(MAX_FRAME) - 1;
-            let extra = max_extra.min(self.credit.available_permits());
-            let extra = self.credit.try_acquire_many(extra as u32).map_or(0, |p| {
+            let first_permit = self.credit.acquire().await.map_err(|_| ChannelError::Lost)?;
+            first_permit.forget();
+            let max_extra_bytes = bytes.len().min(MAX_FRAME_BYTES) - 1;
+            let extra_bytes = max_extra_bytes.min(self.credit.available_permits());
+            let extra_bytes = self.credit.try_acquire_many(extra_bytes as u32).map_or(0, |p| {
                 p.forget();
-                extra
+                extra_bytes
             });
-            self.send_frame(FrameBody::Data(Data { stream, bytes: bytes.split_to(1 + extra), end: false }))?;
+            self.send_frame(FrameBody::Data(Data { stream, bytes: bytes.split_to(1 + extra_bytes), end: false }))?;
         }
         Ok(())
     }
@@ -364,23 +368,23 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn slow_channel_blocks_only_its_own_sender() {
         let (a, b) = pair();
-        let (slow, mut slow_end) = (a.register(1).expect("a"), b.register(1).expect("b"));
-        let (quick, mut quick_end) = (a.register(2).expect("a"), b.register(2).expect("b"));
+        let (slow, mut slow_remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
+        let (quick, mut quick_remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
         let payload = Bytes::from(vec![1_u8; 3 * CREDIT as usize]);
         let sender = slow.sender.clone();
         let send_task = tokio::spawn(async move { sender.send(0, payload).await });
         quick.sender.send(0, Bytes::from("quick")).await.expect("send");
-        assert!(quick_end.receiver.recv().await.expect("recv").is_some());
+        assert!(quick_remote.receiver.recv().await.expect("recv").is_some());
         assert!(!send_task.is_finished());
         let mut received = 0;
         while received < 3 * CREDIT as usize {
-            received += slow_end.receiver.recv().await.expect("recv").map_or(0, |d| d.bytes.len());
+            received += slow_remote.receiver.recv().await.expect("recv").map_or(0, |d| d.bytes.len());
         }
         assert_eq!(send_task.await.expect("task"), Ok(()));
     }
 
     #[tokio::test]
-    async fn credit_can_be_used_by_single_byte_frames() {
+    async fn many_single_byte_frames_do_not_overflow_the_queue() {
         let (a, b) = pair();
         let (local, mut remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
         for _ in 0..20_000 {
@@ -416,11 +420,11 @@ pub(crate) mod tests {
     async fn error_is_returned_after_the_queued_data() {
         let link = Link::new(Box::new(|_, _| true));
         let mut channel = link.register(1).expect("channel");
-        for _ in 0..MAX_QUEUED {
+        for _ in 0..MAX_QUEUED_FRAMES {
             link.deliver(1, FrameBody::Data(Data { stream: 0, bytes: Bytes::from_static(b"x"), end: false }));
         }
         link.close();
-        for _ in 0..MAX_QUEUED {
+        for _ in 0..MAX_QUEUED_FRAMES {
             assert!(channel.receiver.recv().await.expect("queued data").is_some());
         }
         assert_eq!(channel.receiver.recv().await, Err(ChannelError::Lost));
@@ -441,13 +445,13 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn spliced_channels_forward_data_and_errors() {
         let ((a, b), (c, d)) = (pair(), pair());
-        let (near, mid, mid2, mut far) = (
+        let (near, middle_in, middle_out, mut far) = (
             a.register(1).expect("a"),
             b.register(1).expect("b"),
             c.register(1).expect("c"),
             d.register(1).expect("d"),
         );
-        tokio::spawn(splice(mid, mid2));
+        tokio::spawn(splice(middle_in, middle_out));
         near.sender.send(0, Bytes::from("through")).await.expect("send");
         assert_eq!(far.receiver.recv().await.expect("recv").map(|d| d.bytes), Some(Bytes::from("through")));
         near.sender.close("broken");

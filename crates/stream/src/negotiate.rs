@@ -58,7 +58,8 @@ pub fn remote_command(request: &HeaderMap) -> Result<Upgrade, Error> {
         } else {
             offered.iter().find_map(|n| Subprotocol::by_name(n))
         };
-        let selected = selected.ok_or_else(|| unsupported(&offered, "v5.channel.k8s.io, v4.channel.k8s.io"))?;
+        let selected =
+            selected.ok_or_else(|| unsupported_protocols_error(&offered, "v5.channel.k8s.io, v4.channel.k8s.io"))?;
         let response_protocol = (!offered.is_empty()).then_some(selected.name());
         return Ok(Upgrade {
             framing: Framing::Channels(selected),
@@ -84,7 +85,10 @@ pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
         let selected = offered.iter().find_map(v4_protocol);
         let response_protocol = selected.map(Subprotocol::name);
         let selected = selected.or(offered.is_empty().then_some(Subprotocol::V4)).ok_or_else(|| {
-            unsupported(&offered, &format!("{SPDY_PORT_FORWARD}, v4.channel.k8s.io, v4.base64.channel.k8s.io"))
+            unsupported_protocols_error(
+                &offered,
+                &format!("{SPDY_PORT_FORWARD}, v4.channel.k8s.io, v4.base64.channel.k8s.io"),
+            )
         })?;
         return Ok(Upgrade {
             framing: Framing::Channels(selected),
@@ -104,7 +108,8 @@ pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
         return Ok((Format::Binary, websocket_response(request, None)?));
     }
     let selected = offered.iter().find_map(|name| LOG_PROTOCOLS.iter().find(|(supported, _)| supported == name));
-    let (name, format) = selected.ok_or_else(|| unsupported(&offered, "binary.k8s.io, base64.binary.k8s.io"))?;
+    let (name, format) =
+        selected.ok_or_else(|| unsupported_protocols_error(&offered, "binary.k8s.io, base64.binary.k8s.io"))?;
     Ok((*format, websocket_response(request, Some(name))?))
 }
 
@@ -119,7 +124,7 @@ pub fn watch(request: &HeaderMap) -> Result<HeaderMap, Error> {
 
 /// Returns the headers of a SPDY upgrade request.
 pub fn spdy_request(version: &'static str) -> HeaderMap {
-    let mut headers = upgrade_to(SPDY);
+    let mut headers = upgrade_headers(SPDY);
     headers.insert(STREAM_VERSION, HeaderValue::from_static(version));
     headers
 }
@@ -138,7 +143,7 @@ pub fn check_spdy_response(status: StatusCode, headers: &HeaderMap, version: &st
     Ok(())
 }
 
-fn unsupported(offered: &[&str], supported: &str) -> Error {
+fn unsupported_protocols_error(offered: &[&str], supported: &str) -> Error {
     Error::Negotiation(format!("unable to upgrade: unsupported protocols {offered:?}, accepted are {supported}"))
 }
 
@@ -157,7 +162,7 @@ fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
     tokens(headers, name).any(|t| t.eq_ignore_ascii_case(token))
 }
 
-fn upgrade_to(protocol: &'static str) -> HeaderMap {
+fn upgrade_headers(protocol: &'static str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static(protocol));
@@ -170,9 +175,9 @@ fn spdy_response(request: &HeaderMap, version: &'static str) -> Result<HeaderMap
     }
     let offered: Vec<&str> = tokens(request, &STREAM_VERSION).collect();
     if !offered.contains(&version) {
-        return Err(unsupported(&offered, version));
+        return Err(unsupported_protocols_error(&offered, version));
     }
-    let mut headers = upgrade_to(SPDY);
+    let mut headers = upgrade_headers(SPDY);
     headers.insert(STREAM_VERSION, HeaderValue::from_static(version));
     Ok(headers)
 }
@@ -184,7 +189,7 @@ fn websocket_response(request: &HeaderMap, subprotocol: Option<&str>) -> Result<
     let key = request
         .get(SEC_WEBSOCKET_KEY)
         .ok_or_else(|| Error::Negotiation("unable to upgrade: no Sec-WebSocket-Key".into()))?;
-    let mut headers = upgrade_to("websocket");
+    let mut headers = upgrade_headers("websocket");
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes()));
     headers.insert(SEC_WEBSOCKET_ACCEPT, accept.map_err(|_| Error::Negotiation("unable to upgrade: bad key".into()))?);
     if let Some(Ok(name)) = subprotocol.map(HeaderValue::from_str) {

@@ -129,8 +129,8 @@ impl Session {
             Framing::Channels(protocol) => {
                 let mut session = Self::over_websocket(websocket::open(io, Role::Server).await, protocol, Role::Server);
                 // An empty first message signals to the client that the connection is established.
-                let first = options.channels().find(|c| *c != Channel::Error && !c.is_read_by(Role::Server));
-                session.sender.send(first.unwrap_or(Channel::Error), Bytes::new()).await?;
+                let first_output = options.channels().find(|c| *c != Channel::Error && !c.is_read_by(Role::Server));
+                session.sender.send(first_output.unwrap_or(Channel::Error), Bytes::new()).await?;
                 Ok(session)
             }
         }

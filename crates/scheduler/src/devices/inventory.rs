@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Maximum number of cached selectors.
-const SELECTORS_MAX: usize = 1024;
+const MAX_CACHED_SELECTORS: usize = 1024;
 
-const UNKNOWN: u8 = 0;
+const NOT_EVALUATED: u8 = 0;
 const NO_MATCH: u8 = 1;
 const MATCH: u8 = 2;
 
@@ -60,8 +60,8 @@ impl Inventory {
             let current: Vec<&Slice> = slices.into_iter().filter(|slice| Some(slice.generation) == newest).collect();
             let mut names = HashSet::new();
             let mut devices: Vec<&Arc<Device>> = current.iter().flat_map(|slice| &slice.devices).collect();
-            let is_distinct = devices.iter().all(|device| names.insert(&device.id));
-            if !is_distinct || current.iter().any(|slice| slice.count != current.len()) {
+            let has_unique_names = devices.iter().all(|device| names.insert(&device.id));
+            if !has_unique_names || current.iter().any(|slice| slice.count != current.len()) {
                 self.nodes_with_changing_pools.extend(devices.into_iter().map(|device| device.nodes.clone()));
                 self.nodes_with_changing_pools.dedup();
                 continue;
@@ -120,7 +120,7 @@ impl Inventory {
     /// Returns the compiled selector of an expression.
     pub(crate) fn selector(&self, source: &Arc<str>) -> Arc<Selector> {
         let mut selectors = self.selectors.lock();
-        if selectors.len() >= SELECTORS_MAX && !selectors.contains_key(source) {
+        if selectors.len() >= MAX_CACHED_SELECTORS && !selectors.contains_key(source) {
             selectors.clear();
         }
         let entry = selectors.entry(Arc::clone(source));
@@ -133,7 +133,7 @@ impl Inventory {
     pub(crate) fn matches(&self, selector: &Selector, position: usize) -> Result<bool, String> {
         let cached = &selector.results[position];
         match cached.load(Ordering::Relaxed) {
-            UNKNOWN => {}
+            NOT_EVALUATED => {}
             result => return Ok(result == MATCH),
         }
         let program = selector.program.as_ref().map_err(Clone::clone)?;

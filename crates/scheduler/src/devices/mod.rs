@@ -26,7 +26,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of pods that can use a claim at the same time.
-const CONSUMERS_MAX: usize = 256;
+const MAX_CONSUMERS: usize = 256;
 
 /// Devices that a scheduling decision has allocated, but that are not yet in the claim's observed status.
 #[derive(Debug)]
@@ -74,9 +74,9 @@ impl DeviceObjects {
             None => self.claims.remove(&name),
         };
         old.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.release(id));
-        let is_visible =
+        let is_observed =
             |p: &PendingAllocation| p.written_revision.is_some_and(|written_revision| revision >= written_revision);
-        if revision == u64::MAX || self.pending.get(&name).is_some_and(is_visible) {
+        if revision == u64::MAX || self.pending.get(&name).is_some_and(is_observed) {
             self.drop_pending(&name);
         }
         !has_devices && old.is_some_and(|old| old.allocation.is_some())
@@ -126,7 +126,7 @@ impl DeviceObjects {
         if claim.allocation.is_none() && self.pending.contains_key(&name) {
             return Err(format!("resource claim {namespace}/{} is in the process of being allocated", claim_ref.name));
         }
-        if claim.allocation.is_some() && !claim.is_used_by(&pod.uid) && claim.consumers.len() >= CONSUMERS_MAX {
+        if claim.allocation.is_some() && !claim.is_used_by(&pod.uid) && claim.consumers.len() >= MAX_CONSUMERS {
             return Err("resourceclaim in use".into());
         }
         Ok(Arc::clone(claim))
@@ -180,8 +180,8 @@ impl DeviceObjects {
     pub(crate) fn stranded_claim(&self, pod: &PodInfo) -> Option<Arc<ResourceClaim>> {
         let claims = self.claims_of(pod).ok()?;
         let is_stranded = |claim: &Arc<ResourceClaim>| {
-            let is_local = claim.allocation.as_ref().is_some_and(|allocation| allocation.nodes.is_some());
-            is_local && claim.consumers.iter().all(|uid| *uid == pod.uid)
+            let is_tied_to_nodes = claim.allocation.as_ref().is_some_and(|allocation| allocation.nodes.is_some());
+            is_tied_to_nodes && claim.consumers.iter().all(|uid| *uid == pod.uid)
         };
         claims.into_iter().find(is_stranded)
     }

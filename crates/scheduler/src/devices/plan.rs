@@ -44,20 +44,20 @@ pub(super) fn allocations(
         PlannedClaim {
             claim: Arc::clone(claim),
             devices: exclusive.map(|choice| allocator.inventory.device(choice.device).id.clone()).collect(),
-            allocation: Some(allocation(allocator, claim, &claim_choices, classes, node)),
+            allocation: Some(allocation_json(allocator, claim, &claim_choices, classes, node)),
         }
     });
     planned.collect()
 }
 
-fn allocation(
+fn allocation_json(
     allocator: &Allocator<'_>,
     claim: &ResourceClaim,
     choices: &[Choice],
     classes: &HashMap<SmolStr, DeviceClass>,
     node: &NodeInfo,
 ) -> Value {
-    let results: Vec<Value> = choices.iter().map(|choice| result(allocator, *choice)).collect();
+    let results: Vec<Value> = choices.iter().map(|choice| device_result_json(allocator, *choice)).collect();
     let mut requests: Vec<_> = choices.iter().map(|choice| allocator.request(*choice)).collect();
     requests.dedup_by_key(|request| &request.name);
     let mut config = Vec::new();
@@ -68,8 +68,8 @@ fn allocation(
         );
     }
     let is_allocated_request = |name: &String| {
-        let is_subrequest = |request: &str| request.split('/').next() == Some(name);
-        requests.iter().any(|request| request.name == name.as_str() || is_subrequest(&request.name))
+        let is_subrequest_of_name = |request: &str| request.split('/').next() == Some(name);
+        requests.iter().any(|request| request.name == name.as_str() || is_subrequest_of_name(&request.name))
     };
     for claim_config in
         claim.configuration.iter().filter(|c| c.requests.is_empty() || c.requests.iter().any(is_allocated_request))
@@ -84,13 +84,13 @@ fn allocation(
     if !config.is_empty() {
         allocation["devices"]["config"] = config.into();
     }
-    if let Some(term) = node_term(allocator, choices, node) {
+    if let Some(term) = node_selector_term(allocator, choices, node) {
         allocation["nodeSelector"] = json!({"nodeSelectorTerms": [term]});
     }
     allocation
 }
 
-fn result(allocator: &Allocator<'_>, choice: Choice) -> Value {
+fn device_result_json(allocator: &Allocator<'_>, choice: Choice) -> Value {
     let (request, id) = (allocator.request(choice), &allocator.inventory.device(choice.device).id);
     let mut result = json!({"request": request.name, "driver": id.driver, "pool": id.pool, "device": id.device});
     if request.admin_access {
@@ -103,30 +103,30 @@ fn result(allocator: &Allocator<'_>, choice: Choice) -> Value {
 }
 
 /// Returns the term that selects the nodes with access to all chosen devices, or `None` if every node has access.
-fn node_term(allocator: &Allocator<'_>, choices: &[Choice], node: &NodeInfo) -> Option<NodeSelectorTerm> {
+fn node_selector_term(allocator: &Allocator<'_>, choices: &[Choice], node: &NodeInfo) -> Option<NodeSelectorTerm> {
     let mut term = NodeSelectorTerm::default();
     for choice in choices {
         match &allocator.inventory.device(choice.device).nodes {
             DeviceNodes::All => {}
             DeviceNodes::One(_) => {
-                let name = NodeSelectorRequirement {
+                let name_requirement = NodeSelectorRequirement {
                     key: "metadata.name".into(),
                     operator: "In".into(),
                     values: Some(vec![node.name.to_string()]),
                 };
-                return Some(NodeSelectorTerm { match_fields: Some(vec![name]), match_expressions: None });
+                return Some(NodeSelectorTerm { match_fields: Some(vec![name_requirement]), match_expressions: None });
             }
             // The node selector of a slice has exactly one term.
             DeviceNodes::Selected(nodes) => {
                 let terms = nodes.node_selector_terms.iter();
-                terms.for_each(|other| merge(&mut term, other));
+                terms.for_each(|other| merge_requirements(&mut term, other));
             }
         }
     }
     (term != NodeSelectorTerm::default()).then_some(term)
 }
 
-fn merge(term: &mut NodeSelectorTerm, other: &NodeSelectorTerm) {
+fn merge_requirements(term: &mut NodeSelectorTerm, other: &NodeSelectorTerm) {
     let parts =
         [(&mut term.match_expressions, &other.match_expressions), (&mut term.match_fields, &other.match_fields)];
     for (existing, added) in parts {

@@ -51,7 +51,7 @@ pub(crate) struct Device {
     /// The capacities, by name qualified with the domain.
     capacity: Vec<(SmolStr, Quantity)>,
     /// False for devices with multiple allocations, consumed counters or binding conditions.
-    is_simple: bool,
+    is_supported: bool,
 }
 
 impl Device {
@@ -68,7 +68,7 @@ impl Device {
             capacity: capacity.collect(),
             input: SelectorInput::read(&id.driver, Json::from(device)).map_err(to_error)?,
             taints: device.get("taints").map_or(Ok(Vec::new()), Vec::deserialize)?,
-            is_simple: !has_items("consumesCounters")
+            is_supported: !has_items("consumesCounters")
                 && !has_items("bindingConditions")
                 && !tree::flag(device, "allowMultipleAllocations"),
             nodes,
@@ -79,7 +79,7 @@ impl Device {
     pub(crate) fn admits(&self, request: &DeviceRequest) -> bool {
         let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         let tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
-        self.is_simple && self.taints.iter().filter(blocks_scheduling).all(tolerated)
+        self.is_supported && self.taints.iter().filter(blocks_scheduling).all(tolerated)
     }
     /// Returns true if the device has the capacity that a request needs.
     pub(crate) fn has_capacity(&self, request: &DeviceRequest) -> bool {
@@ -110,7 +110,7 @@ pub(crate) struct Slice {
     pub(crate) pool: SmolStr,
     pub(crate) generation: i64,
     /// Number of slices of the pool in this generation.
-    pub(crate) count: usize,
+    pub(crate) slice_count: usize,
     pub(crate) devices: Vec<Arc<Device>>,
 }
 
@@ -129,7 +129,7 @@ impl Slice {
         };
         Ok(Self {
             generation: tree::int(spec, "pool.generation").unwrap_or_default(),
-            count: tree::int(spec, "pool.resourceSliceCount").and_then(|n| n.try_into().ok()).unwrap_or_default(),
+            slice_count: tree::int(spec, "pool.resourceSliceCount").and_then(|n| n.try_into().ok()).unwrap_or_default(),
             devices: tree::list(spec, "devices").iter().map(device).collect::<Result<_, _>>()?,
             driver,
             pool,

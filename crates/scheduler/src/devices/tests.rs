@@ -33,7 +33,7 @@ fn add_claim(devices: &mut DeviceObjects, name: &str, revision: u64, spec: &Valu
 }
 
 /// Returns two nodes: `a` has two old devices and two new ones, `b` has one old device.
-fn cluster() -> DeviceObjects {
+fn two_node_cluster() -> DeviceObjects {
     let mut devices = DeviceObjects::default();
     let class = |spec: Value| {
         let class = testing::object(&json!({"metadata": {"name": "c"}, "spec": spec}));
@@ -71,9 +71,9 @@ fn allocate(devices: &DeviceObjects, claims: &[&str], node_name: &str) -> Result
     Ok(choices.iter().map(format_choice).collect())
 }
 
-fn exactly(name: &str, request: Value) -> Value {
+fn exact_request(name: &str, extra_fields: Value) -> Value {
     let mut exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
-    exactly.as_object_mut().expect("an object").extend(request.as_object().expect("an object").clone());
+    exactly.as_object_mut().expect("an object").extend(extra_fields.as_object().expect("an object").clone());
     json!({"name": name, "exactly": exactly})
 }
 
@@ -84,12 +84,12 @@ fn selectors(source: &str) -> Value {
 #[test]
 fn requests_get_the_first_devices_that_match() {
     const NEW: &str = "device.attributes['gpu.example.com'].model == 'new'";
-    let matching = |attribute: &str| json!([{"matchAttribute": format!("gpu.example.com/{attribute}")}]);
+    let match_attribute = |attribute: &str| json!([{"matchAttribute": format!("gpu.example.com/{attribute}")}]);
     let no_constraints = || json!([]);
-    let all = |extra_fields: Value| {
+    let request_for_all = |extra_fields: Value| {
         let mut request = json!({"allocationMode": "All", "count": 0});
         request.as_object_mut().expect("an object").extend(extra_fields.as_object().expect("an object").clone());
-        exactly("r", request)
+        exact_request("r", request)
     };
     let alternatives = json!([
         {"name": "many", "deviceClassName": "gpu", "count": 5},
@@ -97,38 +97,56 @@ fn requests_get_the_first_devices_that_match() {
     ]);
     let failed = Err("cannot allocate all claims");
     let cases = [
-        ("one", json!([exactly("r", json!({}))]), no_constraints(), Ok("r=d0")),
-        ("a selector", json!([exactly("r", json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1")),
-        ("several", json!([exactly("r", json!({"count": 3}))]), no_constraints(), Ok("r=d0 r=d1 r=d2")),
-        ("too many", json!([exactly("r", json!({"count": 5}))]), no_constraints(), failed),
-        ("far too many", json!([exactly("r", json!({"count": i64::MAX}))]), no_constraints(), failed),
-        ("another class", json!([exactly("r", json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
-        ("all", json!([all(json!({}))]), no_constraints(), Ok("r=d0 r=d1 r=d2 r=d3")),
-        ("all of a model", json!([all(json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1 r=d2")),
-        ("all, but no device matches", json!([all(json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
+        ("one", json!([exact_request("r", json!({}))]), no_constraints(), Ok("r=d0")),
+        ("a selector", json!([exact_request("r", json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1")),
+        ("several", json!([exact_request("r", json!({"count": 3}))]), no_constraints(), Ok("r=d0 r=d1 r=d2")),
+        ("too many", json!([exact_request("r", json!({"count": 5}))]), no_constraints(), failed),
+        ("far too many", json!([exact_request("r", json!({"count": i64::MAX}))]), no_constraints(), failed),
+        ("another class", json!([exact_request("r", json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
+        ("all", json!([request_for_all(json!({}))]), no_constraints(), Ok("r=d0 r=d1 r=d2 r=d3")),
+        (
+            "all of a model",
+            json!([request_for_all(json!({"selectors": selectors(NEW)}))]),
+            no_constraints(),
+            Ok("r=d1 r=d2"),
+        ),
+        (
+            "all, but no device matches",
+            json!([request_for_all(json!({"deviceClassName": "tpu"}))]),
+            no_constraints(),
+            failed,
+        ),
         (
             "backtracking frees a device for the second request",
-            json!([exactly("any", json!({"count": 3})), exactly("new", json!({"selectors": selectors(NEW)}))]),
+            json!([
+                exact_request("any", json!({"count": 3})),
+                exact_request("new", json!({"selectors": selectors(NEW)}))
+            ]),
             no_constraints(),
             Ok("any=d0 any=d1 any=d3 new=d2"),
         ),
-        ("of one model", json!([exactly("r", json!({"count": 2}))]), matching("model"), Ok("r=d0 r=d3")),
+        ("of one model", json!([exact_request("r", json!({"count": 2}))]), match_attribute("model"), Ok("r=d0 r=d3")),
         (
             "of one model and one NUMA node",
-            json!([exactly("r", json!({"count": 2}))]),
+            json!([exact_request("r", json!({"count": 2}))]),
             json!([{"matchAttribute": "gpu.example.com/model"}, {"matchAttribute": "gpu.example.com/numa"}]),
             failed,
         ),
-        ("a constraint on a missing attribute", json!([exactly("r", json!({}))]), matching("speed"), failed),
+        (
+            "a constraint on a missing attribute",
+            json!([exact_request("r", json!({}))]),
+            match_attribute("speed"),
+            failed,
+        ),
         (
             "of different NUMA nodes",
-            json!([exactly("r", json!({"count": 2}))]),
+            json!([exact_request("r", json!({"count": 2}))]),
             json!([{"distinctAttribute": "gpu.example.com/numa"}]),
             Ok("r=d0 r=d2"),
         ),
         (
             "constraints on one of two requests",
-            json!([exactly("a", json!({})), exactly("b", json!({"count": 2}))]),
+            json!([exact_request("a", json!({})), exact_request("b", json!({"count": 2}))]),
             json!([{"requests": ["b"], "matchAttribute": "gpu.example.com/model"}]),
             Ok("a=d0 b=d1 b=d2"),
         ),
@@ -140,24 +158,27 @@ fn requests_get_the_first_devices_that_match() {
         ),
         (
             "capacity",
-            json!([exactly("r", json!({"capacity": {"requests": {"memory": "10Gi"}}}))]),
+            json!([exact_request("r", json!({"capacity": {"requests": {"memory": "10Gi"}}}))]),
             no_constraints(),
             Ok("r=d2"),
         ),
         (
             "a selector that fails",
-            json!([exactly("r", json!({"selectors": selectors("device.attributes['gpu.example.com'].speed > 1")}))]),
+            json!([exact_request(
+                "r",
+                json!({"selectors": selectors("device.attributes['gpu.example.com'].speed > 1")})
+            )]),
             no_constraints(),
             Err("request r: CEL runtime error: no such key: speed"),
         ),
         (
             "no such class",
-            json!([exactly("r", json!({"deviceClassName": "fpga"}))]),
+            json!([exact_request("r", json!({"deviceClassName": "fpga"}))]),
             no_constraints(),
             Err("request r: device class fpga does not exist"),
         ),
     ];
-    let mut devices = cluster();
+    let mut devices = two_node_cluster();
     for (name, requests, constraints, expected) in cases {
         add_claim(&mut devices, "c", 1, &json!({"requests": requests, "constraints": constraints}), &json!({}));
         let actual = allocate(&devices, &["c"], "a").map(|devices| devices.join(" "));
@@ -167,12 +188,12 @@ fn requests_get_the_first_devices_that_match() {
 
 #[test]
 fn interchangeable_devices_are_not_tried_in_every_order() {
-    let mut devices = cluster();
+    let mut devices = two_node_cluster();
     let node_devices: Vec<Value> = (0..12).map(|n| device(&format!("d{n:02}"), "new", n % 2)).collect();
     add_slice(&mut devices, &slice("c", &json!(node_devices)));
     devices.refresh();
     let names: Vec<String> = (0..13).map(|n| format!("c{n}")).collect();
-    let single_device = json!({"requests": [exactly("r", json!({}))]});
+    let single_device = json!({"requests": [exact_request("r", json!({}))]});
     names.iter().for_each(|name| add_claim(&mut devices, name, 1, &single_device, &json!({})));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(allocate(&devices, &names[1..], "c").map(|devices| devices.len()), Ok(12));
@@ -180,9 +201,9 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
     assert_eq!(allocate(&devices, &names, "c"), Err("cannot allocate all claims".into()));
     // Devices that differ in a constraint are all tried.
     let same_numa_node = json!([{"matchAttribute": "gpu.example.com/numa"}]);
-    let six_devices = json!({"requests": [exactly("r", json!({"count": 6}))], "constraints": same_numa_node});
+    let six_devices = json!({"requests": [exact_request("r", json!({"count": 6}))], "constraints": same_numa_node});
     let first_numa_node = selectors("device.attributes['gpu.example.com'].numa == 0");
-    let single_device = json!({"requests": [exactly("r", json!({"selectors": first_numa_node}))]});
+    let single_device = json!({"requests": [exact_request("r", json!({"selectors": first_numa_node}))]});
     add_claim(&mut devices, "six", 1, &six_devices, &json!({}));
     add_claim(&mut devices, "one", 1, &single_device, &json!({}));
     let chosen = allocate(&devices, &["six", "one"], "c").expect("devices of both NUMA nodes");
@@ -191,13 +212,13 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
 
 #[test]
 fn devices_are_exclusive_except_for_admin_access() {
-    let mut devices = cluster();
-    let single_device = json!({"requests": [exactly("r", json!({}))]});
+    let mut devices = two_node_cluster();
+    let single_device = json!({"requests": [exact_request("r", json!({}))]});
     let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "b", "device": "d0"});
     add_claim(&mut devices, "first", 1, &single_device, &json!({"allocation": {"devices": {"results": [result]}}}));
     add_claim(&mut devices, "second", 1, &single_device, &json!({}));
     add_claim(&mut devices, "third", 1, &single_device, &json!({}));
-    let admin = json!({"requests": [exactly("r", json!({"adminAccess": true}))]});
+    let admin = json!({"requests": [exact_request("r", json!({"adminAccess": true}))]});
     add_claim(&mut devices, "admin", 1, &admin, &json!({}));
     assert_eq!(allocate(&devices, &["second"], "b"), Err("cannot allocate all claims".into()));
     assert_eq!(allocate(&devices, &["admin"], "b"), Ok(vec!["r=d0".into()]));
@@ -208,10 +229,10 @@ fn devices_are_exclusive_except_for_admin_access() {
 }
 
 #[test]
-fn only_complete_pools_and_tolerated_devices_count() {
-    let mut devices = cluster();
-    add_claim(&mut devices, "c", 1, &json!({"requests": [exactly("r", json!({}))]}), &json!({}));
-    let tolerant = exactly("r", json!({"tolerations": [{"key": "broken", "operator": "Exists"}]}));
+fn only_complete_pools_and_devices_with_tolerated_taints_are_allocated() {
+    let mut devices = two_node_cluster();
+    add_claim(&mut devices, "c", 1, &json!({"requests": [exact_request("r", json!({}))]}), &json!({}));
+    let tolerant = exact_request("r", json!({"tolerations": [{"key": "broken", "operator": "Exists"}]}));
     add_claim(&mut devices, "tolerant", 1, &json!({"requests": [tolerant]}), &json!({}));
     let mut tainted = device("d0", "old", 0);
     tainted["taints"] = json!([{"key": "broken", "effect": "NoSchedule"}]);
@@ -227,8 +248,8 @@ fn only_complete_pools_and_tolerated_devices_count() {
 
 #[test]
 fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
-    let mut devices = cluster();
-    let spec = json!({"requests": [exactly("r", json!({}))],
+    let mut devices = two_node_cluster();
+    let spec = json!({"requests": [exact_request("r", json!({}))],
         "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"of": "claim"}}}]});
     add_claim(&mut devices, "first", 1, &spec, &json!({}));
     add_claim(&mut devices, "second", 1, &spec, &json!({}));
@@ -238,8 +259,8 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     assert_eq!(allocation["devices"]["results"], json!([result]));
     let config = allocation["devices"]["config"].as_array().expect("configuration");
     assert_eq!(config.iter().map(|c| &c["source"]).collect::<Vec<_>>(), ["FromClass", "FromClaim"]);
-    let names = &allocation["nodeSelector"]["nodeSelectorTerms"][0]["matchFields"][0];
-    assert_eq!(names, &json!({"key": "metadata.name", "operator": "In", "values": ["b"]}));
+    let name_requirement = &allocation["nodeSelector"]["nodeSelectorTerms"][0]["matchFields"][0];
+    assert_eq!(name_requirement, &json!({"key": "metadata.name", "operator": "In", "values": ["b"]}));
 
     let is_free = |devices: &DeviceObjects| allocate(devices, &["second"], "b").is_ok();
     devices.assume(&plan);
@@ -261,8 +282,8 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
 }
 
 #[test]
-fn extended_resources_are_devices_of_a_class() {
-    let mut devices = cluster();
+fn extended_resources_are_allocated_as_devices_of_their_class() {
+    let mut devices = two_node_cluster();
     for (name, created) in [("old", 1), ("second", 2), ("first", 2)] {
         let class = DeviceClass { extended_resource: "example.com/gpu".into(), created, ..DeviceClass::default() };
         devices.set_class(name.into(), Some(class));
@@ -279,7 +300,7 @@ fn extended_resources_are_devices_of_a_class() {
     let requests = json!({"cpu": "1", "example.com/gpu": "2", "deviceclass.resource.kubernetes.io/gpu": "1"});
     let spec = json!({"containers": [{"name": "c", "resources": {"requests": requests}}]});
     let pod = testing::pod(&json!({"metadata": {"name": "p", "namespace": "ml", "uid": "1-2"}, "spec": spec}));
-    let offering = |name: &str, resources: &[&str]| {
+    let node_offering = |name: &str, resources: &[&str]| {
         let allocatable = resources.iter().map(|resource| ((*resource).into(), 1)).collect();
         NodeInfo { allocatable, ..node(name) }
     };
@@ -287,11 +308,11 @@ fn extended_resources_are_devices_of_a_class() {
     let rejected = Err("cannot allocate all claims".to_owned());
     let both = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
     for (node, request_count, expected) in [
-        (offering("a", &[]), Some(2), Ok(())),
-        (offering("b", &[]), Some(2), rejected.clone()),
-        (offering("b", &both[..1]), Some(1), Ok(())),
-        (offering("b", &both[1..]), Some(1), rejected),
-        (offering("b", &both), None, Ok(())),
+        (node_offering("a", &[]), Some(2), Ok(())),
+        (node_offering("b", &[]), Some(2), rejected.clone()),
+        (node_offering("b", &both[..1]), Some(1), Ok(())),
+        (node_offering("b", &both[1..]), Some(1), rejected),
+        (node_offering("b", &both), None, Ok(())),
     ] {
         let claim = devices.extended_claim(&pod, &node);
         assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), request_count);
@@ -301,8 +322,8 @@ fn extended_resources_are_devices_of_a_class() {
 }
 
 #[test]
-fn a_claim_that_a_pod_names_twice_is_allocated_once() {
-    let mut devices = cluster();
-    add_claim(&mut devices, "c", 1, &json!({"requests": [exactly("r", json!({}))]}), &json!({}));
+fn a_claim_that_a_pod_references_twice_is_allocated_once() {
+    let mut devices = two_node_cluster();
+    add_claim(&mut devices, "c", 1, &json!({"requests": [exact_request("r", json!({}))]}), &json!({}));
     assert_eq!(allocate(&devices, &["c", "c"], "b"), Ok(vec!["r=d0".to_owned()]));
 }

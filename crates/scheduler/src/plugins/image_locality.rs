@@ -20,13 +20,13 @@ impl Score for ImageLocality {
         Normalize::AsIs
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let containers = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
+        let container_count = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
         let node_counts: Vec<_> =
             pod.images.iter().map(|i| (i, snapshot.nodes_with_image(i))).filter(|(_, nodes)| *nodes > 0).collect();
         if node_counts.is_empty() {
             return None;
         }
-        let max_threshold = MAX_CONTAINER_THRESHOLD * containers;
+        let max_threshold = MAX_CONTAINER_THRESHOLD * container_count;
         #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a score")]
         let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {

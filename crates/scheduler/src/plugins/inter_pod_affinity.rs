@@ -143,7 +143,9 @@ impl Filter for InterPodAffinity {
                     if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| anti_affinity_count(p, existing)) };
                 domain != NO_DOMAIN && existing.weight(domain) + delta > 0
             };
-            if existing_anti_affinity.iter().any(excludes_pod) || added_pods_exclude(what_if, pod, slot, snapshot) {
+            if existing_anti_affinity.iter().any(excludes_pod)
+                || is_excluded_by_added_pods(what_if, pod, slot, snapshot)
+            {
                 status.reject("node(s) didn't satisfy existing pods anti-affinity rules");
             }
         })
@@ -151,7 +153,7 @@ impl Filter for InterPodAffinity {
 }
 
 /// Returns true if a pod that is added to the node has anti-affinity to this pod.
-fn added_pods_exclude(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
+fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
     let excludes_pod = |t: &Term| {
         let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology).is_some());
         has_topology_label && snapshot.matches(&t.selector, pod)
@@ -160,7 +162,7 @@ fn added_pods_exclude(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot
 }
 
 /// A contribution to a node's score.
-enum Source<'a> {
+enum ScoreSource<'a> {
     /// Pods that the pod prefers or avoids.
     Pods(Arc<DomainCounts>, i64),
     /// Existing pods that prefer or avoid the pod.
@@ -183,7 +185,7 @@ impl Score for InterPodAffinity {
             .chain(affinity.preferred_anti_affinity.iter().map(|(w, t)| (-w, t)));
         let own_sources = own_terms.filter_map(|(weight, term)| {
             let counts = TermCounts::new(&term.selector, term, snapshot)?;
-            Some((counts.topology, Source::Pods(counts.domains, weight)))
+            Some((counts.topology, ScoreSource::Pods(counts.domains, weight)))
         });
         let has_preferences = !affinity.preferred_affinity.is_empty() || !affinity.preferred_anti_affinity.is_empty();
         let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing| {
@@ -192,17 +194,17 @@ impl Score for InterPodAffinity {
                 TermKind::RequiredAffinity => self.args.hard_weight,
                 TermKind::Preferred => 1,
             };
-            Some((snapshot.topology(&existing.term.topology)?, Source::Existing(existing, factor)))
+            Some((snapshot.topology(&existing.term.topology)?, ScoreSource::Existing(existing, factor)))
         });
         let existing_sources = existing_sources.filter(|_| has_preferences || !self.args.ignore_existing_preferred);
-        let sources: Vec<(&Topology, Source<'a>)> = own_sources.chain(existing_sources).collect();
+        let sources: Vec<(&Topology, ScoreSource<'a>)> = own_sources.chain(existing_sources).collect();
         if sources.is_empty() {
             return None;
         }
         Some(Box::new(move |slot| {
-            let contribution = |(topology, source): &(&Topology, Source<'_>)| match source {
-                Source::Pods(domains, weight) => domains.count(topology.domain_of(slot)) * weight,
-                Source::Existing(existing, factor) => existing.weight(topology.domain_of(slot)) * factor,
+            let contribution = |(topology, source): &(&Topology, ScoreSource<'_>)| match source {
+                ScoreSource::Pods(domains, weight) => domains.count(topology.domain_of(slot)) * weight,
+                ScoreSource::Existing(existing, factor) => existing.weight(topology.domain_of(slot)) * factor,
             };
             sources.iter().map(contribution).sum()
         }))

@@ -7,7 +7,7 @@ use crate::snapshot::Snapshot;
 
 pub(super) struct NodePorts;
 
-fn collide(a: &PodInfo, b: &PodInfo) -> bool {
+fn have_colliding_ports(a: &PodInfo, b: &PodInfo) -> bool {
     a.ports.iter().any(|p| b.ports.iter().any(|q| p.collides(q)))
 }
 
@@ -20,7 +20,7 @@ impl Filter for NodePorts {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed),
+            ClusterEvent::AssignedPodRemoved(removed) => have_colliding_ports(pod, removed),
             _ => true,
         }
     }
@@ -29,8 +29,9 @@ impl Filter for NodePorts {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {
-            let has_collision = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
-            if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
+            let has_collision =
+                snapshot.pods(slot).iter().any(|p| have_colliding_ports(pod, p) && !what_if.is_removed(p));
+            if has_collision || what_if.added().iter().any(|p| have_colliding_ports(pod, p)) {
                 status.reject("node(s) didn't have free ports for the requested pod ports");
             }
         })

@@ -138,17 +138,17 @@ impl Score for ResourcesFit {
         let weighted_requests = weighted_requests(pod, snapshot, &self.args.resources, true);
         let strategy = &self.args.strategy;
         Some(Box::new(move |slot| {
-            let (mut sum, mut weights) = (0, 0);
+            let (mut sum, mut total_weight) = (0, 0);
             for request in &weighted_requests {
                 let Some((used, allocatable)) = request.usage_on(snapshot, slot) else { continue };
                 let score = strategy.score(used, allocatable);
                 // With RequestedToCapacityRatio, resources that score 0 do not lower the mean.
                 if score > 0 || !matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_)) {
                     sum += score * request.weight;
-                    weights += request.weight;
+                    total_weight += request.weight;
                 }
             }
-            strategy.mean(sum, weights)
+            strategy.mean(sum, total_weight)
         }))
     }
 }
@@ -165,11 +165,11 @@ impl ScoringStrategy {
         }
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
-    fn mean(&self, sum: i64, weights: i64) -> i64 {
+    fn mean(&self, sum: i64, total_weight: i64) -> i64 {
         match self {
-            _ if weights == 0 => 0,
-            Self::LeastAllocated | Self::MostAllocated => sum / weights,
-            Self::RequestedToCapacityRatio(_) => (sum as f64 / weights as f64).round() as i64,
+            _ if total_weight == 0 => 0,
+            Self::LeastAllocated | Self::MostAllocated => sum / total_weight,
+            Self::RequestedToCapacityRatio(_) => (sum as f64 / total_weight as f64).round() as i64,
         }
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 #[test]
-fn the_table_is_the_default_profile_of_kubernetes() {
+fn the_plugin_table_matches_the_default_kubernetes_profile() {
     let weights: Vec<(&str, i64)> = PLUGINS.iter().filter(|p| p.score.is_some()).map(|p| (p.name, p.weight)).collect();
     let expected = [
         ("TaintToleration", 3),
@@ -29,9 +29,9 @@ fn the_table_is_the_default_profile_of_kubernetes() {
     }
 }
 
-fn node(tree: Value) -> NodeInfo {
+fn node(overrides: Value) -> NodeInfo {
     let mut node = json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "2", "pods": "9"}}});
-    for (field, value) in tree.as_object().expect("an object") {
+    for (field, value) in overrides.as_object().expect("an object") {
         node[field] = value.clone();
     }
     testing::node(&node)
@@ -95,9 +95,9 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
 }
 
 #[test]
-fn pod_events_requeue_only_pods_that_were_blocked_by_or_require_that_pod() {
+fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
     let port = |n: u16| json!({"containers": [{"ports": [{"hostPort": n, "protocol": "TCP"}]}]});
-    let (p80, other80, p81) = (pod("p", port(80)), pod("x", port(80)), pod("x", port(81)));
+    let (on_port_80, other_on_port_80, other_on_port_81) = (pod("p", port(80)), pod("x", port(80)), pod("x", port(81)));
     let pod_with_term = |kind: &str, app: &str| {
         let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": app}}});
         pod(
@@ -112,8 +112,8 @@ fn pod_events_requeue_only_pods_that_were_blocked_by_or_require_that_pod() {
     let spread = pod("p", json!({"containers": [{}], "topologySpreadConstraints": [constraint]}));
     let gpu = pod("p", json!({"containers": [{"resources": {"requests": {"example.com/gpu": "1"}}}]}));
     let cases = [
-        ("NodePorts", &p80, ClusterEvent::AssignedPodRemoved(&other80), true),
-        ("NodePorts", &p80, ClusterEvent::AssignedPodRemoved(&p81), false),
+        ("NodePorts", &on_port_80, ClusterEvent::AssignedPodRemoved(&other_on_port_80), true),
+        ("NodePorts", &on_port_80, ClusterEvent::AssignedPodRemoved(&other_on_port_81), false),
         ("InterPodAffinity", &wants_web, ClusterEvent::AssignedPodAdded(&web), true),
         ("InterPodAffinity", &wants_web, ClusterEvent::AssignedPodAdded(&db), false),
         ("InterPodAffinity", &wants_web, ClusterEvent::AssignedPodRemoved(&web), false),

@@ -50,18 +50,18 @@ impl TopologySpread {
         if !pod.spread_constraints.is_empty() {
             return pod.spread_constraints.iter().filter(|c| c.strict == strict).cloned().collect();
         }
-        let has_strictness = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == strict;
-        if !self.defaults.iter().any(|c| has_strictness(&c)) {
+        let is_requested_type = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == strict;
+        if !self.defaults.iter().any(|c| is_requested_type(&c)) {
             return Vec::new();
         }
         let Some(default_selector) = snapshot.objects.default_selector(pod) else { return Vec::new() };
         let selector = PodSelector::non_terminating(&pod.name.namespace, default_selector);
-        self.defaults.iter().filter(has_strictness).map(|c| with_selector(c, selector.clone())).collect()
+        self.defaults.iter().filter(is_requested_type).map(|c| with_selector(c, selector.clone())).collect()
     }
 }
 
 /// Returns the counts of a constraint over its eligible nodes.
-fn counts(
+fn count_pods_by_domain(
     constraint: &SpreadConstraint,
     constraints: &[SpreadConstraint],
     require_all_keys: bool,
@@ -72,8 +72,8 @@ fn counts(
         if require_all_keys { constraints.iter().map(|constraint| &constraint.topology).collect() } else { Vec::new() };
     let node_affinity = pod.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
     let tolerations = constraint.honor_taints.then_some(&pod.tolerations);
-    let group = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
-    snapshot.domains(&constraint.selector, &constraint.topology, &group, |node: &NodeInfo| {
+    let eligibility_key = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
+    snapshot.domains(&constraint.selector, &constraint.topology, &eligibility_key, |node: &NodeInfo| {
         keys.iter().all(|k| node.label(k).is_some())
             && node_affinity.is_none_or(|affinity| affinity.fits(node))
             && tolerations.is_none_or(|t| tolerates_node(t, node))
@@ -111,12 +111,12 @@ impl Filter for TopologySpread {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector of the default constraints is unknown here: any pod of the namespace may match it.
-        let strict = || pod.spread_constraints.iter().filter(|c| c.strict);
+        let hard_constraints = || pod.spread_constraints.iter().filter(|c| c.strict);
         let is_counted = |other: &PodInfo| {
             other.name.namespace == pod.name.namespace
-                && (pod.spread_constraints.is_empty() || strict().any(|c| c.selector.may_match(other)))
+                && (pod.spread_constraints.is_empty() || hard_constraints().any(|c| c.selector.may_match(other)))
         };
-        let has_topology_labels = |node: &NodeInfo| strict().all(|c| node.label(&c.topology).is_some());
+        let has_topology_labels = |node: &NodeInfo| hard_constraints().all(|c| node.label(&c.topology).is_some());
         match event {
             ClusterEvent::AssignedPodAdded(other) | ClusterEvent::AssignedPodRemoved(other) => is_counted(other),
             ClusterEvent::AssignedPodChanged(old, new) => is_counted(old) || is_counted(new),
@@ -130,7 +130,7 @@ impl Filter for TopologySpread {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let constraints = self.constraints(pod, snapshot, true);
         let hard_constraint = |spread: &SpreadConstraint| {
-            let domains = counts(spread, &constraints, true, pod, snapshot)?;
+            let domains = count_pods_by_domain(spread, &constraints, true, pod, snapshot)?;
             let self_match = i64::from(snapshot.matches(&spread.selector, pod));
             let lowest_count = domains.lowest(0, 0);
             Some(HardConstraint {
@@ -157,8 +157,8 @@ impl Filter for TopologySpread {
                 } else {
                     what_if.pod_delta(|p| i64::from(snapshot.matches(&hard_constraint.spread.selector, p)))
                 };
-                let domain_count = hard_constraint.domains.count(domain) + delta + hard_constraint.self_match;
-                if domain_count - hard_constraint.lowest_count(slot, delta) > hard_constraint.spread.max_skew {
+                let pods_in_domain = hard_constraint.domains.count(domain) + delta + hard_constraint.self_match;
+                if pods_in_domain - hard_constraint.lowest_count(slot, delta) > hard_constraint.spread.max_skew {
                     return status.reject("node(s) didn't match pod topology spread constraints");
                 }
             }
@@ -171,7 +171,7 @@ struct SoftConstraint<'a> {
     topology: &'a Topology,
     pod_counts: PodCounts,
     weight: f64,
-    skew: i64,
+    max_skew_minus_one: i64,
 }
 
 /// Host names are counted per node, all other topologies per domain.
@@ -205,7 +205,7 @@ impl Score for TopologySpread {
             let pod_counts = if is_per_node {
                 PodCounts::Nodes(snapshot.by_slot(&c.selector))
             } else {
-                PodCounts::Domains(counts(c, &spread_constraints, require_all_keys, pod, snapshot)?)
+                PodCounts::Domains(count_pods_by_domain(c, &spread_constraints, require_all_keys, pod, snapshot)?)
             };
             let scored = candidates.iter().copied().filter(|s| is_scored(*s));
             let domain_count = if is_per_node { scored.count() } else { count_domains(scored, topology) };
@@ -214,7 +214,7 @@ impl Score for TopologySpread {
                 topology,
                 pod_counts,
                 weight: ((domain_count + 2) as f64).ln(),
-                skew: c.max_skew - 1,
+                max_skew_minus_one: c.max_skew - 1,
             })
         };
         let constraints: Vec<SoftConstraint<'a>> =
@@ -233,7 +233,7 @@ impl Score for TopologySpread {
                     PodCounts::Nodes(by_slot) => by_slot.get(slot).copied().unwrap_or(0),
                     PodCounts::Domains(domains) => domains.count(domain),
                 };
-                score += count as f64 * constraint.weight + constraint.skew as f64;
+                score += count as f64 * constraint.weight + constraint.max_skew_minus_one as f64;
             }
             score.round() as i64
         }))

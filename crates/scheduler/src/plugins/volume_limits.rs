@@ -11,7 +11,7 @@ use std::collections::HashSet;
 pub(super) struct VolumeLimits;
 
 /// Returns the CSI driver and volume handle of each of the pod's claims, where known.
-fn volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
+fn csi_volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
     let storage = &snapshot.objects.storage;
     let volume = |claim_ref: &crate::pod::ClaimRef| {
         let claim = storage.claim(&claim_ref.name)?;
@@ -46,7 +46,7 @@ impl Filter for VolumeLimits {
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let limits = &snapshot.objects.storage.limits;
-        let new_volumes: HashSet<(SmolStr, SmolStr)> = volumes(pod, snapshot).into_iter().collect();
+        let new_volumes: HashSet<(SmolStr, SmolStr)> = csi_volumes(pod, snapshot).into_iter().collect();
         if new_volumes.is_empty() || limits.is_empty() {
             return PreFilterResult::Skip;
         }
@@ -55,7 +55,8 @@ impl Filter for VolumeLimits {
             let Some(node) = snapshot.node(slot) else { return };
             let Some(limits) = limits.get(&node.name) else { return };
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
-            let pod_volumes = remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| volumes(p, snapshot));
+            let pod_volumes =
+                remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| csi_volumes(p, snapshot));
             let attached = snapshot.objects.attachments.volumes_on(&node.name);
             let attached = attached.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
             let used: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached).collect();

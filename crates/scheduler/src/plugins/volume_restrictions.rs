@@ -24,7 +24,7 @@ fn disks_collide(a: &Disk, b: &Disk) -> bool {
     is_same_disk && !(read_only(a) && read_only(b))
 }
 
-fn collide(a: &PodInfo, b: &PodInfo) -> bool {
+fn have_colliding_disks(a: &PodInfo, b: &PodInfo) -> bool {
     a.disks.iter().any(|d| b.disks.iter().any(|e| disks_collide(d, e)))
 }
 
@@ -38,32 +38,35 @@ impl Filter for VolumeRestrictions {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let is_used = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
         match event {
-            ClusterEvent::AssignedPodRemoved(removed) => collide(pod, removed) || removed.claims.iter().any(is_used),
+            ClusterEvent::AssignedPodRemoved(removed) => {
+                have_colliding_disks(pod, removed) || removed.claims.iter().any(is_used)
+            }
             ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let mut exclusive: Vec<&ClaimRef> = Vec::new();
+        let mut exclusive_claims: Vec<&ClaimRef> = Vec::new();
         for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
             match snapshot.objects.storage.claim(&claim_ref.name) {
                 None => return PreFilterResult::Reject(not_found(&claim_ref.name.name)),
-                Some(claim) if claim.exclusive => exclusive.push(claim_ref),
+                Some(claim) if claim.exclusive => exclusive_claims.push(claim_ref),
                 Some(_) => {}
             }
         }
-        let claims_in_use: i64 = exclusive.iter().map(|c| i64::from(snapshot.claim_users(&c.name) > 0)).sum();
-        if pod.disks.is_empty() && exclusive.is_empty() {
+        let claims_in_use: i64 = exclusive_claims.iter().map(|c| i64::from(snapshot.claim_users(&c.name) > 0)).sum();
+        if pod.disks.is_empty() && exclusive_claims.is_empty() {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {
-            let has_collision = snapshot.pods(slot).iter().any(|p| collide(pod, p) && !what_if.is_removed(p));
-            if has_collision || what_if.added().iter().any(|p| collide(pod, p)) {
+            let has_collision =
+                snapshot.pods(slot).iter().any(|p| have_colliding_disks(pod, p) && !what_if.is_removed(p));
+            if has_collision || what_if.added().iter().any(|p| have_colliding_disks(pod, p)) {
                 return status.reject("node(s) had no available disk");
             }
             let count_claims = |p: &PodInfo| {
                 let is_used_by_pod = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
-                i64::try_from(exclusive.iter().filter(is_used_by_pod).count()).unwrap_or(i64::MAX)
+                i64::try_from(exclusive_claims.iter().filter(is_used_by_pod).count()).unwrap_or(i64::MAX)
             };
             if claims_in_use + what_if.pod_delta(count_claims) > 0 {
                 let reason =

@@ -9,7 +9,7 @@ use crate::volume::not_found;
 use std::collections::HashSet;
 
 /// Each topology label that a volume can have, with the equivalent non-deprecated node label.
-const LABELS: [(&str, &str); 4] = [
+const TOPOLOGY_LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
     ("topology.kubernetes.io/zone", "topology.kubernetes.io/zone"),
@@ -53,7 +53,7 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
         let Some(volume) = storage.volume(&claim.volume) else {
             return Err(format!("persistentvolume \"{}\" not found", claim.volume));
         };
-        for labels in LABELS {
+        for labels in TOPOLOGY_LABELS {
             if let Some((_, value)) = volume.labels.iter().find(|(k, _)| k == labels.0) {
                 // A volume that spans several zones lists them in one value, separated by `__`.
                 topologies.push(VolumeTopology { labels, values: value.split("__").collect() });
@@ -86,7 +86,7 @@ impl Filter for VolumeZone {
         PreFilterResult::test(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             // In a single-zone cluster, nodes do not need topology labels.
-            let has_topology_labels = LABELS.iter().any(|(label, _)| node.label(label).is_some());
+            let has_topology_labels = TOPOLOGY_LABELS.iter().any(|(label, _)| node.label(label).is_some());
             if has_topology_labels && !topologies.iter().all(|p| p.matches(node)) {
                 status.reject_unresolvable("node(s) had no available volume zone");
             }

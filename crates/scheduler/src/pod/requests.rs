@@ -65,7 +65,7 @@ fn raise_to(total: &mut Amounts, at_least: &Amounts) {
 
 /// Returns the pod's peak requests, including a request of 1 for the `pods` resource.
 pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
-    let mut total = peak(spec, status, &[]);
+    let mut total = peak_requests(spec, status, &[]);
     total.insert(PODS.into(), 1);
     total.retain(|_, n| *n != 0);
     total
@@ -80,7 +80,7 @@ pub(super) fn non_zero_requests(spec: &Spec, status: &Status, requests: &Amounts
     if spec.init_containers.iter().chain(&spec.containers).all(needs_no_defaults) {
         cpu_and_memory(requests)
     } else {
-        cpu_and_memory(&peak(spec, status, &DEFAULT_REQUESTS))
+        cpu_and_memory(&peak_requests(spec, status, &DEFAULT_REQUESTS))
     }
 }
 
@@ -90,25 +90,25 @@ fn cpu_and_memory(total: &Amounts) -> (i64, i64) {
 
 /// Returns the larger of two sums: all containers with all sidecars, or an init container with the sidecars started
 /// before it. Pod-level requests take precedence; the pod's overhead is added.
-fn peak(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
+fn peak_requests(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
     let mut total = Amounts::new();
     for container in &spec.containers {
         add(&mut total, &container_requests(container, &status.container_statuses, defaults));
     }
     let mut sidecars = Amounts::new();
-    let mut peak = Amounts::new();
+    let mut init_peak = Amounts::new();
     for init in &spec.init_containers {
         if init.is_sidecar() {
             add(&mut sidecars, &container_requests(init, &status.init_container_statuses, defaults));
-            raise_to(&mut peak, &sidecars);
+            raise_to(&mut init_peak, &sidecars);
         } else {
             let mut with_sidecars = sidecars.clone();
             add(&mut with_sidecars, &container_requests(init, &[], defaults));
-            raise_to(&mut peak, &with_sidecars);
+            raise_to(&mut init_peak, &with_sidecars);
         }
     }
     add(&mut total, &sidecars);
-    raise_to(&mut total, &peak);
+    raise_to(&mut total, &init_peak);
     let pod_level = amounts(&spec.resources.requests).into_iter();
     total.extend(pod_level.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
     add(&mut total, &amounts(&spec.overhead));
@@ -179,7 +179,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_that_is_being_resized_uses_the_maximum() {
+    fn a_pod_that_is_being_resized_uses_the_larger_of_its_actual_and_desired_requests() {
         let pod = json!({
             "spec": {"resources": {"requests": {"cpu": "1", "memory": "2Gi"}}, "containers": [{"name": "a"}]},
             "status": {"resources": {"requests": {"cpu": "2"}}, "allocatedResources": {"cpu": "1", "memory": "1Gi"}},
@@ -210,14 +210,14 @@ mod tests {
 
     #[test]
     fn non_zero_requests_equal_the_peak_with_default_requests() {
-        let lists = [json!({}), json!({"cpu": "1"}), json!({"cpu": "0", "memory": "1Mi"})];
-        for (init, main) in lists.iter().flat_map(|init| lists.iter().map(move |main| (init, main))) {
+        let request_lists = [json!({}), json!({"cpu": "1"}), json!({"cpu": "0", "memory": "1Mi"})];
+        for (init, main) in request_lists.iter().flat_map(|init| request_lists.iter().map(move |main| (init, main))) {
             let pod = json!({"spec": {
                 "initContainers": [{"name": "init", "resources": {"requests": init}}],
                 "containers": [{"name": "main", "resources": {"requests": main}}],
             }});
             let PodView { spec, status } = serde_json::from_value(pod).unwrap();
-            let expected = cpu_and_memory(&peak(&spec, &status, &DEFAULT_REQUESTS));
+            let expected = cpu_and_memory(&peak_requests(&spec, &status, &DEFAULT_REQUESTS));
             assert_eq!(non_zero_requests(&spec, &status, &requests(&spec, &status)), expected, "{init} {main}");
         }
     }

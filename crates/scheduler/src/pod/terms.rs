@@ -20,8 +20,8 @@ struct NamespacedSelector {
 }
 
 impl NamespacedSelector {
-    fn matches(&self, pod: &PodInfo, namespace: Option<&LabelList>) -> bool {
-        let labels = || namespace.map_or(&[][..], Vec::as_slice);
+    fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
+        let labels = || namespace_labels.map_or(&[][..], Vec::as_slice);
         let in_namespace = self.namespaces.contains(&pod.name.namespace)
             || self.namespace_selector.as_ref().is_some_and(|s| s.matches(labels()));
         in_namespace && self.selector.matches(pod.labels.as_slice())
@@ -66,10 +66,10 @@ impl PodSelector {
     pub(crate) fn all_of(terms: &[Term]) -> Self {
         Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), false)
     }
-    /// Returns true if the pod matches. `namespace` holds the labels of the pod's namespace.
-    pub(crate) fn matches(&self, pod: &PodInfo, namespace: Option<&LabelList>) -> bool {
+    /// Returns true if the pod matches. `namespace_labels` holds the labels of the pod's namespace.
+    pub(crate) fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
         let ruled_out = self.parts.is_empty() || self.skip_terminating && pod.deleting;
-        !ruled_out && self.parts.iter().all(|p| p.matches(pod, namespace))
+        !ruled_out && self.parts.iter().all(|p| p.matches(pod, namespace_labels))
     }
     /// Returns true if the pod may match, depending on the labels of its namespace.
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
@@ -147,7 +147,7 @@ fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
     }
 }
 
-fn weighted(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, Term)> {
+fn weighted_terms(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, Term)> {
     api_terms.into_iter().map(|w| (w.weight, term(w.pod_affinity_term, namespace))).collect()
 }
 
@@ -159,8 +159,8 @@ pub(super) fn affinity_terms(affinity: PodAffinity, anti_affinity: PodAffinity, 
     AffinityTerms {
         required_affinity: required(affinity.required),
         required_anti_affinity: required(anti_affinity.required),
-        preferred_affinity: weighted(affinity.preferred, namespace),
-        preferred_anti_affinity: weighted(anti_affinity.preferred, namespace),
+        preferred_affinity: weighted_terms(affinity.preferred, namespace),
+        preferred_anti_affinity: weighted_terms(anti_affinity.preferred, namespace),
     }
 }
 

@@ -59,11 +59,11 @@ impl RandomCluster {
             _ => json!({"matchLabels": {"app": self.pick(&["a", "b", "c"])}}),
         }
     }
-    fn key(&mut self) -> &'static str {
+    fn topology_key(&mut self) -> &'static str {
         self.pick(&[HOST, ZONE, "rack"])
     }
-    fn term(&mut self) -> Value {
-        let mut term = json!({"topologyKey": self.key(), "labelSelector": self.selector()});
+    fn affinity_term(&mut self) -> Value {
+        let mut term = json!({"topologyKey": self.topology_key(), "labelSelector": self.selector()});
         match self.below(5) {
             0 => term["namespaces"] = json!([self.pick(&["one", "two"])]),
             1 => term["namespaceSelector"] = json!({"matchLabels": {"team": self.pick(&["red", "blue"])}}),
@@ -76,12 +76,12 @@ impl RandomCluster {
         let mut affinity = json!({});
         for kind in ["podAffinity", "podAntiAffinity"] {
             if self.one_in(4) {
-                let terms: Vec<Value> = (0..=self.below(2)).map(|_| self.term()).collect();
+                let terms: Vec<Value> = (0..=self.below(2)).map(|_| self.affinity_term()).collect();
                 affinity[kind]["requiredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
             }
             if self.one_in(4) {
                 let terms: Vec<Value> = (0..=self.below(2))
-                    .map(|_| json!({"weight": 1 + self.below(100), "podAffinityTerm": self.term()}))
+                    .map(|_| json!({"weight": 1 + self.below(100), "podAffinityTerm": self.affinity_term()}))
                     .collect();
                 affinity[kind]["preferredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
             }
@@ -106,19 +106,19 @@ impl RandomCluster {
         }
         affinity
     }
-    fn spread(&mut self) -> Value {
-        let mut c = json!({"maxSkew": 1 + self.below(3), "topologyKey": self.key(), "labelSelector": self.selector(),
+    fn spread_constraint(&mut self) -> Value {
+        let mut constraint = json!({"maxSkew": 1 + self.below(3), "topologyKey": self.topology_key(), "labelSelector": self.selector(),
             "whenUnsatisfiable": self.pick(&["DoNotSchedule", "ScheduleAnyway"])});
         if self.one_in(4) {
-            c["nodeAffinityPolicy"] = json!("Ignore");
+            constraint["nodeAffinityPolicy"] = json!("Ignore");
         }
         if self.one_in(3) {
-            c["nodeTaintsPolicy"] = json!("Honor");
+            constraint["nodeTaintsPolicy"] = json!("Honor");
         }
-        if c["whenUnsatisfiable"] == "DoNotSchedule" && self.one_in(4) {
-            c["minDomains"] = json!(1 + self.below(4));
+        if constraint["whenUnsatisfiable"] == "DoNotSchedule" && self.one_in(4) {
+            constraint["minDomains"] = json!(1 + self.below(4));
         }
-        c
+        constraint
     }
     pub(super) fn pod(&mut self, name: &str) -> Value {
         let mut labels = json!({"app": self.pick(&["a", "b", "c"])});
@@ -145,8 +145,9 @@ impl RandomCluster {
             containers.push(container);
         }
         let mut spec = json!({"containers": containers, "affinity": self.affinity()});
-        let constraints = if self.one_in(2) { self.below(3) } else { 0 };
-        spec["topologySpreadConstraints"] = json!((0..constraints).map(|_| self.spread()).collect::<Vec<_>>());
+        let constraint_count = if self.one_in(2) { self.below(3) } else { 0 };
+        spec["topologySpreadConstraints"] =
+            json!((0..constraint_count).map(|_| self.spread_constraint()).collect::<Vec<_>>());
         if self.one_in(3) {
             spec["tolerations"] = json!([{"key": "k", "operator": "Equal", "value": self.pick(&["a", "b"])}]);
         } else if self.one_in(8) {

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 /// Reads `pluginConfig`.
 pub(super) fn read(config: &Field<'_, '_>, settings: &mut ProfileSettings, out: &mut Causes) {
-    let mut names = Vec::new();
+    let mut seen_names = Vec::new();
     for item in config.items() {
         let name = item.field("name");
         if !name.require(out) {
             continue;
         }
-        if names.contains(&name.text()) {
+        if seen_names.contains(&name.text()) {
             name.duplicate(out);
         }
-        names.push(name.text());
+        seen_names.push(name.text());
         let Some(shape) = schema::arguments(name.text()) else {
             name.invalid("the plugin takes no arguments", out);
             continue;
@@ -35,7 +35,7 @@ pub(super) fn read(config: &Field<'_, '_>, settings: &mut ProfileSettings, out: 
 
 fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings, out: &mut Causes) {
     match plugin {
-        "NodeResourcesFit" => settings.args.fit = fit(args, out),
+        "NodeResourcesFit" => settings.args.fit = read_fit_args(args, out),
         "NodeResourcesBalancedAllocation" => {
             let resources = args.field("resources");
             for resource in resources.items().filter(|r| r.field("weight").int().is_some_and(|w| w != 1)) {
@@ -51,7 +51,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
                 ignore_existing_preferred: args.field("ignorePreferredTermsOfExistingPods").flag(),
             };
         }
-        "PodTopologySpread" => settings.args.spread = spread(args, out),
+        "PodTopologySpread" => settings.args.spread = read_default_constraints(args, out),
         "NodeAffinity" => {
             let added = args.field("addedAffinity");
             match serde_json::from_value(added.value.clone()) {
@@ -97,30 +97,30 @@ fn resource_weights(list: &Field<'_, '_>, out: &mut Causes) -> Vec<ResourceWeigh
     if resources.is_empty() { ResourceWeight::defaults() } else { resources }
 }
 
-fn fit(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
-    let texts = |name| args.field(name).items().map(|i| i.text().into()).collect();
+fn read_fit_args(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
+    let string_list = |name| args.field(name).items().map(|i| i.text().into()).collect();
     let groups = args.field("ignoredResourceGroups");
     for group in groups.items().filter(|g| g.text().contains('/')) {
         group.invalid("resource group name can't contain '/'", out);
     }
     let strategy = args.field("scoringStrategy");
-    let kind = strategy.field("type");
-    kind.optional_one_of(&["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"], out);
-    let scoring_strategy = match kind.text() {
+    let strategy_type = strategy.field("type");
+    strategy_type.optional_one_of(&["LeastAllocated", "MostAllocated", "RequestedToCapacityRatio"], out);
+    let scoring_strategy = match strategy_type.text() {
         "MostAllocated" => ScoringStrategy::MostAllocated,
-        "RequestedToCapacityRatio" => ScoringStrategy::RequestedToCapacityRatio(ratio(&strategy, out)),
+        "RequestedToCapacityRatio" => ScoringStrategy::RequestedToCapacityRatio(read_ratio_shape(&strategy, out)),
         _ => ScoringStrategy::LeastAllocated,
     };
     FitArgs {
         strategy: scoring_strategy,
         resources: resource_weights(&strategy.field("resources"), out),
-        ignored: texts("ignoredResources"),
-        ignored_groups: texts("ignoredResourceGroups"),
+        ignored: string_list("ignoredResources"),
+        ignored_groups: string_list("ignoredResourceGroups"),
     }
 }
 
 /// Reads the points of a shape. Converts scores from 0..=10 to 0..=100.
-fn ratio(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
+fn read_ratio_shape(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
     let ratio = strategy.field("requestedToCapacityRatio");
     let shape = ratio.field("shape");
     if shape.is_empty() {
@@ -140,11 +140,11 @@ fn ratio(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
     points
 }
 
-fn spread(args: &Field<'_, '_>, out: &mut Causes) -> Option<Vec<TopologySpreadConstraint>> {
-    let kind = args.field("defaultingType");
-    kind.optional_one_of(&["List", "System"], out);
+fn read_default_constraints(args: &Field<'_, '_>, out: &mut Causes) -> Option<Vec<TopologySpreadConstraint>> {
+    let defaulting_type = args.field("defaultingType");
+    defaulting_type.optional_one_of(&["List", "System"], out);
     let constraints = args.field("defaultConstraints");
-    if kind.text() != "List" {
+    if defaulting_type.text() != "List" {
         if !constraints.is_empty() {
             constraints.invalid("when .defaultingType is System, .defaultConstraints must be empty", out);
         }

@@ -36,7 +36,7 @@ const LEADER_ELECTION: &[(&str, Shape)] = &[
     ("resourceNamespace", Text),
 ];
 
-const CLIENT: &[(&str, Shape)] =
+const CLIENT_CONNECTION: &[(&str, Shape)] =
     &[("kubeconfig", Text), ("acceptContentTypes", Text), ("contentType", Text), ("qps", Any), ("burst", Number)];
 
 const PROFILE: &[(&str, Shape)] = &[
@@ -70,7 +70,7 @@ pub(super) const CONFIGURATION: Shape = Object(&[
     ("kind", Text),
     ("parallelism", Number),
     ("leaderElection", Object(LEADER_ELECTION)),
-    ("clientConnection", Object(CLIENT)),
+    ("clientConnection", Object(CLIENT_CONNECTION)),
     ("enableProfiling", Flag),
     ("enableContentionProfiling", Flag),
     ("percentageOfNodesToScore", Number),

@@ -50,8 +50,8 @@ impl Channels {
         let sink = Arc::new(Mutex::new(sink));
         let (in_use_sender, in_use) = mpsc::channel(1);
         let (mut waiting, mut inbound) = (VecDeque::new(), Vec::new());
-        let numbers = (0..=u8::MAX).step_by(2);
-        for (number, &port) in numbers.zip(ports) {
+        let data_channels = (0..=u8::MAX).step_by(2);
+        for (number, &port) in data_channels.zip(ports) {
             let sender =
                 |number| ChannelSender { protocol, number, sink: sink.clone(), _in_use: in_use_sender.clone() };
             let (data, error) = (sender(number), sender(number + 1));
@@ -88,7 +88,7 @@ impl Channels {
                         self.close().await;
                         return Ok(None);
                     }
-                    ChannelMessage::Data(channel, bytes) => deliver(&self.inbound, channel, bytes).await,
+                    ChannelMessage::Data(channel, bytes) => deliver_to_port(&self.inbound, channel, bytes).await,
                     ChannelMessage::End(_) | ChannelMessage::Ignored => {}
                 },
             }
@@ -105,9 +105,9 @@ impl Channels {
 
 /// Forwards the client's data to a port. Data for an error channel, an unknown channel or an ended connection
 /// is dropped.
-async fn deliver(ports: &[mpsc::Sender<Bytes>], channel: u8, bytes: Bytes) {
-    let port = ports.get(usize::from(channel / 2)).filter(|_| channel.is_multiple_of(2));
-    if let Some(port) = port.filter(|_| !bytes.is_empty()) {
-        port.send(bytes).await.ok();
+async fn deliver_to_port(port_queues: &[mpsc::Sender<Bytes>], channel: u8, bytes: Bytes) {
+    let queue = port_queues.get(usize::from(channel / 2)).filter(|_| channel.is_multiple_of(2));
+    if let Some(queue) = queue.filter(|_| !bytes.is_empty()) {
+        queue.send(bytes).await.ok();
     }
 }

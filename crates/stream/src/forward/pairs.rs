@@ -15,7 +15,7 @@ const MAX_HALF_PAIRS: usize = 64;
 /// The stream pairs of one SPDY connection, on either side.
 pub(super) struct StreamPairs {
     connection: Connection,
-    halves: HashMap<String, HalfPair>,
+    half_pairs: HashMap<String, HalfPair>,
     /// The client's next request ID.
     next_request_id: u64,
 }
@@ -29,7 +29,7 @@ struct HalfPair {
 
 impl StreamPairs {
     pub(super) fn new(connection: Connection) -> Self {
-        Self { connection, halves: HashMap::new(), next_request_id: 0 }
+        Self { connection, half_pairs: HashMap::new(), next_request_id: 0 }
     }
 
     /// Returns the next connection that the client requests, or `None` if the client has disconnected. Resets streams
@@ -38,7 +38,7 @@ impl StreamPairs {
         loop {
             let Ok(accepted) = self.accept_before_deadline().await else {
                 let now = Instant::now();
-                self.halves.retain(|_, half| half.deadline > now);
+                self.half_pairs.retain(|_, half| half.deadline > now);
                 continue;
             };
             let Some(stream) = accepted? else { return Ok(None) };
@@ -49,7 +49,7 @@ impl StreamPairs {
     }
 
     async fn accept_before_deadline(&mut self) -> Result<Result<Option<Stream>, Error>, tokio::time::error::Elapsed> {
-        match self.halves.values().map(|h| h.deadline).min() {
+        match self.half_pairs.values().map(|h| h.deadline).min() {
             Some(deadline) => tokio::time::timeout_at(deadline, self.connection.accept()).await,
             None => Ok(self.connection.accept().await),
         }
@@ -68,13 +68,13 @@ impl StreamPairs {
             None if is_data => format!("stream-{}", stream.id.saturating_sub(2)),
             None => format!("stream-{}", stream.id),
         };
-        match self.halves.remove(&id) {
+        match self.half_pairs.remove(&id) {
             Some(half) if half.is_data != is_data && half.port == port => {
                 let (data, error) = if is_data { (stream, half.stream) } else { (half.stream, stream) };
                 Some(ForwardedConnection { port, data: data.into(), error: error.into() })
             }
-            None if self.halves.len() < MAX_HALF_PAIRS => {
-                self.halves.insert(id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_TIMEOUT });
+            None if self.half_pairs.len() < MAX_HALF_PAIRS => {
+                self.half_pairs.insert(id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_TIMEOUT });
                 None
             }
             _ => None,

@@ -17,13 +17,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Maximum number of queued responses to the peer: pings, resets and window updates. If a peer causes more
 /// without reading them, the connection is closed.
-const CONTROL_QUEUE: usize = 256;
+const CONTROL_QUEUE_CAPACITY: usize = 256;
 /// Maximum number of data frames that wait to be written, across all streams.
-const DATA_QUEUE: usize = 8;
+const DATA_QUEUE_CAPACITY: usize = 8;
 /// Maximum number of opened streams that wait to be accepted.
-const ACCEPT_QUEUE: usize = 32;
+const ACCEPT_QUEUE_CAPACITY: usize = 32;
 /// The initial window of a SPDY/3.1 connection, which all streams share, in bytes.
-const SESSION_WINDOW: u32 = 64 * 1024;
+const CONNECTION_WINDOW: u32 = 64 * 1024;
 
 /// Limits of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -65,11 +65,11 @@ pub(super) struct Shared {
     pub(super) window: Option<u32>,
     /// Cancelled when the connection has ended.
     closed: CancellationToken,
-    streams: Mutex<Streams>,
+    streams: Mutex<StreamTable>,
 }
 
-struct Streams {
-    entries: HashMap<u32, Entry>,
+struct StreamTable {
+    entries: HashMap<u32, StreamEntry>,
     /// Initial send window of a stream, or `None` until the peer announces one.
     initial_window: Option<i64>,
     /// The ID of the next stream that this side opens.
@@ -79,7 +79,7 @@ struct Streams {
     closed: bool,
 }
 
-struct Entry {
+struct StreamEntry {
     inbound: Option<mpsc::Sender<Inbound>>,
     /// Notified when the peer accepts the stream, and dropped if it does not.
     reply: Option<oneshot::Sender<()>>,
@@ -88,7 +88,7 @@ struct Entry {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Streams> {
+    fn lock(&self) -> MutexGuard<'_, StreamTable> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
     /// Queues a frame without waiting. Returns false if the queue is full. If the writer has ended, the frame
@@ -114,19 +114,19 @@ impl Shared {
 
     fn register(
         self: &Arc<Self>,
-        streams: &mut Streams,
+        streams: &mut StreamTable,
         id: u32,
         headers: Headers,
         reply: Option<oneshot::Sender<()>>,
     ) -> Stream {
         let (inbound, received) = mpsc::channel(self.limits.queue);
         let window = Arc::new(Window::new(streams.initial_window));
-        let entry = Entry { inbound: Some(inbound), reply, window: window.clone(), sent_fin: false };
+        let entry = StreamEntry { inbound: Some(inbound), reply, window: window.clone(), sent_fin: false };
         streams.entries.insert(id, entry);
         Stream::new(id, headers, self.clone(), window, received)
     }
     /// Closes all streams for sending. Receiving continues.
-    fn close_senders(&self, streams: &mut Streams) {
+    fn close_senders(&self, streams: &mut StreamTable) {
         streams.closed = true;
         for e in streams.entries.values_mut() {
             e.reply = None;
@@ -162,10 +162,10 @@ impl Connection {
     /// # Errors
     /// If the compression cannot be initialised.
     pub fn new<T: Io>(io: T, role: Role, limits: Limits) -> Result<Self, Error> {
-        let (data, data_queue) = mpsc::channel(DATA_QUEUE);
-        let (control, control_queue) = mpsc::channel(CONTROL_QUEUE);
+        let (data, data_queue) = mpsc::channel(DATA_QUEUE_CAPACITY);
+        let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
         let next = if role == Role::Client { 1 } else { 2 };
-        let streams = Streams { entries: HashMap::new(), initial_window: None, next, last: 0, closed: false };
+        let streams = StreamTable { entries: HashMap::new(), initial_window: None, next, last: 0, closed: false };
         let shared = Arc::new(Shared {
             data,
             control,
@@ -178,7 +178,7 @@ impl Connection {
         if let Some(window) = shared.window {
             shared.send_control(Frame::Settings(vec![(INITIAL_WINDOW_SIZE, window)]));
         }
-        let (opened, incoming) = mpsc::channel(ACCEPT_QUEUE);
+        let (opened, incoming) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let (read, write) = tokio::io::split(io);
         let sink = FramedWrite::new(write, Encoder::new()?);
         let reader = Reader { shared: shared.clone(), opened, role, received: 0 };
@@ -200,7 +200,7 @@ impl Connection {
         let (reply, replied) = oneshot::channel();
         let stream = {
             let _order = self.opening.lock().await;
-            let stream = self.prepare_stream(&headers, reply)?;
+            let stream = self.register_local_stream(&headers, reply)?;
             let frame = Frame::SynStream { id: stream.id, fin: false, unidirectional: false, headers };
             self.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)?;
             stream
@@ -212,7 +212,7 @@ impl Connection {
         }
     }
 
-    fn prepare_stream(&self, headers: &Headers, reply: oneshot::Sender<()>) -> Result<Stream, Error> {
+    fn register_local_stream(&self, headers: &Headers, reply: oneshot::Sender<()>) -> Result<Stream, Error> {
         let mut streams = self.shared.lock();
         if streams.closed {
             return Err(Error::Closed);
@@ -335,15 +335,15 @@ impl Reader {
     ) -> Result<(), Error> {
         while let Some(frame) = source.next().await {
             match frame? {
-                Frame::SynStream { id, fin, headers, .. } => self.syn_stream(id, fin, headers).await?,
-                Frame::SynReply { id, fin, .. } => self.syn_reply(id, fin).await,
-                Frame::Data { id, fin, bytes } => self.data(id, fin, bytes).await?,
-                Frame::RstStream { id, status } => self.reset(id, status).await,
+                Frame::SynStream { id, fin, headers, .. } => self.handle_syn_stream(id, fin, headers).await?,
+                Frame::SynReply { id, fin, .. } => self.handle_syn_reply(id, fin).await,
+                Frame::Data { id, fin, bytes } => self.handle_data(id, fin, bytes).await?,
+                Frame::RstStream { id, status } => self.handle_reset(id, status).await,
                 Frame::Headers { id, fin: true, .. } => self.deliver(id, Inbound::End).await,
                 Frame::Headers { .. } | Frame::GoAway { .. } => {}
-                Frame::Ping(id) => self.ping(id)?,
-                Frame::Settings(entries) => self.settings(&entries),
-                Frame::WindowUpdate { id, delta } => self.window_update(id, delta),
+                Frame::Ping(id) => self.handle_ping(id)?,
+                Frame::Settings(entries) => self.handle_settings(&entries),
+                Frame::WindowUpdate { id, delta } => self.handle_window_update(id, delta),
             }
         }
         Ok(())
@@ -357,7 +357,7 @@ impl Reader {
         if self.shared.send_control(frame) { Ok(()) } else { Err(Error::Limit("unread responses")) }
     }
 
-    async fn syn_stream(&self, id: u32, fin: bool, headers: Headers) -> Result<(), Error> {
+    async fn handle_syn_stream(&self, id: u32, fin: bool, headers: Headers) -> Result<(), Error> {
         let stream = {
             let mut streams = self.shared.lock();
             if !self.is_peer_initiated(id) || id <= streams.last {
@@ -378,7 +378,7 @@ impl Reader {
         Ok(())
     }
 
-    async fn syn_reply(&self, id: u32, fin: bool) {
+    async fn handle_syn_reply(&self, id: u32, fin: bool) {
         let reply = self.shared.lock().entries.get_mut(&id).and_then(|e| e.reply.take());
         if let Some(reply) = reply {
             reply.send(()).ok();
@@ -388,7 +388,7 @@ impl Reader {
         }
     }
 
-    async fn data(&mut self, id: u32, fin: bool, bytes: Bytes) -> Result<(), Error> {
+    async fn handle_data(&mut self, id: u32, fin: bool, bytes: Bytes) -> Result<(), Error> {
         if !self.was_opened(id) {
             return self.reply(Frame::RstStream { id, status: status::INVALID_STREAM });
         }
@@ -397,7 +397,7 @@ impl Reader {
             self.deliver(id, Inbound::Data(bytes)).await;
             // The connection's window is always renewed: only each stream's window and queue limit the peer.
             self.received = self.received.saturating_add(length);
-            if self.shared.window.is_some() && self.received >= SESSION_WINDOW / 2 {
+            if self.shared.window.is_some() && self.received >= CONNECTION_WINDOW / 2 {
                 let delta = std::mem::take(&mut self.received);
                 self.reply(Frame::WindowUpdate { id: 0, delta })?;
             }
@@ -425,7 +425,7 @@ impl Reader {
         }
     }
 
-    async fn reset(&self, id: u32, status: u32) {
+    async fn handle_reset(&self, id: u32, status: u32) {
         self.deliver(id, Inbound::Reset(status)).await;
         if let Some(e) = self.shared.lock().entries.get_mut(&id) {
             e.reply = None;
@@ -435,23 +435,23 @@ impl Reader {
         }
     }
 
-    fn ping(&self, id: u32) -> Result<(), Error> {
+    fn handle_ping(&self, id: u32) -> Result<(), Error> {
         // A ping's ID has the parity of the side that initiated it. This side sends no pings, so it only echoes the
         // peer's.
         if self.is_peer_initiated(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
     }
 
-    fn settings(&self, entries: &[(u32, u32)]) {
+    fn handle_settings(&self, entries: &[(u32, u32)]) {
         let Some((_, size)) = entries.iter().rev().find(|(id, _)| *id == INITIAL_WINDOW_SIZE) else { return };
         let mut streams = self.shared.lock();
         streams.initial_window = Some(i64::from(*size));
         for e in streams.entries.values() {
             e.window.set_initial(*size);
         }
-        self.shared.session.set_initial(SESSION_WINDOW);
+        self.shared.session.set_initial(CONNECTION_WINDOW);
     }
 
-    fn window_update(&self, id: u32, delta: u32) {
+    fn handle_window_update(&self, id: u32, delta: u32) {
         if id == 0 {
             self.shared.session.grant(delta);
         } else if let Some(e) = self.shared.lock().entries.get(&id) {

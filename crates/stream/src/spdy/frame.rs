@@ -118,7 +118,7 @@ impl codec::Decoder for Decoder {
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Error> {
         loop {
             if self.data.is_some() {
-                return Ok(self.data_piece(buffer));
+                return Ok(self.decode_data_piece(buffer));
             }
             let Some(head) = buffer.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let (word, flags) = (u32::from_be_bytes([head[0], head[1], head[2], head[3]]), head[4]);
@@ -141,7 +141,7 @@ impl codec::Decoder for Decoder {
             buffer.advance(HEADER_LEN);
             let payload = buffer.split_to(length);
             // Unknown frame types are ignored, so that newer peers can use them.
-            if let Some(frame) = self.control((word & 0xffff) as u16, flags, &payload)? {
+            if let Some(frame) = self.decode_control_frame((word & 0xffff) as u16, flags, &payload)? {
                 return Ok(Some(frame));
             }
         }
@@ -149,7 +149,7 @@ impl codec::Decoder for Decoder {
 }
 
 impl Decoder {
-    fn data_piece(&mut self, buffer: &mut BytesMut) -> Option<Frame> {
+    fn decode_data_piece(&mut self, buffer: &mut BytesMut) -> Option<Frame> {
         let partial = self.data.as_mut()?;
         if buffer.is_empty() && partial.remaining > 0 {
             return None;
@@ -163,7 +163,7 @@ impl Decoder {
         Some(frame)
     }
 
-    fn control(&mut self, kind: u16, flags: u8, payload: &[u8]) -> Result<Option<Frame>, Error> {
+    fn decode_control_frame(&mut self, kind: u16, flags: u8, payload: &[u8]) -> Result<Option<Frame>, Error> {
         let fin = flags & FLAG_FIN != 0;
         Ok(Some(match kind {
             kind::SYN_STREAM => {
@@ -193,7 +193,7 @@ impl Decoder {
                 Frame::WindowUpdate { id, delta: delta & ID_MASK }
             }
             kind::PING => Frame::Ping(u32::from_be_bytes(payload.try_into().map_err(|_| Error::Malformed("PING"))?)),
-            kind::SETTINGS => settings(payload)?,
+            kind::SETTINGS => decode_settings(payload)?,
             _ => return Ok(None),
         }))
     }
@@ -211,7 +211,7 @@ fn read_pair(payload: &[u8], frame_type: &'static str) -> Result<(u32, u32), Err
     Ok((u32_at(payload, 0)? & ID_MASK, u32_at(payload, 4)?))
 }
 
-fn settings(payload: &[u8]) -> Result<Frame, Error> {
+fn decode_settings(payload: &[u8]) -> Result<Frame, Error> {
     let (count, entries) = payload.split_first_chunk::<4>().ok_or(Error::Malformed("SETTINGS"))?;
     if entries.len() as u64 != u64::from(u32::from_be_bytes(*count)) * 8 {
         return Err(Error::Malformed("SETTINGS"));
@@ -253,8 +253,12 @@ impl codec::Encoder<Frame> for Encoder {
                 out.put_u16(0); // highest priority, no credential slot
                 out.put_slice(&block);
             }
-            Frame::SynReply { id, fin, headers } => self.header_frame(out, kind::SYN_REPLY, id, fin, &headers)?,
-            Frame::Headers { id, fin, headers } => self.header_frame(out, kind::HEADERS, id, fin, &headers)?,
+            Frame::SynReply { id, fin, headers } => {
+                self.put_frame_with_headers(out, kind::SYN_REPLY, id, fin, &headers)?
+            }
+            Frame::Headers { id, fin, headers } => {
+                self.put_frame_with_headers(out, kind::HEADERS, id, fin, &headers)?
+            }
             Frame::RstStream { id, status } => put_pair(out, kind::RST_STREAM, id, status)?,
             Frame::GoAway { last, status } => put_pair(out, kind::GOAWAY, last, status)?,
             Frame::WindowUpdate { id, delta } => put_pair(out, kind::WINDOW_UPDATE, id, delta)?,
@@ -285,7 +289,7 @@ impl codec::Encoder<Frame> for Encoder {
 }
 
 impl Encoder {
-    fn header_frame(
+    fn put_frame_with_headers(
         &mut self,
         out: &mut BytesMut,
         kind: u16,

@@ -10,7 +10,7 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 pub const MAX_BLOCK: usize = 64 * 1024;
 
 /// The first part of SPDY/3's zlib dictionary. In the dictionary, each word is preceded by its length.
-const WORDS: &[&str] = &[
+const DICTIONARY_WORDS: &[&str] = &[
     "options",
     "head",
     "post",
@@ -79,7 +79,7 @@ const WORDS: &[&str] = &[
 ];
 
 /// The rest of the dictionary, without lengths.
-const TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
+const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
 404 Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul \
 Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text/html,image/png,image/jpg,\
@@ -89,11 +89,11 @@ sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 /// Returns the preset zlib dictionary of SPDY/3.
 fn dictionary() -> Vec<u8> {
     let mut d = Vec::with_capacity(1423);
-    for word in WORDS {
+    for word in DICTIONARY_WORDS {
         d.extend_from_slice(&(word.len() as u32).to_be_bytes());
         d.extend_from_slice(word.as_bytes());
     }
-    d.extend_from_slice(TAIL.as_bytes());
+    d.extend_from_slice(DICTIONARY_TAIL.as_bytes());
     d
 }
 
@@ -218,7 +218,7 @@ impl Decompressor {
     fn inflate(&mut self, mut input: &[u8]) -> Result<Vec<u8>, Error> {
         let mut out = Vec::with_capacity(1024);
         loop {
-            let (read, written) = (self.zlib.total_in(), out.len());
+            let (read_before, written_before) = (self.zlib.total_in(), out.len());
             let mut dictionary_was_set = false;
             match self.zlib.decompress_vec(input, &mut out, FlushDecompress::Sync) {
                 Ok(Status::Ok | Status::BufError) => {}
@@ -229,7 +229,7 @@ impl Decompressor {
                 }
                 Err(_) => return Err(Error::Malformed("header compression")),
             }
-            let used = (self.zlib.total_in() - read) as usize;
+            let used = (self.zlib.total_in() - read_before) as usize;
             input = &input[used..];
             if out.len() > MAX_BLOCK {
                 return Err(Error::Limit("header block"));
@@ -238,7 +238,7 @@ impl Decompressor {
                 out.reserve(out.capacity());
             } else if input.is_empty() && !dictionary_was_set {
                 return Ok(out);
-            } else if used == 0 && out.len() == written && !dictionary_was_set {
+            } else if used == 0 && out.len() == written_before && !dictionary_was_set {
                 return Err(Error::Malformed("header compression"));
             }
         }
@@ -251,7 +251,7 @@ mod tests {
 
     /// Checks the Adler-32 of SPDY/3's dictionary, which zlib writes into the stream's header.
     #[test]
-    fn dictionary_has_the_checksum_of_the_specification() {
+    fn dictionary_checksum_matches_the_specification() {
         let block = Compressor::new().and_then(|mut c| c.compress(&Headers::default())).expect("compress");
         assert_eq!(dictionary().len(), 1423);
         assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2]);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Message;
 
 /// The channel for half-close messages (v5). Their payload is the number of the channel that is closed.
-const CLOSE: u8 = 255;
+const HALF_CLOSE_CHANNEL: u8 = 255;
 
 /// The channel subprotocols.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Subprotocol {
     /// Returns the maximum number of channels of a connection. In text messages the numbers are the characters
     /// from `0` to `~`.
     pub fn max_channels(self) -> usize {
-        if self.is_base64() { usize::from(b'~' - b'0') + 1 } else { usize::from(CLOSE) }
+        if self.is_base64() { usize::from(b'~' - b'0') + 1 } else { usize::from(HALF_CLOSE_CHANNEL) }
     }
 
     fn is_base64(self) -> bool {
@@ -82,7 +82,7 @@ impl Subprotocol {
     }
     /// Returns the message that half-closes a channel, if the protocol has one.
     pub(crate) fn end(self, channel: u8) -> Option<Message> {
-        (self == Self::V5).then(|| Message::Binary(Bytes::copy_from_slice(&[CLOSE, channel])))
+        (self == Self::V5).then(|| Message::Binary(Bytes::copy_from_slice(&[HALF_CLOSE_CHANNEL, channel])))
     }
 
     pub(crate) fn parse(self, message: Message) -> Result<ChannelMessage, Error> {
@@ -100,7 +100,7 @@ impl Subprotocol {
             let bytes = STANDARD.decode(&body).map_err(|_| Error::Malformed("base64"))?;
             return Ok(ChannelMessage::Data(channel, bytes.into()));
         }
-        if self == Self::V5 && first == CLOSE {
+        if self == Self::V5 && first == HALF_CLOSE_CHANNEL {
             return match body[..] {
                 [channel] => Ok(ChannelMessage::End(channel)),
                 _ => Err(Error::Malformed("close message")),
@@ -114,25 +114,25 @@ impl Subprotocol {
 mod tests {
     use super::*;
 
-    fn check(protocol: Subprotocol, message: Message, expected: Option<ChannelMessage>) {
+    fn assert_parses_as(protocol: Subprotocol, message: Message, expected: Option<ChannelMessage>) {
         assert_eq!(protocol.parse(message.clone()).ok(), expected, "{protocol:?} {message:?}");
     }
 
     #[test]
     fn messages_are_parsed_as_in_kubernetes() {
         let data = |c, b: &'static str| Some(ChannelMessage::Data(c, Bytes::from(b)));
-        check(Subprotocol::V5, Message::binary(&b"\x00ls\n"[..]), data(0, "ls\n"));
-        check(Subprotocol::V5, Message::binary(&b"\xff\x00"[..]), Some(ChannelMessage::End(0)));
-        check(Subprotocol::V5, Message::binary(&b"\xff"[..]), None);
-        check(Subprotocol::V5, Message::binary(&b"\xff\x00\x01"[..]), None);
-        check(Subprotocol::V5, Message::binary(&b""[..]), Some(ChannelMessage::Ignored));
-        check(Subprotocol::V4, Message::binary(&b"\xff\x00"[..]), data(255, "\0"));
-        check(Subprotocol::V4, Message::binary(&b"\x01"[..]), data(1, ""));
-        check(Subprotocol::V4Base64, Message::text("0bHMK"), data(0, "ls\n"));
-        check(Subprotocol::V4Base64, Message::text("0b HMK"), None);
-        check(Subprotocol::V4Base64, Message::text(";bHMK"), data(11, "ls\n"));
-        check(Subprotocol::V4Base64, Message::text("/bHMK"), None);
-        check(Subprotocol::V1Base64, Message::text("4"), data(4, ""));
+        assert_parses_as(Subprotocol::V5, Message::binary(&b"\x00ls\n"[..]), data(0, "ls\n"));
+        assert_parses_as(Subprotocol::V5, Message::binary(&b"\xff\x00"[..]), Some(ChannelMessage::End(0)));
+        assert_parses_as(Subprotocol::V5, Message::binary(&b"\xff"[..]), None);
+        assert_parses_as(Subprotocol::V5, Message::binary(&b"\xff\x00\x01"[..]), None);
+        assert_parses_as(Subprotocol::V5, Message::binary(&b""[..]), Some(ChannelMessage::Ignored));
+        assert_parses_as(Subprotocol::V4, Message::binary(&b"\xff\x00"[..]), data(255, "\0"));
+        assert_parses_as(Subprotocol::V4, Message::binary(&b"\x01"[..]), data(1, ""));
+        assert_parses_as(Subprotocol::V4Base64, Message::text("0bHMK"), data(0, "ls\n"));
+        assert_parses_as(Subprotocol::V4Base64, Message::text("0b HMK"), None);
+        assert_parses_as(Subprotocol::V4Base64, Message::text(";bHMK"), data(11, "ls\n"));
+        assert_parses_as(Subprotocol::V4Base64, Message::text("/bHMK"), None);
+        assert_parses_as(Subprotocol::V1Base64, Message::text("4"), data(4, ""));
     }
 
     #[test]
