@@ -1,4 +1,5 @@
-//! Turns events into decisions. One task owns the queue and the snapshot; bindings run concurrently.
+//! The scheduler's main loop, which turns cluster events into scheduling decisions. One task owns the queue and the
+//! snapshot; bindings run concurrently in other tasks.
 
 use crate::bind::Binder;
 use crate::cluster_event::ClusterEvent;
@@ -27,16 +28,17 @@ use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
 const MAX_CONCURRENT_WRITES: usize = 128;
-/// Maximum number of decisions before new events are processed.
+/// Maximum number of decisions in a row before new events are processed.
 const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
     /// The binding has finished. `retry` is None if it succeeded. After a failure, it says whether to retry the pod.
     Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
-    /// The pod's status has been updated.
+    /// A write whose result does not matter has finished, such as an update to a pod's status.
     Reported,
-    /// These victims are being deleted. If `failed` is true, other victims could not be deleted.
+    /// The preemption for the pod with this UID is done, and `victims` are being deleted. If `failed` is true, other
+    /// victims could not be deleted.
     Evicted { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
 }
 
@@ -206,8 +208,8 @@ impl Scheduler {
         });
     }
 
-    /// Nominates a node for a pod that waits for its victims. Pods of lower priority that were nominated for the node
-    /// are scheduled again.
+    /// Nominates a node for a pod that is waiting for its preemption victims to terminate. Lower-priority pods that
+    /// were nominated for that node lose their nomination and are requeued.
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
         let lower_priority = self.snapshot.nominations.on(node).iter().filter(|p| p.priority < pod.priority);
         let lower_priority: Vec<Arc<PodInfo>> = lower_priority.cloned().collect();
@@ -227,7 +229,8 @@ impl Scheduler {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
-            // Binding volumes is slow and must not block other writes. The semaphore is never closed.
+            // Binding volumes is slow, so such a task takes no permit, which would hold up other writes. Acquiring
+            // cannot fail, because the semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
@@ -287,7 +290,7 @@ impl Scheduler {
         match join_result {
             Ok(result) => self.handle_result(result),
             // Bindings and evictions catch their panics. No state depends on the result of any other task.
-            Err(error) => tracing::error!(%error, "a task of the scheduler failed"),
+            Err(error) => tracing::error!(%error, "a scheduler task failed"),
         }
     }
 
@@ -364,8 +367,9 @@ impl Scheduler {
             self.remove_pod(&old.object.metadata.uid);
         }
         let Some(new) = &delta.new else { return };
-        // A pod of another scheduler matters only once it has a node. It cannot have been queued or placed before,
-        // because its scheduler never changes and its node is never removed.
+        // A pod that belongs to another scheduler matters only once it has a node. There is nothing to clean up: it
+        // cannot be in the queue or the snapshot, because `schedulerName` never changes and `nodeName` is never
+        // cleared.
         if scheduler_of_unassigned(&new.object.metadata).is_some_and(|name| !self.profiles.contains_key(name)) {
             return;
         }
@@ -402,7 +406,7 @@ impl Scheduler {
         }
         let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();
         if !has_nomination && !pod.nominated.is_empty() && self.queue.is_new(&pod.uid) {
-            // The pod was nominated by a previous scheduler.
+            // The pod was nominated by a previous instance of the scheduler.
             self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated.clone());
         }
         self.queue.add(pod, Instant::now());
@@ -417,7 +421,8 @@ impl Scheduler {
     }
 }
 
-/// Logs a panic during a write for a pod, and returns an error so that the pod is released and retried.
+/// Logs a panic that occurred while a decision for a pod was carried out. Returns an error, so that the pod's
+/// reservations are released and it is retried.
 fn report_panic(pod: &PodInfo) -> Status {
     tracing::error!(namespace = %pod.name.namespace, pod = %pod.name.name, "panic while scheduling the pod");
     Status::internal("the scheduler panicked")

@@ -1,5 +1,6 @@
-//! The affinity and anti-affinity terms of placed pods that apply to new pods. Each distinct term is one entry with its
-//! weight per node, so ten thousand pods of one workload need a single entry.
+//! The affinity and anti-affinity terms of pods that are already on a node, which affect where new pods can go. Each
+//! distinct term is stored once, with its total weight on each node, so ten thousand pods of one workload need only one
+//! entry.
 
 use crate::pod::PodInfo;
 use crate::pod::terms::{LabelList, Term};
@@ -11,11 +12,11 @@ use std::sync::Arc;
 /// The effect of a placed pod's term on the pods that it selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum TermKind {
-    /// Excludes the selected pods from the domain.
+    /// Excludes the selected pods from the placed pod's topology domain.
     RequiredAntiAffinity,
-    /// The placed pod requires the selected pods, which raises the score of the node.
+    /// The placed pod has required affinity to the selected pods, which raises the score of the nodes in its domain.
     RequiredAffinity,
-    /// Raises or, with a negative weight, lowers the score of the node.
+    /// Raises the score of the nodes in the placed pod's domain, or lowers it if the weight is negative.
     Preferred,
 }
 
@@ -27,12 +28,12 @@ pub(crate) struct ExistingTerm {
     weight_by_slot: HashMap<usize, i64>,
     /// Number of pods that have the term.
     pod_count: usize,
-    /// Weights by domain. Empty if they must be recomputed.
+    /// The total weight in each topology domain. Empty if the weights must be recomputed.
     weight_by_domain: Vec<i64>,
 }
 
 impl ExistingTerm {
-    /// Returns the weight in a domain.
+    /// Returns the term's total weight in a topology domain.
     pub(crate) fn weight(&self, domain: u32) -> i64 {
         usize::try_from(domain).ok().and_then(|d| self.weight_by_domain.get(d)).copied().unwrap_or(0)
     }
@@ -93,8 +94,8 @@ pub(crate) struct ExistingTerms {
 }
 
 impl ExistingTerms {
-    /// Counts a pod that was added to a node slot (`sign` is 1) or removed from it (`sign` is -1). The topologies of
-    /// its terms must exist.
+    /// Updates the terms for a pod that was added to the node in `slot` (`sign` is 1) or removed from it (`sign` is
+    /// -1). `topology` must be able to look up the topology key of each of the pod's terms.
     pub(crate) fn count_pod<'t>(
         &mut self,
         pod: &PodInfo,
@@ -115,7 +116,7 @@ impl ExistingTerms {
                 weight_by_domain: Vec::new(),
             });
             existing.pod_count = if sign > 0 { existing.pod_count + 1 } else { existing.pod_count.saturating_sub(1) };
-            existing.add(slot, sign * weight, topology(&term.topology));
+            existing.add(slot, sign * weight, topology(&term.topology_key));
             if existing.pod_count == 0 {
                 self.by_key.remove(&key);
                 self.index.remove(&term.selector, &key);
@@ -125,7 +126,7 @@ impl ExistingTerms {
     /// Recomputes the weights after nodes have changed.
     pub(crate) fn recount<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
         for existing in self.by_key.values_mut() {
-            match topology(&existing.term.topology) {
+            match topology(&existing.term.topology_key) {
                 Some(topology) => existing.recompute_domain_weights(topology),
                 None => existing.weight_by_domain.clear(),
             }
@@ -133,7 +134,7 @@ impl ExistingTerms {
     }
     /// Returns the topology keys of all terms.
     pub(crate) fn topologies(&self) -> impl Iterator<Item = &smol_str::SmolStr> {
-        self.by_key.values().map(|existing| &existing.term.topology)
+        self.by_key.values().map(|existing| &existing.term.topology_key)
     }
     /// Returns the terms that select a pod.
     pub(crate) fn matching<'a>(

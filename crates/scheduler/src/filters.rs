@@ -36,7 +36,7 @@ pub(crate) struct PreparedFilters<'a> {
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,
     filter_fns: Vec<(usize, FilterFn<'a>)>,
-    /// The only eligible nodes, and the index of the filter that narrowed them down.
+    /// If a filter has narrowed down the eligible nodes: their names, and the index of that filter.
     pub(crate) node_names: Option<(HashSet<SmolStr>, usize)>,
 }
 
@@ -57,8 +57,8 @@ impl<'a> PreparedFilters<'a> {
         }
         Ok(prepared)
     }
-    /// Tests a node both with and without its nominated pods, because they may or may not end up there. Returns the
-    /// index of the filter that rejected the node.
+    /// Tests a node both with and without the pods nominated for it, because they may or may not end up there. Returns
+    /// the index of the filter that rejected the node, or `None` if the pod fits.
     pub(crate) fn run_with_nominated_pods<'p>(
         &self,
         slot: usize,

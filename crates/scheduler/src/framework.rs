@@ -1,6 +1,6 @@
-//! The scheduler's extension points. A plugin examines the pod once per cycle and returns a closure that evaluates one
-//! node, or nothing if the plugin does not apply to the pod. The closure owns the precomputed state, such as counts per
-//! zone and terms to match.
+//! The scheduler's extension points. A plugin examines the pod once per scheduling cycle and returns a closure that
+//! evaluates one node, or nothing if the plugin does not apply to the pod. The closure owns the precomputed state, such
+//! as pod counts per zone and the affinity terms to match.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::pod::PodInfo;
@@ -8,10 +8,10 @@ use crate::snapshot::Snapshot;
 use smol_str::SmolStr;
 use std::collections::HashSet;
 
-/// The reason why a node does not fit, with Kubernetes' text.
+/// The reason why a pod does not fit on a node, worded as in Kubernetes.
 pub(crate) type Reason = SmolStr;
 
-/// A filter's result for one node. The node fits if there are no reasons.
+/// A filter's result for one node. The pod fits on the node if `reasons` is empty.
 #[derive(Debug, Default)]
 pub(crate) struct FilterStatus {
     pub(crate) reasons: Vec<Reason>,
@@ -40,7 +40,7 @@ impl FilterStatus {
     }
 }
 
-/// A hypothetical change to the pods of one node: victims removed, nominated pods added.
+/// A hypothetical change to the pods on one node: preemption victims are removed, and nominated pods are added.
 #[derive(Debug, Default)]
 pub(crate) struct WhatIf<'a> {
     removed: Vec<&'a PodInfo>,
@@ -55,7 +55,7 @@ impl<'a> WhatIf<'a> {
         self.removed.push(pod);
         self.update_delta(pod, -1);
     }
-    /// Reverts [`WhatIf::remove`] for a pod.
+    /// Puts a removed pod back on the node, which reverts [`WhatIf::remove`].
     pub(crate) fn reprieve(&mut self, pod: &PodInfo) {
         if let Some(at) = self.removed.iter().position(|removed| removed.uid == pod.uid) {
             let pod = self.removed.swap_remove(at);
@@ -73,7 +73,7 @@ impl<'a> WhatIf<'a> {
             self.update_delta(pod, -1);
         }
     }
-    /// Returns true if nothing is changed.
+    /// Returns true if no pod has been added or removed.
     pub(crate) fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.added.is_empty()
     }
@@ -81,7 +81,7 @@ impl<'a> WhatIf<'a> {
     pub(crate) fn resource_delta(&self, resource: &str) -> i64 {
         self.delta.iter().find(|(name, _)| *name == resource).map_or(0, |(_, n)| *n)
     }
-    /// Returns true if a pod is removed.
+    /// Returns true if this pod has been removed.
     pub(crate) fn is_removed(&self, pod: &PodInfo) -> bool {
         self.removed.iter().any(|removed| removed.uid == pod.uid)
     }
@@ -104,7 +104,8 @@ impl<'a> WhatIf<'a> {
     }
 }
 
-/// Tests one node, given by its slot in the snapshot, and records the reasons why it does not fit.
+/// Tests one node, identified by its slot (its index in the snapshot), and records the reasons why the pod does not fit
+/// on it.
 pub(crate) type FilterFn<'a> = Box<dyn Fn(usize, &WhatIf<'_>, &mut FilterStatus) + 'a>;
 
 /// A filter's result for a pod before any node is tested.
@@ -113,7 +114,7 @@ pub(crate) enum PreFilterResult<'a> {
     Skip,
     /// Each node must be tested.
     Test(FilterFn<'a>),
-    /// Only nodes with these names are eligible, and must be tested.
+    /// Only the nodes with these names are eligible, and each of them must still be tested.
     Narrow(HashSet<SmolStr>, FilterFn<'a>),
     /// No node fits, for this reason.
     Reject(String),
@@ -129,7 +130,7 @@ impl<'a> PreFilterResult<'a> {
 /// Scores one node; higher is better. [`Normalize`] converts the scores of all candidates to 0..=100.
 pub(crate) type ScoreFn<'a> = Box<dyn Fn(usize) -> i64 + 'a>;
 
-/// The raw score of a node that a plugin does not score. It is normalized to 0.
+/// The raw score that a plugin returns for a node that it ignores. It is normalized to 0.
 pub(crate) const IGNORED: i64 = i64::MIN;
 
 /// A plugin that excludes nodes.
@@ -138,9 +139,10 @@ pub(crate) trait Filter: Send + Sync {
     fn name(&self) -> &'static str;
     /// Returns the kinds of events that may make a pod schedulable after this plugin has rejected it.
     fn events(&self) -> EventKinds;
-    /// Returns true if an event, which is of a kind in [`Filter::events`], may make the rejected pod schedulable.
+    /// Returns true if an event may make the rejected pod schedulable. Only called for the kinds of events in
+    /// [`Filter::events`].
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool;
-    /// Prepares the test for a pod.
+    /// Examines a pod, and prepares the closure that tests each node for it.
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a>;
 }
 
@@ -165,7 +167,8 @@ pub(crate) trait Score: Send + Sync {
     fn name(&self) -> &'static str;
     /// Returns how raw scores are converted to 0..=100.
     fn normalize(&self) -> Normalize;
-    /// Prepares the score for a pod. Returns None if all nodes are equal. `candidates` have passed every filter.
+    /// Prepares the closure that scores each node for a pod. Returns None if all nodes would get the same score.
+    /// `candidates` are the slots of the nodes that have passed every filter.
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>>;
 }
 

@@ -1,10 +1,10 @@
 //! Decides which node runs a pod.
 //!
-//! Does not depend on: the store, TLS, the node's handling of pods.
+//! This crate does not depend on the store, on TLS, or on the code that runs pods on a node.
 //!
-//! Entry points: [`run`], on the server that is the leader; its permissions are the default cluster role
-//! `system:kube-scheduler`. [`Settings`] reads a KubeSchedulerConfiguration. [`simulation`] makes decisions without IO,
-//! for benchmarks.
+//! Entry points: [`run`] runs the scheduler on the server that is the leader, with the permissions of the default
+//! cluster role `system:kube-scheduler`. [`Settings`] reads a KubeSchedulerConfiguration. [`simulation`] makes
+//! decisions without IO, for benchmarks.
 //!
 //! Modules: `pod`, `node`, `volume` and `cluster_objects` read objects; `snapshot` is the columnar table of nodes with
 //! every placed and assumed pod; `pod_counts` and `existing_terms` hold its counts per topology; `framework` has the
@@ -13,9 +13,9 @@
 //! `cluster_event` has the events that may make them schedulable; `bind` does all the IO; `driver` turns events into
 //! decisions.
 //!
-//! Invariants: a decision is a function of pod, profile, snapshot and random numbers; a pod is in at most one
-//! scheduling cycle at a time; after the decision, a pod counts on its node (assumed) until the binding fails or the
-//! pod is removed; no decision waits for a write.
+//! Invariants: a decision depends only on the pod, the profile, the snapshot and random numbers; a pod is in at most
+//! one scheduling cycle at a time; after the decision, the pod is assumed to be on its node until the binding fails or
+//! the pod is removed; no decision waits for an API write.
 
 mod attachments;
 mod bind;
@@ -75,13 +75,14 @@ pub const SCHEDULER_NAME: &str = "default-scheduler";
 pub struct Config {
     /// Clock.
     pub clock: Arc<dyn Clock>,
-    /// Source of random choices and names.
+    /// Source of generated IDs and names. It also seeds the scheduler's random choices.
     pub ids: Arc<dyn IdGenerator>,
-    /// Returns the transport of an identity; called with [`NAME`].
+    /// Creates the API transport that acts as a given identity; called with [`NAME`].
     pub transports: TransportFactory,
-    /// The leader's Raft term, which fences every write; 0 disables fencing.
+    /// The leader's Raft term. Every write carries it, so that writes from a former leader are rejected; 0 disables
+    /// this check.
     pub term: u64,
-    /// Name of this server. Together with the term, it is the lease's holder identity.
+    /// Name of this server. Together with the term, it forms the `holderIdentity` of the scheduler's Lease.
     pub holder: String,
     /// Profiles and their plugins.
     pub settings: Settings,
@@ -127,9 +128,9 @@ async fn subscribe_to_informers(informers: &SharedInformerFactory, cancel: &Canc
     for (kind, informer) in others {
         let mut deltas = informer.subscribe();
         let sender = sender.clone();
-        // Queue the existing objects before the first decision.
+        // Forward the existing objects right away, so that they are handled before the first decision.
         while let Ok(delta) = deltas.try_recv() {
-            // This cannot fail, because the receiver still exists.
+            // This cannot fail, because `receiver` has not been dropped.
             _ = sender.send((kind, delta));
         }
         tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(kind, deltas, sender)));

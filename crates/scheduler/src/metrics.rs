@@ -1,4 +1,4 @@
-//! Metrics of the scheduler, under the names of Kubernetes' scheduler.
+//! The scheduler's metrics, with the same names as in kube-scheduler.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
-/// The metrics of all schedulers of a process.
+/// The metrics that all scheduler instances in a process share.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
     decision_durations: Histogram,
@@ -35,7 +35,7 @@ pub(crate) struct Attempt {
     pub(crate) started_at: Instant,
     /// When the pod started waiting for a node.
     pub(crate) queued_at: Instant,
-    /// The number of this attempt.
+    /// Which attempt this is for the pod, counting from 1.
     pub(crate) number: u32,
 }
 
@@ -70,7 +70,7 @@ impl SchedulerMetrics {
         registry.register("scheduler_pod_scheduling_sli_duration_seconds", help, self.pod_wait_durations.clone());
     }
 
-    /// Records a decision that began at this time.
+    /// Records the duration of a decision that began at `started_at`.
     pub(crate) fn record_decision(&self, started_at: Instant) {
         self.decision_durations.observe(started_at.elapsed().as_secs_f64());
     }
@@ -110,7 +110,7 @@ mod tests {
             "scheduler_scheduling_attempt_duration_seconds_count{profile=\"packer\",result=\"scheduled\"} 1",
             "scheduler_pod_scheduling_sli_duration_seconds_sum{attempts=\"2\"} 3.0",
         ] {
-            assert!(output.contains(line), "{line} is missing in {output}");
+            assert!(output.contains(line), "{line} is missing from {output}");
         }
     }
 }

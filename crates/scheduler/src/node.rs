@@ -8,7 +8,7 @@ use serde_json::Value;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
 
-/// The parts of a node that decisions depend on.
+/// The parts of a node that scheduling decisions depend on.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct NodeInfo {
     pub(crate) name: SmolStr,
@@ -76,7 +76,8 @@ impl NodeInfo {
     pub(crate) fn prefer_no_schedule_taints(&self) -> impl Iterator<Item = &Taint> {
         self.taints.iter().filter(|t| t.effect == "PreferNoSchedule")
     }
-    /// Returns true if both nodes have the same labels and taints, which the counts per topology depend on.
+    /// Returns true if both nodes have the same labels and taints. The cached pod counts per topology domain depend on
+    /// these.
     pub(crate) fn has_same_labels_and_taints(&self, other: &Self) -> bool {
         self.labels == other.labels && self.taints == other.taints
     }

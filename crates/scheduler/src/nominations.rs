@@ -1,4 +1,5 @@
-//! Nominated pods: their victims are terminating, and pods of lower priority must not take the freed resources.
+//! Nominated pods: pods that have preempted others and are waiting for these victims to terminate. In the meantime,
+//! pods of lower priority must not take the freed resources.
 
 use crate::pod::PodInfo;
 use smol_str::SmolStr;

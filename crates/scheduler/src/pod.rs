@@ -1,4 +1,4 @@
-//! The scheduler's view of a pod, read once per event.
+//! The scheduler's view of a pod, parsed once for each watch event.
 
 pub(crate) mod requests;
 pub(crate) mod spec;
@@ -37,12 +37,12 @@ pub(crate) struct ResourceClaimRef {
 /// An inline disk volume, which can conflict with another pod's use of the same disk.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Disk {
-    /// Name of the volume's field in the API.
+    /// The name of the volume source's field in the API, such as `iscsi`.
     pub(crate) kind: &'static str,
     pub(crate) source: Value,
 }
 
-/// The parts of a pod that decisions depend on.
+/// The parts of a pod that scheduling decisions depend on.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PodInfo {
     pub(crate) name: NamespacedName,
@@ -53,7 +53,8 @@ pub(crate) struct PodInfo {
     pub(crate) controller: Option<OwnerRef>,
     /// Resource requests, including a request of 1 for the `pods` resource.
     pub(crate) requests: Amounts,
-    /// CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests count with default requests.
+    /// CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests are treated as requesting
+    /// default amounts.
     pub(crate) non_zero_requests: (i64, i64),
     pub(crate) ports: Vec<HostPort>,
     pub(crate) priority: i32,
@@ -88,7 +89,7 @@ pub(crate) struct PodInfo {
     pub(crate) start_time: SmolStr,
     /// `status.nominatedNodeName`, or empty.
     pub(crate) nominated: SmolStr,
-    /// Message of the PodScheduled condition while that is False.
+    /// The message of the PodScheduled condition, if its status is False.
     pub(crate) unschedulable_message: Option<String>,
 }
 
@@ -157,7 +158,7 @@ impl PodInfo {
     pub(crate) fn is_waiting(&self) -> bool {
         self.node.is_empty() && !self.is_terminal && !self.deleting
     }
-    /// Returns true if the pod may need devices that are allocated to claims.
+    /// Returns true if the pod may need devices from dynamic resource allocation (DRA).
     pub(crate) fn needs_devices(&self) -> bool {
         !self.resource_claims.is_empty() || !self.extended_requests.is_empty()
     }
@@ -182,15 +183,16 @@ impl PodInfo {
     }
 }
 
-/// Returns a selectable field of a pod without parsing the pod. Returns `None` for an object that was received over
-/// the network, because only the server's own objects have these fields.
+/// Returns one of the values that field selectors use, without parsing the pod. Returns `None` for an object that was
+/// received over the network, because only objects from the in-process API server carry these values.
 fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a SmolStr> {
     static POD_KIND: LazyLock<Option<&'static KindDef>> = LazyLock::new(|| kinds::find("", "pods"));
     let index = (*POD_KIND)?.selectable_fields.iter().position(|field| field.path == path)?;
     metadata.selectable_fields.get(index)
 }
 
-/// Returns the `schedulerName` of a pod if its metadata alone shows that it has no node.
+/// Returns the `schedulerName` of a pod that has no node, without parsing the pod. Returns `None` if the pod has a
+/// node, or if its metadata lacks the selectable fields.
 pub(crate) fn scheduler_of_unassigned(metadata: &ObjectMeta) -> Option<&SmolStr> {
     let is_unassigned = selectable_field(metadata, "spec.nodeName")?.is_empty();
     if is_unassigned { selectable_field(metadata, "spec.schedulerName") } else { None }
@@ -210,8 +212,8 @@ fn find_condition<'a>(conditions: &'a [spec::Condition], kind: &str, status: &st
     conditions.iter().find(|c| c.kind == kind && c.status == status)
 }
 
-/// Returns the features that the pod's node must have declared. The other features in Kubernetes v1.36 only concern
-/// updates to running pods, which admission checks.
+/// Returns the features that the pod's node must have declared. The other declared features in Kubernetes v1.36 only
+/// affect updates to running pods, and are checked during admission.
 fn required_features(spec: &Spec) -> Vec<&'static str> {
     let mut rules = spec.init_containers.iter().chain(&spec.containers).flat_map(|c| &c.restart_policy_rules);
     let restarts_all = rules.any(|rule| rule.action == "RestartAllContainers");

@@ -1,5 +1,5 @@
-//! Counts of pods per node and per domain, updated as pods are added and removed. The number of matching pods in each
-//! zone is computed once per change instead of once per decision and node.
+//! Counts the pods that match a selector, per node and per topology domain. The counts are updated as pods are added
+//! and removed, so they need not be recomputed for every decision and every node.
 
 use crate::pod::PodInfo;
 use crate::pod::terms::{LabelList, PodSelector};
@@ -8,10 +8,10 @@ use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Maximum number of cached counts. The least recently used ones are evicted.
+/// Maximum number of selectors whose counts are cached. The least recently used ones are evicted.
 const MAX_CACHED_SELECTORS: usize = 2048;
 
-/// An index that finds the selectors that may match a pod from the pod's labels.
+/// Given a pod's labels, finds the selectors that may match the pod.
 #[derive(Debug, Default)]
 pub(crate) struct LabelIndex {
     by_label: HashMap<SmolStr, HashMap<SmolStr, Vec<Arc<str>>>>,
@@ -49,15 +49,15 @@ impl LabelIndex {
     }
 }
 
-/// Counts per domain of one topology, over the eligible nodes.
+/// The number of matching pods in each domain of one topology. Only pods on eligible nodes are counted.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DomainCounts {
-    /// Domain by slot; [`NO_DOMAIN`] for nodes that are not eligible.
+    /// The domain of each node, by its slot in the snapshot; [`NO_DOMAIN`] for nodes that are not eligible.
     domain: Vec<u32>,
-    /// Count by domain.
+    /// The number of matching pods, by domain.
     counts: Vec<i64>,
     nodes_by_domain: Vec<u32>,
-    /// Number of domains (with nodes) for each count.
+    /// For each pod count, the number of domains that have it. Domains without eligible nodes are left out.
     domains_by_count: BTreeMap<i64, u32>,
     total: i64,
     domain_count: i64,
@@ -110,11 +110,11 @@ impl DomainCounts {
     pub(crate) fn includes(&self, slot: usize) -> bool {
         self.domain_index(slot).is_some()
     }
-    /// Returns the count of a domain.
+    /// Returns the number of matching pods in a domain.
     pub(crate) fn count(&self, domain: u32) -> i64 {
         usize::try_from(domain).ok().and_then(|d| self.counts.get(d)).copied().unwrap_or(0)
     }
-    /// Returns the sum over all domains.
+    /// Returns the number of matching pods in all domains together.
     pub(crate) fn total(&self) -> i64 {
         self.total
     }
@@ -122,7 +122,7 @@ impl DomainCounts {
     pub(crate) fn domain_count(&self) -> i64 {
         self.domain_count
     }
-    /// Returns the lowest count of all domains after a hypothetical `change` to the domain of the slot's node.
+    /// Returns the lowest pod count of any domain, assuming that `change` is added to the domain of the node in `slot`.
     pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
         let mut domains_by_count = self.domains_by_count.iter();
         let Some((lowest, n)) = domains_by_count.next() else { return 0 };
@@ -176,8 +176,8 @@ impl PodCountCache {
     pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
         Arc::clone(&self.get_or_compute(selector, count).by_slot)
     }
-    /// Returns the number of pods that `selector` selects in each domain of a topology. `eligible` selects the nodes
-    /// that count, and `eligibility_key` identifies that selection.
+    /// Returns the number of pods that `selector` selects in each domain of a topology. Only nodes for which `eligible`
+    /// returns true are counted; `eligibility_key` identifies that predicate in the cache.
     pub(crate) fn domains(
         &mut self,
         selector: &PodSelector,

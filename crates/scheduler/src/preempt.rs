@@ -1,5 +1,5 @@
-//! Finds the pods to preempt for a pod of higher priority: the smallest possible set of victims on each node, and the
-//! node with the least costly victims. This module is pure; `bind` deletes the victims.
+//! Finds the pods to preempt for a pod of higher priority: first the smallest possible set of victims on each node,
+//! then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
 
 use crate::cluster_objects::Budget;
 use crate::filters::{Histogram, PreparedFilters};
@@ -11,17 +11,18 @@ use smol_str::SmolStr;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// Returns a random number below its argument, which is at least 1.
+/// A function that returns a random number below its argument. The argument is at least 1.
 pub(crate) type RandomBelow<'a> = &'a mut dyn FnMut(usize) -> usize;
 
-/// The result of a search.
+/// The result of a search for preemption victims.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum PreemptionOutcome {
     /// The pod gets this node as soon as these victims have terminated.
     Victims(SmolStr, Vec<Arc<PodInfo>>),
     /// Preemption would not help on any node. Contains the message for the pod's status; the nomination is cleared.
     NotHelpful(String),
-    /// The pod may not preempt others, or must wait. Contains the message for the pod's status.
+    /// The pod is not allowed to preempt others, or must wait for its earlier victims. Contains the message for the
+    /// pod's status.
     NotEligible(String),
 }
 
@@ -64,8 +65,8 @@ pub(crate) fn search(
     }
 }
 
-/// Returns true if victims of the pod are still terminating on its nominated node. Does not wait for them if preemption
-/// can no longer help on that node.
+/// Returns true if the pod's victims are still terminating on its nominated node. Returns false if preemption can no
+/// longer help on that node, because then there is no point in waiting.
 fn waits_for_victims(pod: &PodInfo, snapshot: &Snapshot, potential_nodes: &[usize]) -> bool {
     let node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
     let Some(slot) = snapshot.slot(node).filter(|s| potential_nodes.contains(s)) else { return false };
@@ -149,8 +150,8 @@ fn importance(pod: &PodInfo) -> (Reverse<i32>, bool, &str) {
     (Reverse(pod.priority), pod.start_time.is_empty(), &pod.start_time)
 }
 
-/// Splits the pods into those whose eviction would violate a disruption budget and the others. Earlier pods in the list
-/// count as evicted.
+/// Splits the pods into those whose eviction would violate a PodDisruptionBudget and the others. Each pod is judged as
+/// if the pods before it in the list had already been evicted.
 fn split_by_budget_violation<'a>(
     pods: &[&'a Arc<PodInfo>],
     snapshot: &Snapshot,

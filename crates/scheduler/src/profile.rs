@@ -7,7 +7,7 @@ use crate::pod::PodInfo;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 
-/// Minimum number of feasible nodes to find. In clusters smaller than this, all nodes are filtered.
+/// Minimum number of feasible nodes to find. In clusters smaller than this, every node is tested.
 const MIN_FEASIBLE_NODES: usize = 100;
 
 /// The filters that rejected a pod, by their index in the profile.
@@ -15,7 +15,7 @@ const MIN_FEASIBLE_NODES: usize = 100;
 pub(crate) struct UnschedulablePlugins(u32);
 
 impl UnschedulablePlugins {
-    /// The cluster had no nodes.
+    /// No filter ran, because the cluster had no nodes.
     pub(crate) const NO_NODES: Self = Self(1 << 31);
 
     /// Adds a filter.
@@ -50,15 +50,15 @@ pub(crate) struct ProfileSettings {
     pub(crate) preempts: bool,
     pub(crate) args: PluginArgs,
     pub(crate) preemption: PreemptionArgs,
-    /// Percentage of feasible nodes after which filtering stops (`percentageOfNodesToScore`). 0 derives it from the
-    /// size of the cluster.
+    /// Filtering stops once this percentage of all nodes has been found feasible (`percentageOfNodesToScore`). If 0,
+    /// the percentage is derived from the size of the cluster.
     pub(crate) percentage: usize,
     /// Maximum time that a binding waits for volumes.
     pub(crate) bind_timeout: std::time::Duration,
 }
 
 impl ProfileSettings {
-    /// Returns all plugins with their default weights.
+    /// Returns a profile that has all plugins enabled, with their default weights.
     pub(crate) fn defaults(name: &str) -> Self {
         Self {
             name: name.into(),
@@ -77,7 +77,7 @@ impl ProfileSettings {
 pub(crate) struct Profile {
     pub(crate) filters: Vec<Box<dyn Filter>>,
     pub(crate) scores: Vec<(Box<dyn Score>, i64)>,
-    /// None if pods of the profile do not preempt others.
+    /// None if preemption is disabled in this profile.
     pub(crate) preemption: Option<PreemptionArgs>,
     /// Topology keys of the default spread constraints.
     pub(crate) topologies: Vec<SmolStr>,
@@ -112,7 +112,7 @@ impl Profile {
         };
         (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
     }
-    /// Returns true if the filter is among those that rejected a pod.
+    /// Returns true if the filter called `name` is among those that rejected a pod.
     pub(crate) fn is_rejected_by(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
         self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }

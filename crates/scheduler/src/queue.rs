@@ -15,8 +15,9 @@ use tokio::time::Instant;
 
 /// An unschedulable pod is retried after this time, in case the relevant event was missed.
 const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
-/// Number of attempts for which a requeued pod may skip its backoff, counted from the last change to the pod or one of
-/// its claims. Without the limit, thousands of pods that fit nowhere would keep the scheduler busy at every event.
+/// Number of "eager" attempts, for which a requeued pod may skip its backoff. They are counted from the last change to
+/// the pod or one of its claims. Without the limit, thousands of unschedulable pods would keep the scheduler busy after
+/// every event.
 const EAGER_ATTEMPTS: u32 = 3;
 
 /// Backoff after rejections and errors.
@@ -43,13 +44,13 @@ impl Backoff {
 /// The state of a queued pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueState {
-    /// Ready, at this position.
+    /// Ready for a decision, at this position in the queue.
     Active(Position),
     /// Ready at this time, or earlier if no other pod is ready.
     Backoff(Instant),
     /// Ready at this time, after an error.
     ErrorBackoff(Instant),
-    /// Waits for an event that is relevant for these plugins, at most until this time.
+    /// Waits for an event that is relevant to the plugins that rejected it, but no longer than until this time.
     Unschedulable(UnschedulablePlugins, Instant),
     /// The pod's victims are being deleted. The flag records whether a relevant event has occurred in the meantime.
     Preempting(UnschedulablePlugins, bool),
@@ -59,7 +60,7 @@ enum QueueState {
     InFlight,
 }
 
-/// Sorts by priority, then by arrival.
+/// A pod's position in the queue: higher priority first, then earlier arrival.
 type Position = (Reverse<i32>, u64);
 
 struct QueuedPodInfo {
@@ -71,14 +72,14 @@ struct QueuedPodInfo {
     arrival: u64,
     /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
     queued_at: Instant,
-    /// No event can shorten the backoff below this time while other pods are ready.
+    /// The end of the pod's backoff. While other pods are ready, no event makes the pod ready before this time.
     backoff_until: Instant,
     /// The last message that was reported for the pod, and when.
     last_report: Option<(String, Instant)>,
 }
 
-/// Pods of one scheduler that the same filters rejected. The relevance of an event's kind is checked once for the
-/// group.
+/// Identifies the pods that have the same `schedulerName` and were rejected by the same filters. Whether a kind of
+/// event is relevant is checked only once for the whole group.
 type RejectionGroup = (SmolStr, UnschedulablePlugins);
 
 /// The scheduling queue. Callers pass the time, so that tests can control it.
@@ -195,8 +196,8 @@ impl Queue {
         }
     }
 
-    /// Returns true if a message about a pod is new or was last reported long ago. This avoids repeating it at every
-    /// event.
+    /// Returns true if a pod's "unschedulable" message has changed or was last reported long ago, and if so records it
+    /// as reported. This avoids repeating the same message after every event.
     pub(crate) fn should_report(&mut self, uid: &str, message: &str, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(uid) else { return false };
         let is_outdated = |(text, at): &(String, Instant)| text != message || now >= *at + MAX_UNSCHEDULABLE_DURATION;
@@ -207,7 +208,7 @@ impl Queue {
         is_due
     }
 
-    /// Retries a pod after a backoff because its decision could not be carried out.
+    /// Retries a pod after a backoff. Used when its binding or preemption has failed.
     pub(crate) fn retry(&mut self, uid: &str, now: Instant) {
         if let Some(at) = self.start_backoff(uid, now) {
             self.set_state(uid, QueueState::ErrorBackoff(at));
@@ -248,8 +249,8 @@ impl Queue {
         }
     }
 
-    /// Lets the pods that use a claim skip their backoff again. Provisioning changes the claim and its volume several
-    /// times, which would use up their eager attempts before the claim is bound.
+    /// Lets the pods that use a PersistentVolumeClaim skip their backoff again. Provisioning changes the claim and its
+    /// volume several times, which would otherwise use up the pods' `EAGER_ATTEMPTS` before the claim is bound.
     fn renew_eager_attempts(&mut self, claim: &NamespacedName) {
         let first = (claim.clone(), SmolStr::default());
         let users = self.by_claim.range(first..).take_while(|(name, _)| name == claim);
@@ -278,7 +279,7 @@ impl Queue {
         self.set_state(uid, state);
     }
 
-    /// Returns the next time at which a backoff or a wait ends.
+    /// Returns the earliest time at which a pod's backoff ends or an unschedulable pod is due for a retry.
     pub(crate) fn next_wake(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(at, _)| *at)
     }
@@ -348,8 +349,8 @@ impl Queue {
     }
 }
 
-/// Returns true if two versions of a pod differ only in the fields that the scheduler's own status updates change,
-/// which must not requeue the pod.
+/// Returns true if two versions of a pod are equal, apart from the fields that the scheduler's own status updates
+/// change. Such updates must not requeue the pod.
 fn is_equal_ignoring_own_updates(a: &PodInfo, b: &PodInfo) -> bool {
     let without_own_status = |pod: &PodInfo| PodInfo {
         unschedulable_message: None,
@@ -378,7 +379,7 @@ mod tests {
         let settings = ProfileSettings::defaults("default-scheduler");
         Profiles::from([(settings.name.clone(), Profile::new(&settings))])
     }
-    /// Returns the plugins of a pod that was rejected for insufficient resources.
+    /// Returns the set of rejecting plugins for a pod that does not fit because of insufficient resources.
     fn rejected_for_resources(profiles: &Profiles) -> UnschedulablePlugins {
         rejected_by(profiles, "NodeResourcesFit")
     }

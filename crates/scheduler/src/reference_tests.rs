@@ -1,5 +1,5 @@
-//! Compares the scheduler on random clusters with a slow, simple reference implementation that works on plain JSON.
-//! They share only the random number generator.
+//! Generates random clusters, and compares the scheduler with a slow, simple reference implementation that works on
+//! plain JSON. The two share no code except the random number generator.
 
 mod random_cluster;
 
@@ -85,8 +85,8 @@ fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     selected && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
 }
 
-/// Returns a pod's requests for CPU in millicores, memory and GPUs. If `use_defaults` is true, missing requests count
-/// with default values.
+/// Returns a pod's requests for CPU in millicores, memory and GPUs. If `use_defaults` is true, missing requests are
+/// replaced by default values.
 fn pod_requests(pod: &Value, use_defaults: bool) -> [i64; 3] {
     let mut sum = [0; 3];
     for container in list(&pod["spec"]["containers"]) {
@@ -145,7 +145,8 @@ impl ReferenceScheduler {
         let is_cordoned = node["spec"]["unschedulable"] == json!(true);
         let (requested, used, capacity) = (pod_requests(pod, false), self.used(n, false), allocatable(node));
         let has_resources = (0..3).all(|i| requested[i] == 0 || used[i] + requested[i] <= capacity[i])
-            && i64::try_from(self.pods_on(n).count()).expect("few") < number(&node["status"]["allocatable"]["pods"]);
+            && i64::try_from(self.pods_on(n).count()).expect("a small count")
+                < number(&node["status"]["allocatable"]["pods"]);
         let has_free_ports = ports(pod).iter().all(|p| !self.pods_on(n).any(|o| ports(o).contains(p)));
         let cordon_taint = json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
         (!is_cordoned || tolerated(pod, &cordon_taint))
@@ -157,7 +158,7 @@ impl ReferenceScheduler {
             && self.affinity_fits(pod, n)
     }
 
-    /// Returns the nodes whose pods count for a constraint of the pod.
+    /// Returns the nodes whose pods are counted for one of the pod's spread constraints.
     fn eligible_nodes(&self, constraint: &Value, pod: &Value, keys: &[&str]) -> Vec<usize> {
         let fits = |node: &Value| {
             (text(&constraint["nodeAffinityPolicy"]) == "Ignore" || matches_node_affinity(pod, node))
@@ -173,7 +174,7 @@ impl ReferenceScheduler {
                 && p["metadata"]["deletionTimestamp"].is_null()
                 && selects(&constraint["labelSelector"], &p["metadata"]["labels"])
         };
-        i64::try_from(self.pods_on(n).filter(is_counted).count()).expect("few")
+        i64::try_from(self.pods_on(n).filter(is_counted).count()).expect("a small count")
     }
     fn spread_fits(&self, pod: &Value, n: usize) -> bool {
         let constraints = list(&pod["spec"]["topologySpreadConstraints"]);
@@ -185,11 +186,11 @@ impl ReferenceScheduler {
             let Some(node_domain) = label(&self.nodes[n], key) else { return false };
             let mut domains: BTreeMap<&str, i64> = BTreeMap::new();
             for other in self.eligible_nodes(constraint, pod, &keys) {
-                let value = label(&self.nodes[other], key).expect("has all keys");
+                let value = label(&self.nodes[other], key).expect("eligible nodes have all topology labels");
                 *domains.entry(value).or_insert(0) += self.count_matching_pods(constraint, pod, other);
             }
             let too_few_domains =
-                i64::try_from(domains.len()).expect("few") < constraint["minDomains"].as_i64().unwrap_or(1);
+                i64::try_from(domains.len()).expect("a small count") < constraint["minDomains"].as_i64().unwrap_or(1);
             let lowest = if too_few_domains { 0 } else { domains.values().copied().min().unwrap_or(0) };
             let self_match = i64::from(selects(&constraint["labelSelector"], &pod["metadata"]["labels"]));
             domains.get(node_domain).copied().unwrap_or(0) + self_match - lowest <= number(&constraint["maxSkew"])
@@ -242,7 +243,7 @@ impl ReferenceScheduler {
         let count_untolerated = |n: &usize| {
             let soft_taints =
                 list(&self.nodes[*n]["spec"]["taints"]).iter().filter(|t| !is_hard_taint(t) && !tolerated(pod, t));
-            i64::try_from(soft_taints.count()).expect("few")
+            i64::try_from(soft_taints.count()).expect("a small count")
         };
         let raw: Vec<i64> = candidates.iter().map(count_untolerated).collect();
         let max = raw.iter().copied().max().unwrap_or(0);
@@ -381,12 +382,12 @@ impl ReferenceScheduler {
                 sum += (size as f64 * (nodes as f64 / self.nodes.len() as f64)) as i64;
             }
         }
-        let (min_size, max_size) = (23 << 20, (1000 << 20) * i64::try_from(containers.len()).expect("few"));
+        let (min_size, max_size) = (23 << 20, (1000 << 20) * i64::try_from(containers.len()).expect("a small count"));
         100 * (sum.clamp(min_size, max_size) - min_size) / (max_size - min_size)
     }
 }
 
-/// Both schedulers with the same cluster.
+/// The real scheduler's state and the reference implementation, both holding the same cluster.
 struct Comparison {
     reference: ReferenceScheduler,
     snapshot: Snapshot,
@@ -433,14 +434,14 @@ impl Comparison {
         let mut found: Vec<usize> = feasible(&info, &self.profile, &mut self.snapshot);
         found.sort_unstable();
         let expected: Vec<usize> = (0..self.reference.nodes.len()).filter(|n| self.reference.fits(pod, *n)).collect();
-        assert_eq!(found, expected, "feasible nodes of {pod:#}");
+        assert_eq!(found, expected, "feasible nodes for {pod:#}");
         let relative = |scores: Vec<i64>| -> Vec<i64> {
             let min = scores.iter().copied().min().unwrap_or(0);
             scores.iter().map(|s| s - min).collect()
         };
         // Plugins that score all nodes equally may be skipped, so only differences between scores are compared.
         let actual = relative(total_scores(&info, &self.profile, &self.snapshot, &found));
-        assert_eq!(actual, relative(self.reference.scores(pod, &expected)), "scores of {pod:#}");
+        assert_eq!(actual, relative(self.reference.scores(pod, &expected)), "scores for {pod:#}");
         expected
     }
     /// Makes a random change: removes a pod, or replaces a node.

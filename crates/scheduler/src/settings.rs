@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
-/// Upper limit of all durations in seconds, which prevents an overflow.
+/// Upper limit on every duration, in seconds. It prevents overflows.
 const MAX_SECONDS: u64 = 24 * 3600;
 /// The extension points of a profile. Only the filter, score and preemption plugins can be changed; plugins at other
 /// extension points are validated, but have no effect.
@@ -163,8 +163,9 @@ impl<'v> PluginSet<'v> {
     }
 }
 
-/// Returns the plugins of an extension point: those that the point itself enables, then those of `multiPoint` and the
-/// defaults, unless the point disables them.
+/// Returns the plugins for an extension point, with their weights. Those enabled at the extension point itself come
+/// first. They are followed by the default plugins and those enabled in `multiPoint`, unless the extension point
+/// disables them.
 fn select_plugins(
     multi_point: &PluginSet<'_>,
     point: &PluginSet<'_>,

@@ -6,10 +6,10 @@ fn config(profile: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": KIND, "profiles": [profile]})
 }
 fn profile(value: Value) -> ProfileSettings {
-    Settings::read(&config(value)).expect("a good configuration").profiles.remove(0)
+    Settings::read(&config(value)).expect("a valid configuration").profiles.remove(0)
 }
 fn validation_errors(value: &Value) -> Vec<String> {
-    let invalid = Settings::read(value).expect_err("a bad configuration");
+    let invalid = Settings::read(value).expect_err("an invalid configuration");
     invalid.0.iter().map(|c| format!("{}: {}", c.field, c.message)).collect()
 }
 
@@ -33,7 +33,7 @@ fn plugins_are_disabled_and_weighted_for_one_or_all_extension_points() {
     }));
     assert_eq!(p.name, "packer");
     assert!(!p.filters.contains(&"NodePorts") && p.filters.contains(&"PodTopologySpread"));
-    assert_eq!(p.scores[0], ("NodeAffinity", 9), "the point's own plugins come first");
+    assert_eq!(p.scores[0], ("NodeAffinity", 9), "plugins enabled at the extension point come first");
     assert!(p.scores.contains(&("TaintToleration", 7)));
     assert!(!p.scores.iter().any(|(n, _)| ["ImageLocality", "PodTopologySpread"].contains(n)));
     assert!(!p.preempts);
@@ -88,7 +88,7 @@ fn errors_have_their_field_paths() {
         ("extenders", "not supported"),
     ] {
         let found = errors.iter().any(|line| line.starts_with(&format!("{field}: ")) && line.contains(text));
-        assert!(found, "{field}: {text} is missing in {errors:#?}");
+        assert!(found, "{field}: {text} is missing from {errors:#?}");
     }
 }
 

@@ -29,7 +29,7 @@ impl SimulatedPod {
 pub enum ScheduleResult {
     /// The pod goes to this node.
     Place(String),
-    /// The pod goes to this node after this number of pods has been preempted.
+    /// The pod goes to this node once this many other pods have been preempted.
     Preempt(String, usize),
     /// No node fits, for these reasons.
     Unschedulable(String),
@@ -43,7 +43,7 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// Creates an empty cluster. `seed` initializes the random numbers.
+    /// Creates an empty cluster. `seed` initializes the random number generator.
     pub fn new(seed: u64) -> Self {
         let profile = Profile::new(&ProfileSettings::defaults(crate::SCHEDULER_NAME));
         Self { snapshot: Snapshot::default(), profile, random_state: seed | 1 }

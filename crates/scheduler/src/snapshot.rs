@@ -1,5 +1,6 @@
-//! The scheduler's view of the cluster: a columnar table of nodes, updated in place by events and assumed pods, so that
-//! a pass over all nodes reads a few dense arrays.
+//! The scheduler's view of the cluster: a table of nodes that is stored by column, so that a pass over all nodes only
+//! reads a few dense arrays. A node's index in these arrays is its "slot". The table is updated in place when events
+//! arrive and when a pod is assumed to be on its chosen node.
 
 use crate::cluster_objects::ClusterObjects;
 use crate::existing_terms::{ExistingTerm, ExistingTerms, terms_of};
@@ -29,7 +30,8 @@ impl Column {
     }
 }
 
-/// Properties that few nodes have, so that most decisions need not examine the nodes themselves.
+/// Properties that few nodes have. They are kept separately, so that most decisions need not examine the nodes
+/// themselves.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct NodeFlags {
     /// `spec.unschedulable`
@@ -73,7 +75,7 @@ pub(crate) enum Placement {
 pub(crate) struct Snapshot {
     /// Other objects: namespaces, services, volumes and disruption budgets.
     pub(crate) objects: ClusterObjects,
-    /// Pods that wait for their victims to terminate.
+    /// Pods that are waiting for their preemption victims to terminate.
     pub(crate) nominations: Nominations,
     /// Slot at which the next pass over the nodes starts.
     pub(crate) next_start_slot: usize,
@@ -84,21 +86,22 @@ pub(crate) struct Snapshot {
     slots: HashMap<SmolStr, usize>,
     free_slots: Vec<usize>,
     columns: HashMap<SmolStr, Column>,
-    /// Millicores and bytes by slot, with default requests for containers without requests.
+    /// The requested CPU (millicores) and memory (bytes), by slot. Containers without requests are treated as
+    /// requesting default amounts.
     non_zero_requested: Vec<(i64, i64)>,
     pods: Vec<Vec<Arc<PodInfo>>>,
     placed: HashMap<SmolStr, PlacedPod>,
     /// Pods whose node does not exist yet, or no longer exists.
     orphaned: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
-    /// Number of nodes that have an image.
+    /// For each image, the number of nodes that have it.
     images: HashMap<SmolStr, u32>,
-    /// Number of placed pods that use a claim.
+    /// For each PersistentVolumeClaim, the number of placed pods that use it.
     claims: HashMap<NamespacedName, u32>,
     topologies: Topologies,
     existing_terms: ExistingTerms,
-    /// Cache of the counts that decisions need; derived from the other fields.
+    /// Caches the numbers of pods that match a selector; derived from the other fields.
     pod_counts: RefCell<PodCountCache>,
-    /// True if node labels have changed since the weights of existing terms were computed.
+    /// True if node labels have changed since the weights in `existing_terms` were computed.
     are_term_weights_stale: bool,
 }
 
@@ -135,13 +138,14 @@ impl Snapshot {
     pub(crate) fn column(&self, resource: &str) -> Option<&Column> {
         self.columns.get(resource)
     }
-    /// Returns the millicores and bytes in use on a node, with default requests for containers without requests.
+    /// Returns the CPU (millicores) and memory (bytes) requested on a node. Containers without requests are treated as
+    /// requesting default amounts.
     pub(crate) fn non_zero_requested(&self, slot: usize) -> (i64, i64) {
         let max_if_overflowed = |n: i64| if n < 0 { i64::MAX } else { n };
         let (cpu, memory) = self.non_zero_requested[slot];
         (max_if_overflowed(cpu), max_if_overflowed(memory))
     }
-    /// Returns the pods of a node.
+    /// Returns the pods on a node.
     pub(crate) fn pods(&self, slot: usize) -> &[Arc<PodInfo>] {
         &self.pods[slot]
     }
@@ -161,7 +165,7 @@ impl Snapshot {
     pub(crate) fn topology(&self, key: &str) -> Option<&Topology> {
         self.topologies.get(key)
     }
-    /// Returns the terms of placed pods that select a pod.
+    /// Returns the placed pods' affinity and anti-affinity terms that select `pod`.
     pub(crate) fn existing_terms_for<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = &'a ExistingTerm> {
         self.existing_terms.matching(pod, self.objects.namespace(&pod.name.namespace))
     }
@@ -169,8 +173,9 @@ impl Snapshot {
     pub(crate) fn matches(&self, selector: &PodSelector, pod: &PodInfo) -> bool {
         selector.matches(pod, self.objects.namespace(&pod.name.namespace))
     }
-    /// Returns the number of pods that `selector` selects in each domain of a topology, over the nodes that `eligible`
-    /// selects. `eligibility_key` identifies that selection. Returns None if [`Snapshot::refresh`] has not prepared the topology.
+    /// Returns the number of pods that `selector` selects in each domain of a topology. Only nodes for which `eligible`
+    /// returns true are counted; `eligibility_key` identifies that predicate in the cache. Returns None if
+    /// [`Snapshot::refresh`] has not prepared the topology.
     pub(crate) fn domains(
         &self,
         selector: &PodSelector,
@@ -198,14 +203,14 @@ impl Snapshot {
         self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
     }
 
-    /// Prepares the data for a decision about a pod: builds its topologies, and recomputes the weights of existing
-    /// terms if nodes have changed.
+    /// Prepares the data for a decision about a pod: builds the topologies that the pod's terms and constraints use,
+    /// and recomputes the weights in `existing_terms` if nodes have changed.
     pub(crate) fn refresh(&mut self, pod: &PodInfo, default_topology_keys: &[SmolStr]) {
         if pod.needs_devices() {
             self.objects.devices.refresh();
         }
-        let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology);
-        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology).chain(default_topology_keys);
+        let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology_key);
+        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology_key).chain(default_topology_keys);
         let nodes = &self.nodes;
         let all_nodes = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
         for key in term_keys.chain(spread_keys) {
@@ -276,7 +281,8 @@ impl Snapshot {
         self.free_slots.push(slot);
         old
     }
-    /// Drops the counts that depend on the labels of namespaces.
+    /// Drops the cached pod counts. Must be called when the labels of a namespace change, because selectors can depend
+    /// on them.
     pub(crate) fn namespaces_changed(&mut self) {
         self.pod_counts.get_mut().clear();
     }
@@ -317,14 +323,14 @@ impl Snapshot {
     pub(crate) fn forget(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         if self.placed.get(uid).is_some_and(|p| p.assumed) { self.remove_pod(uid) } else { None }
     }
-    /// Marks a placed pod as preempted, before the corresponding event arrives.
+    /// Marks a placed pod as preempted without waiting for the corresponding watch event.
     pub(crate) fn mark_preempted(&mut self, uid: &str) {
         let Some(placed) = self.placed.get(uid).cloned() else { return };
         let victim = PodInfo { deleting: true, preempted: true, ..PodInfo::clone(&placed.pod) };
         self.add_pod(Arc::new(victim), &placed.node, placed.assumed);
     }
 
-    /// Invalidates everything that depends on a slot's labels and taints.
+    /// Invalidates everything that depends on the labels and taints of the node in a slot.
     fn invalidate_topology(&mut self, slot: usize) {
         let nodes = self.slots.len();
         self.topologies.update_node(slot, self.nodes[slot].as_ref(), nodes);
@@ -422,7 +428,7 @@ impl Snapshot {
             let nodes = &self.nodes;
             for (_, _, term) in terms_of(pod) {
                 let all_nodes = nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
-                self.topologies.ensure(&term.topology, all_nodes);
+                self.topologies.ensure(&term.topology_key, all_nodes);
             }
             let topologies = &self.topologies;
             self.existing_terms.count_pod(pod, slot, sign, |key| topologies.get(key));
@@ -430,7 +436,7 @@ impl Snapshot {
     }
 }
 
-/// Returns true if two states of a pod are equal in everything that is counted.
+/// Returns true if two versions of a pod agree on every field that affects the snapshot's totals and counts.
 fn has_same_counts(a: &PodInfo, b: &PodInfo) -> bool {
     a.requests == b.requests
         && a.non_zero_requests == b.non_zero_requests

@@ -57,8 +57,8 @@ impl Topologies {
         nodes.for_each(|(slot, node)| topology.set(slot, node.label(key)));
         self.by_key.insert(key.clone(), topology);
     }
-    /// Updates the topologies after the node in a slot or its labels have changed. `node_count` is the total number of
-    /// nodes. Drops topologies that have accumulated many empty domains; they are recreated when needed.
+    /// Updates the topologies after the node in a slot was added, removed or relabelled. `node_count` is the total
+    /// number of nodes. Drops topologies that have accumulated many empty domains; they are recreated when needed.
     pub(crate) fn update_node(&mut self, slot: usize, node: Option<&NodeInfo>, node_count: usize) {
         self.by_key.retain(|_, t| t.len() <= 2 * node_count + 64);
         for (key, topology) in &mut self.by_key {

@@ -1,4 +1,5 @@
-//! The scheduler's view of claims and volumes, and the changes to a pod's claims that placing it on a node requires.
+//! The scheduler's view of PersistentVolumeClaims and PersistentVolumes. Also plans which volumes must be bound or
+//! provisioned before a pod can run on a node.
 
 use crate::node::NodeInfo;
 use crate::node_selector::term_matches;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 const BETA_STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// The provisioner of classes whose volumes are created manually.
+/// The provisioner name that a StorageClass has if its volumes are created manually.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 fn storage_bytes(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> i64 {
@@ -35,11 +36,11 @@ pub(crate) struct Claim {
     pub(crate) revision: u64,
     pub(crate) class: SmolStr,
     pub(crate) volume: SmolStr,
-    /// True if the binding is complete on both sides.
+    /// True if the claim has a volume, and the volume controller has marked the binding as complete.
     pub(crate) bound: bool,
     pub(crate) lost: bool,
     pub(crate) deleting: bool,
-    /// The node for which it will be provisioned, or empty.
+    /// The node for which the claim's volume will be provisioned, or empty.
     pub(crate) selected_node: SmolStr,
     /// True for the access mode ReadWriteOncePod.
     pub(crate) exclusive: bool,
@@ -113,7 +114,7 @@ impl Volume {
     /// Reads a volume.
     pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
         let volume: PersistentVolume = object.deserialize()?;
-        // A volume that cannot be translated has no driver.
+        // An in-tree volume that cannot be translated to CSI is treated as having no CSI driver.
         let migrated = csi_migration::translate(&volume).ok().flatten().and_then(|volume| volume.spec?.csi);
         let class = volume.metadata.annotations.as_ref().and_then(|a| a.get(BETA_STORAGE_CLASS)).cloned();
         let spec = volume.spec.unwrap_or_default();
@@ -189,7 +190,7 @@ impl Class {
     }
 }
 
-/// The maximum number of volumes of each driver on a node.
+/// The maximum number of volumes that a node can attach, by CSI driver.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Limits(pub(crate) HashMap<SmolStr, i64>);
 
@@ -203,12 +204,12 @@ impl Limits {
     }
 }
 
-/// Returns true if a driver reports its storage capacity.
+/// Returns true if a CSIDriver object says that the driver reports its storage capacity.
 pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, serde_json::Error> {
     Ok(object.deserialize::<CSIDriver>()?.spec.storage_capacity.unwrap_or(false))
 }
 
-/// The available capacity of a class in some part of the cluster.
+/// The capacity that is available for a StorageClass in some part of the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Capacity {
     class: SmolStr,
@@ -274,7 +275,8 @@ pub(crate) struct StorageObjects {
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
     by_class: HashMap<SmolStr, HashSet<SmolStr>>,
-    /// Assumed assignments that are still being written: volumes to claims, and claims to nodes.
+    /// Decisions that are still being written to the API: the claim chosen for each volume, and (in `assumed_nodes`)
+    /// the node chosen for each claim.
     assumed_bindings: HashMap<SmolStr, NamespacedName>,
     assumed_nodes: HashMap<NamespacedName, SmolStr>,
 }
@@ -366,7 +368,8 @@ impl StorageObjects {
         Ok(claim)
     }
 
-    /// Returns the required changes for this node, or the reasons why it does not fit.
+    /// Returns the volumes to bind and to provision if the pod runs on this node, or the reasons why it cannot run
+    /// there.
     pub(crate) fn plan(&self, claims: &PodClaims, node: &NodeInfo) -> Result<VolumePlan, Vec<&'static str>> {
         let mut reasons = Vec::new();
         let volumes = || claims.bound.iter().map(|c| self.volumes.get(&c.volume));

@@ -115,7 +115,7 @@ async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is
 
     let writes = c.api.writes();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(c.api.writes(), writes, "an unschedulable pod is not retried without a reason");
+    assert_eq!(c.api.writes(), writes, "an unschedulable pod is not retried without a relevant event");
 
     let first = ObjectPath { resource: &c.pods, namespace: "default", name: "first", subresource: "" };
     c.writer.delete(first, &DeleteOptions::default()).await.expect("delete");
@@ -173,7 +173,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
     let pod_with_priority = |name: &str, priority: i32| {
         let spec = json!({"schedulerName": "default-scheduler", "priority": priority,
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
-        // A finalizer keeps the victim visible.
+        // The finalizer keeps the victim in the API after its deletion, so that the test can inspect it.
         json!({"metadata": {"name": name, "finalizers": ["example.com/keep"]}, "spec": spec})
     };
     c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("lesser", 0)).await.expect("pod");
@@ -202,7 +202,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
         (1, &json!(text), &json!("Normal"))
     );
 
-    // Neither a pod of lower priority nor a second preemption interferes in the meantime.
+    // While the victim terminates, a new pod of lower priority neither takes the node nor causes a second preemption.
     c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("late", 50)).await.expect("pod");
     c.wait_until_idle().await;
     let no_finalizers = json!({"metadata": {"finalizers": []}});
@@ -357,8 +357,9 @@ async fn each_profile_schedules_its_own_pods() {
     assert_eq!(events(&c, "Scheduled")[0]["source"]["component"], "careless");
 }
 
-/// An API whose bindings never finish for the pod `stuck`. It also injects `failures` faults: other bindings fail,
-/// PersistentVolumes are not found, and ResourceClaims are modified just before they are written.
+/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `failures` faults: bindings
+/// of other pods fail, writes to PersistentVolumes return NotFound, and ResourceClaims are modified just before a
+/// write, which causes a conflict.
 struct FaultyApi {
     api: MemoryApi,
     failures: AtomicU32,
@@ -418,13 +419,13 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
     c.wait_until_idle().await;
     c.wait_until_idle().await;
     assert_eq!(c.tree("stuck")["spec"]["nodeName"], Value::Null);
-    assert_eq!(c.tree("unlucky")["spec"]["nodeName"], "a", "its own failed attempts are not counted against it");
+    assert_eq!(c.tree("unlucky")["spec"]["nodeName"], "a", "its failed bindings released their resources");
     let failed = events(&c, "FailedScheduling");
     let message = failed[0]["message"].as_str().expect("a message");
     assert!(message.starts_with("binding rejected: running Bind plugin \"DefaultBinder\": "), "{message}");
     c.create_pod("late", "1").await;
     c.wait_until_idle().await;
-    assert_eq!(c.tree("late")["spec"]["nodeName"], Value::Null, "a pod that is being bound counts on its node");
+    assert_eq!(c.tree("late")["spec"]["nodeName"], Value::Null, "a pod that is being bound takes up room on its node");
 }
 
 #[tokio::test(start_paused = true)]

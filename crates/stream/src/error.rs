@@ -1,4 +1,4 @@
-//! Errors of a multiplexed connection.
+//! Errors that can occur on a multiplexed connection.
 
 /// A failed operation on a connection or one of its streams.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub enum Error {
     /// The peer did not respond in time.
     #[error("timed out waiting for {0}")]
     TimedOut(&'static str),
-    /// The peer opened a stream that the request did not announce.
+    /// The peer opened a stream that the upgrade request did not ask for.
     #[error("unexpected stream: {0}")]
     UnexpectedStream(String),
     /// The request does not ask for a supported upgrade.

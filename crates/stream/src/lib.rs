@@ -2,15 +2,15 @@
 //! port-forward: SPDY/3.1 streams, WebSocket channels, and SPDY tunnelled through WebSocket.
 //!
 //! This crate contains no HTTP server or client (callers provide an upgraded byte stream) and does not deal with pods,
-//! authorization or `Status` objects. It depends on no other crate of the project.
+//! authorization or `Status` objects. It depends on no other Kybern crate.
 //!
 //! Entry points, each usable by clients and servers:
 //! - [`negotiate`]: selects the protocol of an upgrade request and creates the headers of the response; creates
 //!   upgrade requests and checks their response.
 //! - [`session::Session`]: the streams of one remote command (stdin, stdout, stderr, error, resize).
 //! - [`forward::Forwarder`]: the data and error streams of a port-forward.
-//! - [`websocket::output`]: a server's output as WebSocket messages.
-//! - [`spdy::Connection`], [`websocket`]: the framings that these use.
+//! - [`websocket::output`]: sends one-way output from a server, such as a log or a watch, as WebSocket messages.
+//! - [`spdy::Connection`], [`websocket`]: the underlying wire formats ("framings").
 //! - [`mux`]: channels with flow control over any message stream (between servers and nodes). [`relay`]
 //!   connects a session to such a channel.
 //!
@@ -45,12 +45,12 @@ pub enum Role {
     Client,
 }
 
-/// Time limits of a graceful close.
+/// Time limits for closing a connection gracefully.
 struct CloseTimeouts {
-    /// Time to write the remaining bytes to the transport.
+    /// Maximum time to spend writing the remaining bytes to the transport.
     flush: Duration,
-    /// Time to wait for the peer to close afterwards. If the peer sends data to a closed socket, the kernel
-    /// drops the bytes that it has not delivered yet.
+    /// Maximum time to wait afterwards for the peer to close. Closing first is unsafe: if the peer sends data to a
+    /// closed socket, the kernel resets the connection and drops the bytes that it has not delivered yet.
     linger: Duration,
 }
 

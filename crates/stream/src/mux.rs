@@ -1,5 +1,6 @@
-//! Channels with flow control over one message stream, such as the reverse stream between servers and nodes.
-//! Each channel has numbered byte streams. The transport delivers whole frames in order.
+//! Multiplexes channels with flow control over one message stream, such as the reverse stream: the long-lived stream
+//! that a node opens so that its server can send requests to it. Each channel has numbered byte streams. The transport
+//! must deliver whole frames in order.
 //!
 //! A sender may send at most [`CREDIT`] bytes that the receiver has not read yet. This bounds the queues, and a slow
 //! channel never blocks the shared transport.
@@ -15,14 +16,14 @@ pub const CREDIT: u32 = 256 * 1024;
 pub const MAX_CHANNELS: usize = 4096;
 /// Maximum size of a frame in bytes.
 const MAX_FRAME_BYTES: usize = 32 * 1024;
-/// Maximum number of frames queued at the receiver. It equals the credit, because each frame may carry a single byte,
-/// such as a keystroke. It also limits empty frames (ends of streams), which use no credit.
+/// Maximum number of frames queued at the receiver. It equals `CREDIT`, because each frame may carry just a single
+/// byte, such as a keystroke. It also limits the empty frames that end a stream, which use no credit.
 const MAX_QUEUED_FRAMES: usize = CREDIT as usize;
 
 /// The contents of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FrameBody {
-    /// Bytes of a stream, its end, or both.
+    /// Data for a stream, the end of the stream, or both.
     Data(Data),
     /// The channel is closed. The text is empty unless there was an error.
     Close(String),
@@ -30,10 +31,10 @@ pub enum FrameBody {
     Credit(u32),
 }
 
-/// Bytes of one of a channel's streams.
+/// A piece of data on one of a channel's streams.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Data {
-    /// Number of the stream.
+    /// The number that identifies the stream within its channel.
     pub stream: u32,
     /// The bytes. May be empty.
     pub bytes: Bytes,
@@ -55,10 +56,11 @@ pub enum ChannelError {
     Protocol(&'static str),
 }
 
-/// Passes a channel's frame to the transport, in order. Returns false if the transport is closed.
+/// A function that passes a frame for the channel with this ID to the transport, preserving the order of frames.
+/// Returns false if the transport is closed.
 pub type FrameSink = Box<dyn Fn(u64, FrameBody) -> bool + Send + Sync>;
 
-/// One side of a message stream with channels.
+/// One end of a message stream that carries multiplexed channels.
 pub struct Link {
     out: FrameSink,
     channels: Mutex<Option<HashMap<u64, ChannelState>>>,
@@ -73,7 +75,8 @@ impl std::fmt::Debug for Link {
 #[derive(Debug)]
 struct ChannelState {
     inbound: mpsc::Sender<Data>,
-    /// The reason why the channel was interrupted. It bypasses the queue, which may be full.
+    /// The reason why the channel was interrupted. It is stored here rather than sent through `inbound`, which may be
+    /// full.
     error: Arc<OnceLock<ChannelError>>,
     /// Number of bytes that the peer may still send.
     peer_credit: Arc<Mutex<i64>>,
@@ -128,8 +131,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Link {
-    /// Creates a link that passes its frames to `out`, in order. The peer's credit bounds the number of bytes queued in
-    /// `out`.
+    /// Creates a link that passes its frames to `out`, in order. The credit that the peer grants bounds the number of
+    /// bytes queued in `out`.
     pub fn new(out: FrameSink) -> Arc<Self> {
         Arc::new(Self { out, channels: Mutex::new(Some(HashMap::new())) })
     }
@@ -273,7 +276,8 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Returns the next bytes or the end of a stream, or `None` after the channel was closed without an error.
+    /// Returns the next piece of data, which may mark the end of its stream. Returns `None` after the channel was
+    /// closed without an error.
     ///
     /// # Errors
     /// The reason why the channel was interrupted. Later calls return `None`.

@@ -1,4 +1,5 @@
-//! Upgrade requests: selects the framing that both sides support, and creates the headers for it.
+//! Handles HTTP upgrade requests: selects a framing (wire format) that both sides support, and creates the headers for
+//! it.
 
 use crate::Error;
 use crate::websocket::channels::Subprotocol;
@@ -9,10 +10,10 @@ use http::header::{
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-/// Header with the version of the streams inside SPDY. The client sends the versions that it supports, and the server
-/// responds with the version that it selected.
+/// The header that negotiates the protocol spoken over the SPDY streams. The client sends the versions that it
+/// supports, and the server responds with the version that it selected.
 pub const STREAM_VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Header in the response to a rejected upgrade that lists the versions the server supports.
+/// The header that lists the versions that the server supports. It is sent when an upgrade is rejected.
 pub const ACCEPTED_VERSIONS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
 /// The version of the remote command protocol whose final status is JSON.
 pub const REMOTE_COMMAND_V4: &str = "v4.channel.k8s.io";
@@ -25,7 +26,7 @@ const SPDY_PORT_FORWARD: &str = "SPDY/3.1+portforward.k8s.io";
 const LOG_PROTOCOLS: [(&str, Format); 2] =
     [("binary.k8s.io", Format::Binary), ("base64.binary.k8s.io", Format::Base64)];
 
-/// The framing of the streams.
+/// The wire format in which the streams are multiplexed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
     /// SPDY/3.1 streams directly on the transport.
@@ -98,7 +99,8 @@ pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
     Ok(Upgrade { framing: Framing::Spdy, headers: spdy_response(request, PORT_FORWARD)? })
 }
 
-/// Selects the format of a log's messages, and creates the headers of the 101 response.
+/// Selects the message format for streaming a container log over WebSocket, and creates the headers of the 101
+/// response.
 ///
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
@@ -261,7 +263,7 @@ mod tests {
         }
     }
 
-    /// The key and the response are the example of RFC 6455, section 1.3.
+    /// The key and the response are from the example in RFC 6455, section 1.3.
     #[test]
     fn accept_header_is_derived_from_the_key() {
         let upgrade = remote_command(&headers(WEBSOCKET)).expect("accepted");

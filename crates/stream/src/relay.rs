@@ -1,14 +1,14 @@
-//! Connects a client's or runtime's [`Session`] with a [`mux::Channel`]. Used by the server (session with
-//! kubectl) and by the node (session with the container runtime).
+//! Relays a remote command between a [`Session`] and a [`mux::Channel`]. The API server uses this for its session with
+//! kubectl, and the node for its session with the container runtime.
 
 use crate::mux::{self, ChannelError};
 use crate::session::{Channel, Receiver, Sender, Session, StreamEvent};
 use bytes::Bytes;
 
-/// Forwards data until one side ends. Returns the session, which is still open, and the error if the channel was
-/// interrupted, so that the caller can send the final status and close the session. The channel is closed on return.
+/// Forwards data in both directions until one side ends, then closes the channel. Returns the session, still open, so
+/// that the caller can send the final status and close it. Also returns the error if the channel was interrupted.
 ///
-/// `convert_status` converts the data of the error stream, for peers that use another format.
+/// `convert_status` converts the final status on the error stream, for peers that expect it in another format.
 pub async fn remote_command(
     session: Session,
     channel: mux::Channel,
@@ -39,7 +39,7 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
             }
         };
         if result.is_err() {
-            // The other direction sees why the channel closed and returns the error.
+            // The channel has closed. Leave it to `channel_to_session` to find out why and return the error.
             return std::future::pending().await;
         }
     }

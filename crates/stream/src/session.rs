@@ -11,10 +11,11 @@ use std::time::Duration;
 use tokio_tungstenite::WebSocketStream;
 use tokio_util::sync::CancellationToken;
 
-/// Time within which the peer must open the streams that its request announced.
+/// Time within which the peer must open the streams that its upgrade request asked for.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A stream of a remote command. Its number is the WebSocket channel and the stream number in `node.proto`.
+/// A stream of a remote command. Its discriminant is both the WebSocket channel number and the stream number in
+/// `node.proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Channel {
@@ -81,13 +82,13 @@ impl StreamOptions {
 /// Data received from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamEvent {
-    /// Bytes of a stream.
+    /// The peer has sent bytes on a stream.
     Data(Channel, Bytes),
     /// The peer has ended a stream.
     End(Channel),
 }
 
-/// Both directions of a remote command. Destructure it to use them concurrently.
+/// The streams of a remote command (exec or attach). Destructure the session to send and receive concurrently.
 pub struct Session {
     /// The sending half.
     pub sender: Sender,
@@ -111,11 +112,11 @@ enum Incoming {
     WebSocket { stream: MessageStream, protocol: Subprotocol, role: Role },
 }
 
-/// Bytes of a stream, its end, or the error that interrupted it.
+/// The result of one read from a stream: bytes, the end of the stream (`None`), or the error that interrupted it.
 type Chunk = (Channel, Result<Option<Bytes>, Error>);
 
 impl Session {
-    /// Starts the server's side of an upgraded transport. Waits for the client to open its streams.
+    /// Starts the server's side of a session on an upgraded transport. Waits for the client to open its streams.
     ///
     /// # Errors
     /// If the client opens a stream that is not in `options`, or opens its streams too late.
@@ -135,10 +136,10 @@ impl Session {
             }
         }
     }
-    /// Starts the client's side of an upgraded transport and opens the streams.
+    /// Starts the client's side of a session on an upgraded transport, and opens the streams.
     ///
     /// # Errors
-    /// If the server does not accept them.
+    /// If the server does not accept the streams.
     pub async fn open<T: Io>(io: T, framing: Framing, options: StreamOptions) -> Result<Self, Error> {
         let connection = match framing {
             Framing::Spdy => Connection::new(io, Role::Client, Limits::default())?,
@@ -261,15 +262,15 @@ impl Sender {
             Outgoing::WebSocket { .. } => Ok(()),
         }
     }
-    /// Returns true if the peer expects the final status as plain text (and nothing after success) instead of
-    /// JSON.
+    /// Returns true if the peer expects the final status as plain text instead of JSON. Such a peer expects no status
+    /// at all if the command succeeds.
     pub fn plain_status(&self) -> bool {
         matches!(&self.0, Outgoing::WebSocket { protocol, .. } if protocol.plain_status())
     }
 }
 
 impl Receiver {
-    /// Returns the next event of a stream that this side reads, or `None` if the peer has disconnected.
+    /// Returns the next event on any of the streams that this side reads, or `None` if the peer has disconnected.
     ///
     /// # Errors
     /// If the peer sent malformed data.

@@ -17,7 +17,7 @@ const NOT_EVALUATED: u8 = 0;
 const NO_MATCH: u8 = 1;
 const MATCH: u8 = 2;
 
-/// A selector with its cached results for the devices.
+/// A compiled CEL selector, with its cached result for each device.
 #[derive(Debug)]
 pub(crate) struct Selector {
     program: Result<DeviceSelector, String>,
@@ -30,7 +30,8 @@ impl Selector {
     }
 }
 
-/// The devices of complete pools, by position.
+/// The devices of all complete pools, that is, pools whose ResourceSlices have all been observed. A device is
+/// identified by its position in `devices`.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
     devices: Vec<Arc<Device>>,
@@ -61,7 +62,7 @@ impl Inventory {
             let mut names = HashSet::new();
             let mut devices: Vec<&Arc<Device>> = current.iter().flat_map(|slice| &slice.devices).collect();
             let has_unique_names = devices.iter().all(|device| names.insert(&device.id));
-            if !has_unique_names || current.iter().any(|slice| slice.count != current.len()) {
+            if !has_unique_names || current.iter().any(|slice| slice.slice_count != current.len()) {
                 self.nodes_with_changing_pools.extend(devices.into_iter().map(|device| device.nodes.clone()));
                 self.nodes_with_changing_pools.dedup();
                 continue;
@@ -104,7 +105,7 @@ impl Inventory {
     pub(crate) fn is_taken(&self, position: usize) -> bool {
         self.taken[position]
     }
-    /// Returns a device.
+    /// Returns the device at this position.
     pub(crate) fn device(&self, position: usize) -> &Device {
         &self.devices[position]
     }
@@ -112,12 +113,13 @@ impl Inventory {
     pub(crate) fn candidate_devices(&self, node: &NodeInfo) -> [&[usize]; 2] {
         [self.by_node.get(&node.name).map(Vec::as_slice).unwrap_or_default(), &self.shared]
     }
-    /// Returns true if the node can access a pool that is being updated, so its list of devices is incomplete.
+    /// Returns true if the node can access a pool that is being updated. In that case, the node's list of devices is
+    /// incomplete.
     pub(crate) fn is_changing(&self, node: &NodeInfo) -> bool {
         self.nodes_with_changing_pools.iter().any(|nodes| nodes.contains(node))
     }
 
-    /// Returns the compiled selector of an expression.
+    /// Returns the compiled selector for a CEL expression.
     pub(crate) fn selector(&self, source: &Arc<str>) -> Arc<Selector> {
         let mut selectors = self.selectors.lock();
         if selectors.len() >= MAX_CACHED_SELECTORS && !selectors.contains_key(source) {
@@ -129,7 +131,7 @@ impl Inventory {
     /// Returns true if a selector matches a device.
     ///
     /// # Errors
-    /// The message of the failed evaluation.
+    /// The error message if the selector cannot be compiled or evaluated.
     pub(crate) fn matches(&self, selector: &Selector, position: usize) -> Result<bool, String> {
         let cached = &selector.results[position];
         match cached.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
 //! Devices, and the ResourceClaims of pods.
 //!
-//! A device is in use as soon as a scheduling decision allocates it: as a pending allocation until the updated
-//! claim is received, and as part of the claim from then on.
+//! A device counts as in use as soon as a scheduling decision allocates it. It is tracked as a pending allocation until
+//! the scheduler observes the updated claim, and through the claim's status from then on.
 
 pub(crate) mod allocator;
 pub(crate) mod claim;
@@ -32,11 +32,11 @@ const MAX_CONSUMERS: usize = 256;
 #[derive(Debug)]
 struct PendingAllocation {
     devices: Vec<DeviceId>,
-    /// The revision of the claim with the allocation, once it is written.
+    /// The revision at which the allocation was written to the claim. `None` until the write has finished.
     written_revision: Option<u64>,
 }
 
-/// The classes, claims and slices, and the inventory of devices.
+/// The DeviceClasses, ResourceClaims and ResourceSlices, and the inventory of devices.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceObjects {
     classes: HashMap<SmolStr, DeviceClass>,
@@ -64,7 +64,7 @@ impl DeviceObjects {
         }
         self.stale = true;
     }
-    /// Adds, replaces or removes a claim. Returns true if it has released devices.
+    /// Adds, replaces or removes a claim. Returns true if the claim had an allocation and no longer has one.
     pub(crate) fn set_claim(&mut self, name: NamespacedName, claim: Option<Arc<ResourceClaim>>) -> bool {
         let has_devices = claim.as_ref().is_some_and(|claim| claim.allocation.is_some());
         let revision = claim.as_ref().map_or(u64::MAX, |claim| claim.revision);
@@ -86,14 +86,14 @@ impl DeviceObjects {
         pending.iter().flat_map(|pending| &pending.devices).for_each(|id| self.inventory.release(id));
     }
 
-    /// Updates the inventory before a scheduling decision.
+    /// Rebuilds the inventory if slices have changed. Called before a scheduling decision.
     pub(crate) fn refresh(&mut self) {
         if std::mem::take(&mut self.stale) {
             self.inventory.rebuild(self.slices.values());
         }
     }
 
-    /// Returns the claims that a pod uses, or the reason why it cannot be scheduled now.
+    /// Returns the claims that a pod uses, or the reason why the pod cannot be scheduled now.
     pub(crate) fn claims_of(&self, pod: &PodInfo) -> Result<Vec<Arc<ResourceClaim>>, String> {
         let mut claims: Vec<Arc<ResourceClaim>> = Vec::new();
         for claim_ref in &pod.resource_claims {
@@ -149,7 +149,7 @@ impl DeviceObjects {
         planned.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
         ClaimPlan(planned)
     }
-    /// Adds the pending allocations of a plan that is about to be written.
+    /// Marks the devices of a plan that is about to be written as in use, by adding them as pending allocations.
     pub(crate) fn assume(&mut self, plan: &ClaimPlan) {
         for planned in plan.0.iter().filter(|planned| planned.allocation.is_some()) {
             planned.devices.iter().for_each(|id| self.inventory.take(id));
@@ -162,7 +162,8 @@ impl DeviceObjects {
     pub(crate) fn finish(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
         for (index, planned) in plan.0.iter().enumerate().filter(|(_, planned)| planned.allocation.is_some()) {
             let name = &planned.claim.name;
-            // A claim without a UID has just been created, so its first event may not have arrived yet.
+            // A planned claim has no UID if the scheduler has only just created it, so its first watch event may not
+            // have arrived yet.
             let revision_if_missing = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
             let observed_revision = self.claims.get(name).map_or(revision_if_missing, |claim| claim.revision);
             match revisions.get(index) {

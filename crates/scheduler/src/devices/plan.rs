@@ -21,7 +21,7 @@ pub(crate) struct PlannedClaim {
 }
 
 impl PlannedClaim {
-    /// Returns the update of a claim that has devices and only needs a reservation.
+    /// Returns the update for a claim that already has devices and only needs to be reserved for the pod.
     pub(crate) fn reservation(claim: &Arc<ResourceClaim>) -> Self {
         Self { claim: Arc::clone(claim), allocation: None, devices: Vec::new() }
     }
@@ -31,7 +31,7 @@ impl PlannedClaim {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClaimPlan(pub(crate) Vec<PlannedClaim>);
 
-/// Returns the allocations for the chosen devices.
+/// Returns an update for each of the allocator's claims, which allocates the devices chosen for that claim.
 pub(super) fn allocations(
     allocator: &Allocator<'_>,
     choices: &[Choice],

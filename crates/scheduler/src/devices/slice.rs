@@ -30,7 +30,7 @@ impl DeviceNodes {
         }
         parent.get("nodeSelector").map_or(Ok(Self::All), |nodes| Ok(Self::Selected(NodeSelector::deserialize(nodes)?)))
     }
-    /// Returns true if the set contains a node.
+    /// Returns true if `node` is one of these nodes.
     pub(crate) fn contains(&self, node: &NodeInfo) -> bool {
         match self {
             Self::One(name) => *name == node.name,
@@ -48,9 +48,10 @@ pub(crate) struct Device {
     /// The device's attributes and capacities, for selectors and constraints.
     pub(crate) input: SelectorInput,
     taints: Vec<DeviceTaint>,
-    /// The capacities, by name qualified with the domain.
+    /// The capacities, by fully qualified name (`domain/name`).
     capacity: Vec<(SmolStr, Quantity)>,
-    /// False for devices with multiple allocations, consumed counters or binding conditions.
+    /// False if the device uses a feature that the scheduler does not support: multiple allocations, consumed counters
+    /// or binding conditions.
     is_supported: bool,
 }
 
@@ -109,7 +110,7 @@ pub(crate) struct Slice {
     pub(crate) driver: SmolStr,
     pub(crate) pool: SmolStr,
     pub(crate) generation: i64,
-    /// Number of slices of the pool in this generation.
+    /// The total number of slices that the pool has in this generation.
     pub(crate) slice_count: usize,
     pub(crate) devices: Vec<Arc<Device>>,
 }

@@ -32,7 +32,8 @@ fn add_claim(devices: &mut DeviceObjects, name: &str, revision: u64, spec: &Valu
     devices.set_claim(NamespacedName::new("ml", name), Some(claim));
 }
 
-/// Returns two nodes: `a` has two old devices and two new ones, `b` has one old device.
+/// Returns the devices of two nodes: `a` has two of the model `old` and two of the model `new`; `b` has one `old`
+/// device.
 fn two_node_cluster() -> DeviceObjects {
     let mut devices = DeviceObjects::default();
     let class = |spec: Value| {
@@ -125,9 +126,9 @@ fn requests_get_the_first_devices_that_match() {
             no_constraints(),
             Ok("any=d0 any=d1 any=d3 new=d2"),
         ),
-        ("of one model", json!([exact_request("r", json!({"count": 2}))]), match_attribute("model"), Ok("r=d0 r=d3")),
+        ("same model", json!([exact_request("r", json!({"count": 2}))]), match_attribute("model"), Ok("r=d0 r=d3")),
         (
-            "of one model and one NUMA node",
+            "same model and same NUMA node",
             json!([exact_request("r", json!({"count": 2}))]),
             json!([{"matchAttribute": "gpu.example.com/model"}, {"matchAttribute": "gpu.example.com/numa"}]),
             failed,
@@ -139,7 +140,7 @@ fn requests_get_the_first_devices_that_match() {
             failed,
         ),
         (
-            "of different NUMA nodes",
+            "different NUMA nodes",
             json!([exact_request("r", json!({"count": 2}))]),
             json!([{"distinctAttribute": "gpu.example.com/numa"}]),
             Ok("r=d0 r=d2"),
@@ -197,9 +198,9 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
     names.iter().for_each(|name| add_claim(&mut devices, name, 1, &single_device, &json!({})));
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     assert_eq!(allocate(&devices, &names[1..], "c").map(|devices| devices.len()), Ok(12));
-    // Reaching the step limit would give a different message.
+    // If the search had hit its limit on the number of steps, the message would be different.
     assert_eq!(allocate(&devices, &names, "c"), Err("cannot allocate all claims".into()));
-    // Devices that differ in a constraint are all tried.
+    // Devices that differ in a constrained attribute are not interchangeable, so they are all tried.
     let same_numa_node = json!([{"matchAttribute": "gpu.example.com/numa"}]);
     let six_devices = json!({"requests": [exact_request("r", json!({"count": 6}))], "constraints": same_numa_node});
     let first_numa_node = selectors("device.attributes['gpu.example.com'].numa == 0");
@@ -265,7 +266,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     let is_free = |devices: &DeviceObjects| allocate(devices, &["second"], "b").is_ok();
     devices.assume(&plan);
     assert!(!is_free(&devices));
-    let reason = devices.claims_of(&pod(&["first"])).expect_err("it is being allocated");
+    let reason = devices.claims_of(&pod(&["first"])).expect_err("the claim is being allocated");
     assert_eq!(reason, "resource claim ml/first is in the process of being allocated");
     devices.finish(&plan, &[3]);
     add_claim(&mut devices, "first", 2, &spec, &json!({}));

@@ -22,15 +22,16 @@ impl ResourceWeight {
 /// A pod's request for one resource, and the weight of that resource in the score.
 pub(super) struct WeightedRequest<'a> {
     column: &'a Column,
-    /// Selects this resource from a pair of non-zero requests (CPU, memory). If None, the actual requests are used.
+    /// Picks this resource from a (CPU, memory) pair of non-zero requests, in which missing requests are replaced by
+    /// defaults. If None, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
     requested: i64,
     pub(super) weight: i64,
 }
 
 impl WeightedRequest<'_> {
-    /// Returns the amount that would be in use on a node, and the allocatable amount. Returns None if the node lacks
-    /// the resource.
+    /// Returns the amount that would be in use with the pod on the node in `slot`, and the node's allocatable amount.
+    /// Returns None if the node lacks the resource.
     pub(super) fn usage_on(&self, snapshot: &Snapshot, slot: usize) -> Option<(i64, i64)> {
         let allocatable = self.column.allocatable[slot];
         if allocatable == 0 {
@@ -44,7 +45,7 @@ impl WeightedRequest<'_> {
 }
 
 /// Returns the pod's requests for the scored resources. If `use_defaults` is true, containers without CPU or memory
-/// requests count with small default requests.
+/// requests are treated as requesting small default amounts.
 pub(super) fn weighted_requests<'a>(
     pod: &PodInfo,
     snapshot: &'a Snapshot,
@@ -72,7 +73,7 @@ pub(super) fn weighted_requests<'a>(
     resources.iter().filter_map(weighted_request).collect()
 }
 
-/// Returns true for a resource that only some nodes have.
+/// Returns true for resources that only some nodes have: extended resources, huge pages and attachable volumes.
 pub(super) fn is_extended(resource: &str) -> bool {
     resource.contains('/') || resource.starts_with("hugepages-") || resource.starts_with("attachable-volumes-")
 }

@@ -17,7 +17,7 @@ impl Score for BalancedAllocation {
         Normalize::AsIs
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        // A pod without requests does not change the balance; the same node would win every time.
+        // Skip pods without requests. They do not change the balance, so the same node would win every time.
         if self.resources.iter().all(|r| pod.request(&r.resource) == 0) {
             return None;
         }
@@ -34,7 +34,7 @@ fn balance_score(weighted_requests: &[WeightedRequest<'_>], snapshot: &Snapshot,
     };
     let deviation = match fractions().count() {
         0 | 1 => 0.0,
-        // The standard deviation of two numbers is half their distance.
+        // The standard deviation of two numbers is half their difference.
         2 => fractions().reduce(|a, b| (a - b).abs() / 2.0).unwrap_or(0.0),
         n => {
             let mean = fractions().sum::<f64>() / n as f64;

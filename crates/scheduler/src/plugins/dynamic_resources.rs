@@ -1,4 +1,5 @@
-//! Requires nodes on which the devices of a pod's claims are allocated, or can be allocated.
+//! Accepts only nodes that can access the devices already allocated to a pod's ResourceClaims, and on which the
+//! remaining claims can be allocated.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

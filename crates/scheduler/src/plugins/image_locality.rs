@@ -1,12 +1,12 @@
-//! Prefers nodes that already have the pod's images. Large images count more, and so do images that many nodes have: an
-//! image that only one node has must not attract every pod.
+//! Prefers nodes that already have the pod's images. Large images count more. So do images that many nodes have, so
+//! that a node that is the only one with an image does not attract every pod.
 
 use crate::framework::{Normalize, Score, ScoreFn};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
-/// Images below `MIN_THRESHOLD` bytes are pulled too quickly to matter. Above [`MAX_CONTAINER_THRESHOLD`] per
-/// container, size makes no difference.
+/// Images below `MIN_THRESHOLD` bytes are pulled too quickly to matter. Beyond [`MAX_CONTAINER_THRESHOLD`] bytes per
+/// container, a larger size no longer raises the score.
 const MIN_THRESHOLD: i64 = 23 << 20;
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 << 20;
 

@@ -1,4 +1,4 @@
-//! Affinity between pods in both directions: the pod's own terms, and the terms of existing pods.
+//! Inter-pod affinity and anti-affinity. Checks both the incoming pod's own terms and the terms of existing pods.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::existing_terms::{ExistingTerm, TermKind};
@@ -14,9 +14,10 @@ use std::sync::Arc;
 /// The plugin's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AffinityArgs {
-    /// Weight of an existing pod's required affinity to the pod in the score (`hardPodAffinityWeight`).
+    /// How much it adds to the score if an existing pod has required affinity to the incoming pod
+    /// (`hardPodAffinityWeight`).
     pub(crate) hard_weight: i64,
-    /// If true, existing pods' preferences count only for pods that have preferences themselves.
+    /// If true, the terms of existing pods affect the score only if the incoming pod has preferred terms of its own.
     pub(crate) ignore_existing_preferred: bool,
 }
 
@@ -30,7 +31,7 @@ pub(super) struct InterPodAffinity {
     pub(super) args: AffinityArgs,
 }
 
-/// The number of matching pods in the domains of one term.
+/// The number of matching pods in each topology domain, for one affinity term.
 struct TermCounts<'a> {
     term: &'a Term,
     topology: &'a Topology,
@@ -40,12 +41,12 @@ struct TermCounts<'a> {
 impl<'a> TermCounts<'a> {
     /// Counts the pods that `selector` selects, in the domains of `term`.
     fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
-        let domains = snapshot.domains(selector, &term.topology, &"".into(), |_| true)?;
-        Some(Self { term, topology: snapshot.topology(&term.topology)?, domains })
+        let domains = snapshot.domains(selector, &term.topology_key, &"".into(), |_| true)?;
+        Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domains })
     }
 }
 
-/// Returns how `what_if` changes the number of pods on the node that `selector` selects.
+/// Returns how `what_if` changes the number of pods that match `selector` on the node.
 fn count_delta(what_if: &WhatIf<'_>, selector: &PodSelector, snapshot: &Snapshot) -> i64 {
     if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| i64::from(snapshot.matches(selector, p))) }
 }
@@ -66,11 +67,11 @@ fn satisfies_affinity(
     if required.iter().all(|c| c.domains.count(c.topology.domain_of(slot)) + delta > 0) {
         return true;
     }
-    // The first pod of a group with affinity to itself finds no match yet.
+    // If pods have affinity to each other, the first of them has no match yet, so it may go anywhere.
     matches_self && required.iter().all(|c| c.domains.total() + delta <= 0)
 }
 
-/// Returns how many of a pod's required anti-affinity terms equal an existing term.
+/// Returns how many of a pod's required anti-affinity terms are equal to `existing`.
 fn anti_affinity_count(pod: &PodInfo, existing: &ExistingTerm) -> i64 {
     i64::try_from(pod.affinity.required_anti_affinity.iter().filter(|t| **t == existing.term).count())
         .unwrap_or(i64::MAX)
@@ -108,7 +109,7 @@ impl Filter for InterPodAffinity {
         let existing_anti_affinity: Vec<(&ExistingTerm, &Topology)> = snapshot
             .existing_terms_for(pod)
             .filter(|existing| existing.kind == TermKind::RequiredAntiAffinity)
-            .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology)?)))
+            .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology_key)?)))
             .collect();
         let affinity = &pod.affinity;
         let combined_selector = PodSelector::all_of(&affinity.required_affinity);
@@ -152,10 +153,10 @@ impl Filter for InterPodAffinity {
     }
 }
 
-/// Returns true if a pod that is added to the node has anti-affinity to this pod.
+/// Returns true if one of the pods that `what_if` adds to the node has required anti-affinity to `pod`.
 fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
     let excludes_pod = |t: &Term| {
-        let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology).is_some());
+        let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology_key).is_some());
         has_topology_label && snapshot.matches(&t.selector, pod)
     };
     what_if.added().iter().any(|p| p.affinity.required_anti_affinity.iter().any(excludes_pod))
@@ -163,9 +164,9 @@ fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, s
 
 /// A contribution to a node's score.
 enum ScoreSource<'a> {
-    /// Pods that the pod prefers or avoids.
+    /// The existing pods that one of the incoming pod's preferred terms selects, and the weight of that term.
     Pods(Arc<DomainCounts>, i64),
-    /// Existing pods that prefer or avoid the pod.
+    /// A term of existing pods that selects the incoming pod, and the factor by which its weight is multiplied.
     Existing(&'a ExistingTerm, i64),
 }
 
@@ -194,7 +195,7 @@ impl Score for InterPodAffinity {
                 TermKind::RequiredAffinity => self.args.hard_weight,
                 TermKind::Preferred => 1,
             };
-            Some((snapshot.topology(&existing.term.topology)?, ScoreSource::Existing(existing, factor)))
+            Some((snapshot.topology(&existing.term.topology_key)?, ScoreSource::Existing(existing, factor)))
         });
         let existing_sources = existing_sources.filter(|_| has_preferences || !self.args.ignore_existing_preferred);
         let sources: Vec<(&Topology, ScoreSource<'a>)> = own_sources.chain(existing_sources).collect();

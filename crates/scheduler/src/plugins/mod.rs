@@ -1,5 +1,5 @@
-//! The plugins: one file and one table row for each. Filters run in this order; the first that rejects a node provides
-//! the reasons.
+//! The scheduler's plugins. Each has its own file and an entry in `PLUGINS`. Filters run in the order of that table;
+//! the first filter that rejects a node provides the reasons that are reported.
 
 mod allocation;
 mod balanced_allocation;
@@ -34,7 +34,7 @@ pub(crate) struct PluginArgs {
     pub(crate) fit: FitArgs,
     pub(crate) balanced: Vec<ResourceWeight>,
     pub(crate) affinity: AffinityArgs,
-    /// None selects the system defaults.
+    /// The default topology spread constraints. If None, the system defaults are used.
     pub(crate) spread: Option<Vec<TopologySpreadConstraint>>,
     pub(crate) added_affinity: Option<NodeAffinity>,
 }

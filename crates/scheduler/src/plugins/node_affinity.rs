@@ -1,4 +1,4 @@
-//! The nodeSelector, and required and preferred node affinity.
+//! Filters and scores nodes by a pod's nodeSelector and its required and preferred node affinity.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, FilterFn, Normalize, PreFilterResult, Score, ScoreFn};

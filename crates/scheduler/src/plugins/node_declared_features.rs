@@ -10,7 +10,7 @@ pub(super) struct NodeDeclaredFeatures;
 
 fn has_features(node: &NodeInfo, pod: &PodInfo) -> bool {
     let declared = &node.declared_features;
-    // Agents from older releases support the features but do not declare any.
+    // A node that declares no features runs an older agent, which supports these features without declaring them.
     declared.is_empty() || pod.required_features.iter().all(|needed| declared.iter().any(|name| name == needed))
 }
 

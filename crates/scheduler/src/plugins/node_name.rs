@@ -1,4 +1,4 @@
-//! A pod that names its node fits only there.
+//! A pod with `spec.nodeName` fits only on that node.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

@@ -16,8 +16,8 @@ pub(crate) enum ScoringStrategy {
     LeastAllocated,
     /// Higher utilization is better.
     MostAllocated,
-    /// The score follows a piecewise linear function, given as points of utilization in percent and score from 0 to
-    /// 100.
+    /// The score follows a piecewise linear function. Each point is a pair of a utilization in percent and a score from
+    /// 0 to 100.
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
@@ -26,7 +26,7 @@ pub(crate) enum ScoringStrategy {
 pub(crate) struct FitArgs {
     pub(crate) strategy: ScoringStrategy,
     pub(crate) resources: Vec<ResourceWeight>,
-    /// Extended resources to ignore, by name and by the prefix before the slash.
+    /// Extended resources to ignore. `ignored` has full names; `ignored_groups` has the part before the slash.
     pub(crate) ignored: Vec<SmolStr>,
     pub(crate) ignored_groups: Vec<SmolStr>,
 }
@@ -62,7 +62,8 @@ struct ResourceRequest<'a> {
     column: Option<&'a Column>,
     amount: i64,
     reason: Reason,
-    /// True if a DeviceClass backs the resource, so that a node that does not offer it may provide it through a claim.
+    /// True if a DeviceClass backs the resource. A node that does not list it as allocatable may then provide it
+    /// through a ResourceClaim.
     is_claimable: bool,
 }
 
@@ -174,7 +175,7 @@ impl ScoringStrategy {
     }
 }
 
-/// Interpolates linearly between the points of a shape.
+/// Returns the score for a utilization by interpolating linearly between the (utilization, score) points of `shape`.
 fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
     let Some(next) = shape.iter().position(|(x, _)| utilization <= *x) else {
         return shape.last().map_or(0, |(_, y)| *y);

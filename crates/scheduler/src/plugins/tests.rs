@@ -1,4 +1,5 @@
-//! Compares the plugin table with Kubernetes', and checks which events requeue a pod that one filter rejected.
+//! Compares the plugin table with Kubernetes' default profile, and checks which events requeue a pod that a given
+//! filter has rejected.
 
 use super::*;
 use crate::cluster_event::ClusterEvent;
@@ -90,7 +91,7 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
         ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&without_feature), false),
     ];
     for (filter, pod, event, expected) in cases {
-        assert_eq!(requeues(filter, pod, &event), expected, "{filter} by {event:?}");
+        assert_eq!(requeues(filter, pod, &event), expected, "{filter} after {event:?}");
     }
 }
 
@@ -126,7 +127,7 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
         ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodAdded(&gpu), false),
     ];
     for (filter, pod, event, expected) in cases {
-        assert_eq!(requeues(filter, pod, &event), expected, "{filter} by {event:?}");
+        assert_eq!(requeues(filter, pod, &event), expected, "{filter} after {event:?}");
     }
 }
 

@@ -1,5 +1,5 @@
-//! Spreads pods over the domains of topologies, as a requirement or as a preference. Pods of a service or controller
-//! that have no constraints are spread over host names and zones.
+//! Spreads pods across topology domains, either as a requirement or as a preference. Pods that have no spread
+//! constraints but belong to a Service or controller are spread across hosts and zones by default.
 
 use super::taint_toleration::tolerates_node;
 use crate::cluster_event::{ClusterEvent, EventKinds};
@@ -20,7 +20,7 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// The plugin, with the default constraints for pods that have none.
 pub(super) struct TopologySpread {
     defaults: Vec<TopologySpreadConstraint>,
-    /// True for the system defaults, which do not require nodes to have all topology labels.
+    /// True if `defaults` are the system defaults, which do not require nodes to have all topology labels.
     system_defaulted: bool,
 }
 
@@ -41,11 +41,12 @@ pub(crate) fn default_topologies(configured: Option<&[TopologySpreadConstraint]>
 }
 
 impl TopologySpread {
-    /// Returns the plugin with the given defaults, or with the system's.
+    /// Creates the plugin with the given default constraints, or with the system defaults if there are none.
     pub(super) fn new(defaults: Option<Vec<TopologySpreadConstraint>>) -> Self {
         Self { system_defaulted: defaults.is_none(), defaults: defaults.unwrap_or_else(system_defaults) }
     }
-    /// Returns the constraints that apply to a pod.
+    /// Returns the constraints that apply to a pod: the DoNotSchedule ones if `is_hard` is true, otherwise the
+    /// ScheduleAnyway ones.
     fn constraints(&self, pod: &PodInfo, snapshot: &Snapshot, strict: bool) -> Vec<SpreadConstraint> {
         if !pod.spread_constraints.is_empty() {
             return pod.spread_constraints.iter().filter(|c| c.strict == strict).cloned().collect();
@@ -60,7 +61,8 @@ impl TopologySpread {
     }
 }
 
-/// Returns the counts of a constraint over its eligible nodes.
+/// Counts the pods that a constraint selects in each domain. Only pods on nodes that are eligible for the constraint
+/// are counted.
 fn count_pods_by_domain(
     constraint: &SpreadConstraint,
     constraints: &[SpreadConstraint],
@@ -68,19 +70,22 @@ fn count_pods_by_domain(
     pod: &PodInfo,
     snapshot: &Snapshot,
 ) -> Option<Arc<DomainCounts>> {
-    let keys: Vec<&SmolStr> =
-        if require_all_keys { constraints.iter().map(|constraint| &constraint.topology).collect() } else { Vec::new() };
+    let keys: Vec<&SmolStr> = if require_all_keys {
+        constraints.iter().map(|constraint| &constraint.topology_key).collect()
+    } else {
+        Vec::new()
+    };
     let node_affinity = pod.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
     let tolerations = constraint.honor_taints.then_some(&pod.tolerations);
     let eligibility_key = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
-    snapshot.domains(&constraint.selector, &constraint.topology, &eligibility_key, |node: &NodeInfo| {
+    snapshot.domains(&constraint.selector, &constraint.topology_key, &eligibility_key, |node: &NodeInfo| {
         keys.iter().all(|k| node.label(k).is_some())
             && node_affinity.is_none_or(|affinity| affinity.fits(node))
             && tolerations.is_none_or(|t| tolerates_node(t, node))
     })
 }
 
-/// A DoNotSchedule constraint with its counts.
+/// A DoNotSchedule constraint, with the number of matching pods in each domain.
 struct HardConstraint<'a> {
     spread: SpreadConstraint,
     topology: &'a Topology,
@@ -110,13 +115,14 @@ impl Filter for TopologySpread {
         EventKinds::NODES.union(EventKinds::NODE_REMOVED).union(pods)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        // The selector of the default constraints is unknown here: any pod of the namespace may match it.
+        // The selector for the default constraints is not known here, so assume that any pod in the namespace matches
+        // it.
         let hard_constraints = || pod.spread_constraints.iter().filter(|c| c.strict);
         let is_counted = |other: &PodInfo| {
             other.name.namespace == pod.name.namespace
                 && (pod.spread_constraints.is_empty() || hard_constraints().any(|c| c.selector.may_match(other)))
         };
-        let has_topology_labels = |node: &NodeInfo| hard_constraints().all(|c| node.label(&c.topology).is_some());
+        let has_topology_labels = |node: &NodeInfo| hard_constraints().all(|c| node.label(&c.topology_key).is_some());
         match event {
             ClusterEvent::AssignedPodAdded(other) | ClusterEvent::AssignedPodRemoved(other) => is_counted(other),
             ClusterEvent::AssignedPodChanged(old, new) => is_counted(old) || is_counted(new),
@@ -135,7 +141,7 @@ impl Filter for TopologySpread {
             let lowest_count = domains.lowest(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
-                topology: snapshot.topology(&spread.topology)?,
+                topology: snapshot.topology(&spread.topology_key)?,
                 domains,
                 self_match,
                 lowest_count,
@@ -166,7 +172,7 @@ impl Filter for TopologySpread {
     }
 }
 
-/// A ScheduleAnyway constraint with its counts.
+/// A ScheduleAnyway constraint, with the numbers of matching pods.
 struct SoftConstraint<'a> {
     topology: &'a Topology,
     pod_counts: PodCounts,
@@ -174,7 +180,7 @@ struct SoftConstraint<'a> {
     max_skew_minus_one: i64,
 }
 
-/// Host names are counted per node, all other topologies per domain.
+/// The numbers of matching pods: per node for the hostname topology key, and per domain for all other keys.
 enum PodCounts {
     Nodes(Arc<Vec<i64>>),
     Domains(Arc<DomainCounts>),
@@ -192,7 +198,7 @@ impl Score for TopologySpread {
         let spread_constraints = self.constraints(pod, snapshot, false);
         let require_all_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
         let topologies: Vec<&Topology> =
-            spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology)).collect();
+            spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology_key)).collect();
         if topologies.is_empty() {
             return None;
         }
@@ -201,7 +207,7 @@ impl Score for TopologySpread {
             move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.domain_of(slot) != NO_DOMAIN)
         };
         let soft_constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
-            let is_per_node = c.topology == HOST;
+            let is_per_node = c.topology_key == HOST;
             let pod_counts = if is_per_node {
                 PodCounts::Nodes(snapshot.by_slot(&c.selector))
             } else {
@@ -240,7 +246,8 @@ impl Score for TopologySpread {
     }
 }
 
-/// Returns the number of domains that the slots are in. Nodes outside all domains count as one more.
+/// Returns the number of domains that the nodes in `slots` belong to. Nodes without the topology label together count
+/// as one additional domain.
 fn count_domains(slots: impl Iterator<Item = usize>, topology: &Topology) -> usize {
     let mut seen = vec![false; topology.len() + 1];
     for slot in slots {

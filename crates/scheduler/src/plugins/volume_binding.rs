@@ -1,4 +1,5 @@
-//! A pod's volumes must be accessible from its node, or be available or provisionable there.
+//! A pod's bound volumes must be accessible from its node. For each unbound claim, a volume must be available there, or
+//! it must be possible to provision one.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

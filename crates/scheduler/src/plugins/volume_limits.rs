@@ -1,4 +1,4 @@
-//! A node can attach only a limited number of volumes of each driver.
+//! A node can attach only a limited number of volumes for each CSI driver.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 pub(super) struct VolumeRestrictions;
 
-/// Returns true if two pods cannot use these disks together: the disk is the same, and not all users are read-only.
+/// Returns true if two volumes conflict: they refer to the same disk, and at least one is not read-only. An AWS EBS
+/// volume conflicts even if both are read-only.
 fn disks_collide(a: &Disk, b: &Disk) -> bool {
     let same = |field: &str| a.source.get(field) == b.source.get(field);
     let read_only = |d: &Disk| d.source.get("readOnly").and_then(Value::as_bool).unwrap_or(false);

@@ -18,7 +18,7 @@ const TOPOLOGY_LABELS: [(&str, &str); 4] = [
 
 pub(super) struct VolumeZone;
 
-/// A volume's label, and the values that match it.
+/// One of a volume's topology labels, and the zones or regions that it allows.
 struct VolumeTopology<'a> {
     labels: (&'static str, &'static str),
     values: HashSet<&'a str>,

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 pub(crate) const CPU: &str = "cpu";
 pub(crate) const MEMORY: &str = "memory";
 pub(crate) const PODS: &str = "pods";
-/// Default requests of a container for scoring nodes, in millicores and bytes.
+/// The requests that are assumed for scoring if a container specifies none, in millicores and bytes.
 const DEFAULT_REQUESTS: [(&str, i64); 2] = [(CPU, 100), (MEMORY, 200 << 20)];
 
-/// Upper limit for every amount. No machine has this much, so a pod that requests more fits nowhere anyway, and the sum
-/// over a thousand such pods does not overflow.
+/// Upper limit for every amount, low enough that the sum over a thousand pods does not overflow. No machine has this
+/// much, so a pod that requests more would not fit anywhere anyway.
 const MAX_AMOUNT: i64 = 1 << 53;
 
 /// Amounts by resource name: millicores for CPU, whole units for everything else.
@@ -37,7 +37,8 @@ impl HostPort {
     }
 }
 
-/// Returns millicores for CPU, whole units for everything else. Invalid quantities cannot be stored, and count as zero.
+/// Returns millicores for CPU, and whole units for everything else. An invalid quantity counts as zero, but the API
+/// server never stores one.
 fn amount(resource: &str, value: &Value) -> i64 {
     let quantity = Quantity::from_value(value).unwrap_or(Quantity::ZERO);
     let amount = if resource == CPU { quantity.milli() } else { quantity.value() };
@@ -71,8 +72,8 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
     total
 }
 
-/// Returns CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests count with default
-/// requests. `requests` is the result of [`requests`].
+/// Returns CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests are treated as requesting
+/// `DEFAULT_REQUESTS`. `requests` is the result of [`requests`].
 pub(super) fn non_zero_requests(spec: &Spec, status: &Status, requests: &Amounts) -> (i64, i64) {
     let needs_no_defaults = |container: &Container| {
         DEFAULT_REQUESTS.iter().all(|(resource, _)| container.resources.requests.contains_key(*resource))
@@ -88,8 +89,9 @@ fn cpu_and_memory(total: &Amounts) -> (i64, i64) {
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
 }
 
-/// Returns the larger of two sums: all containers with all sidecars, or an init container with the sidecars started
-/// before it. Pod-level requests take precedence; the pod's overhead is added.
+/// Returns the most that the pod requests at any time. This is the larger of two sums: all app containers plus all
+/// sidecars, or one init container plus the sidecars started before it. Pod-level requests take precedence; the pod's
+/// overhead is added.
 fn peak_requests(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
     let mut total = Amounts::new();
     for container in &spec.containers {
@@ -140,7 +142,7 @@ pub(crate) struct ExtendedRequest {
     pub(crate) container: SmolStr,
     pub(crate) resource: SmolStr,
     pub(crate) count: usize,
-    /// The name of the request if the resource is provided through a claim.
+    /// The name of the corresponding request in the ResourceClaim, if the resource is provided through one.
     pub(crate) claim_request: SmolStr,
 }
 

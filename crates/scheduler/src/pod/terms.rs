@@ -1,5 +1,5 @@
-//! Affinity terms and topology spread constraints, with keys that identify them, so that counts can be kept per term
-//! instead of per pod.
+//! Affinity terms and topology spread constraints. Each has a key that identifies it, so that pods with equal terms can
+//! share the cached counts of matching pods.
 
 use super::PodInfo;
 use super::spec::{PodAffinity, PodAffinityTerm, TopologySpreadConstraint, WeightedPodAffinityTerm};
@@ -36,7 +36,7 @@ impl std::fmt::Display for NamespacedSelector {
     }
 }
 
-/// Selects the pods that match all parts.
+/// Selects the pods that match every selector in `parts`.
 #[derive(Debug, Clone)]
 pub(crate) struct PodSelector {
     /// Identifies the selector.
@@ -66,19 +66,19 @@ impl PodSelector {
     pub(crate) fn all_of(terms: &[Term]) -> Self {
         Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), false)
     }
-    /// Returns true if the pod matches. `namespace_labels` holds the labels of the pod's namespace.
+    /// Returns true if the pod matches. `namespace_labels` are the labels of the pod's namespace.
     pub(crate) fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
         let ruled_out = self.parts.is_empty() || self.skip_terminating && pod.deleting;
         !ruled_out && self.parts.iter().all(|p| p.matches(pod, namespace_labels))
     }
-    /// Returns true if the pod may match, depending on the labels of its namespace.
+    /// Returns true if the pod may match. Assumes that every namespace selector matches the pod's namespace.
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
         let in_namespace =
             |p: &NamespacedSelector| p.namespaces.contains(&pod.name.namespace) || p.namespace_selector.is_some();
         !self.parts.is_empty()
             && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(pod.labels.as_slice()))
     }
-    /// Returns a label that all matching pods have, as a key for an index.
+    /// Returns a label (key and value) that all matching pods must have, under which the selector can be indexed.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {
         let exact = |r: &Requirement| match (r.operator, r.values.as_slice()) {
             (Operator::In, [value]) => Some((r.key.clone(), value.clone())),
@@ -94,10 +94,10 @@ impl PodSelector {
 /// A pod affinity or anti-affinity term.
 #[derive(Debug, Clone)]
 pub(crate) struct Term {
-    /// Identifies the term, including its topology.
+    /// Identifies the term by its selector and topology key.
     pub(crate) key: Arc<str>,
     pub(crate) selector: PodSelector,
-    pub(crate) topology: SmolStr,
+    pub(crate) topology_key: SmolStr,
 }
 
 impl PartialEq for Term {
@@ -126,7 +126,7 @@ impl AffinityTerms {
 }
 
 fn selector(value: Option<&Value>) -> Selector {
-    // Validation admits only known operators.
+    // Parsing does not fail in practice, because validation rejects unknown operators.
     Selector::from_object(value).unwrap_or(Selector::Nothing)
 }
 
@@ -143,7 +143,7 @@ fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
     Term {
         key: format!("{}@{}", pod_selector.key, api_term.topology_key).into(),
         selector: pod_selector,
-        topology: api_term.topology_key,
+        topology_key: api_term.topology_key,
     }
 }
 
@@ -151,7 +151,7 @@ fn weighted_terms(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) 
     api_terms.into_iter().map(|w| (w.weight, term(w.pod_affinity_term, namespace))).collect()
 }
 
-/// Reads the terms of a pod in this namespace.
+/// Reads a pod's affinity and anti-affinity terms. `namespace` is the pod's namespace.
 pub(super) fn affinity_terms(affinity: PodAffinity, anti_affinity: PodAffinity, namespace: &SmolStr) -> AffinityTerms {
     let required = |api_terms: Vec<PodAffinityTerm>| {
         api_terms.into_iter().map(|api_term| term(api_term, namespace)).collect::<Vec<Term>>()
@@ -168,7 +168,7 @@ pub(super) fn affinity_terms(affinity: PodAffinity, anti_affinity: PodAffinity, 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SpreadConstraint {
     pub(crate) selector: PodSelector,
-    pub(crate) topology: SmolStr,
+    pub(crate) topology_key: SmolStr,
     pub(crate) max_skew: i64,
     pub(crate) min_domains: i64,
     /// True for DoNotSchedule.
@@ -200,7 +200,7 @@ pub(crate) fn spread_constraint(
 pub(crate) fn with_selector(constraint: &TopologySpreadConstraint, selector: PodSelector) -> SpreadConstraint {
     SpreadConstraint {
         selector,
-        topology: constraint.topology_key.clone(),
+        topology_key: constraint.topology_key.clone(),
         max_skew: constraint.max_skew,
         min_domains: constraint.min_domains.unwrap_or(1),
         strict: constraint.when_unsatisfiable == "DoNotSchedule",

@@ -1,4 +1,4 @@
-//! Plugin arguments.
+//! Reads and validates the plugin arguments in a profile's `pluginConfig`.
 
 use super::schema;
 use crate::plugins::{AffinityArgs, FitArgs, ResourceWeight, ScoringStrategy};
@@ -119,7 +119,7 @@ fn read_fit_args(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
     }
 }
 
-/// Reads the points of a shape. Converts scores from 0..=10 to 0..=100.
+/// Reads the (utilization, score) points in `requestedToCapacityRatio.shape`. Converts scores from 0..=10 to 0..=100.
 fn read_ratio_shape(strategy: &Field<'_, '_>, out: &mut Causes) -> Vec<(i64, i64)> {
     let ratio = strategy.field("requestedToCapacityRatio");
     let shape = ratio.field("shape");

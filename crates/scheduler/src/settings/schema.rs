@@ -1,4 +1,4 @@
-//! The fields of the configuration and their types, so that a misspelt field is an error.
+//! The fields of a KubeSchedulerConfiguration and their types, so that misspelled fields can be reported as errors.
 
 use kybern_api::kind::Causes;
 use kybern_api::validate::Field;
@@ -63,8 +63,8 @@ const PROFILE: &[(&str, Shape)] = &[
     ("pluginConfig", List(&[("name", Text), ("args", Any)])),
 ];
 
-/// The whole configuration. Leader election, clients and parallelism are not configurable; their fields are validated,
-/// but have no effect.
+/// The whole configuration. The fields for leader election, the client connection and parallelism are validated, but
+/// have no effect.
 pub(super) const CONFIGURATION: Shape = Object(&[
     ("apiVersion", Text),
     ("kind", Text),

@@ -1,5 +1,5 @@
-//! Port-forward over WebSocket channels: port `i` of the request has channel `2i` for data and `2i + 1` for
-//! errors. The first message of each channel is the port number in two bytes, little endian.
+//! Port-forward over WebSocket channels: the `i`-th port in the request uses channel `2i` for data and `2i + 1` for
+//! errors. The first message on each channel is the port number in two bytes, little endian.
 
 use super::{ForwardedConnection, Incoming, Outgoing, Receiver, Sender, Stream};
 use crate::websocket::channels::{ChannelMessage, Subprotocol};
@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Mutex, mpsc};
 
-/// Number of queued client messages for each port. When a queue is full, no further messages are read from the
+/// Maximum number of queued client messages for each port. While a queue is full, no further messages are read from the
 /// client.
 const QUEUE_CAPACITY: usize = 4;
 
@@ -60,7 +60,7 @@ impl Channels {
             let (from_client, queue) = mpsc::channel(QUEUE_CAPACITY);
             inbound.push(from_client);
             let stream = |send, recv| Stream { send: Sender(Outgoing::Channel(send)), recv: Receiver(recv) };
-            // The client sends nothing on an error channel, so its queue is closed.
+            // The client sends nothing on an error channel, so use a queue that is already closed.
             let error = stream(error, Incoming::Channel(mpsc::channel(1).1));
             waiting.push_back(ForwardedConnection { port, data: stream(data, Incoming::Channel(queue)), error });
         }

@@ -67,7 +67,7 @@ impl Sender {
         }
     }
 
-    /// Ends this direction if the framing supports it. WebSocket channels only end with their connection.
+    /// Ends the sending direction if the framing supports it. WebSocket channels only end when the WebSocket closes.
     ///
     /// # Errors
     /// If the connection has ended.
@@ -80,7 +80,7 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Returns the next bytes, or `None` if the peer has ended its direction.
+    /// Returns the next bytes, or `None` if the peer has finished sending.
     ///
     /// # Errors
     /// If the stream was interrupted before its end.
@@ -92,7 +92,8 @@ impl Receiver {
     }
 }
 
-/// A port-forward connection: client or server over SPDY, or server over WebSocket channels.
+/// One side of a port-forward session, which carries any number of forwarded connections. Over SPDY, it can be the
+/// client or the server; over WebSocket channels, only the server.
 pub struct Forwarder(ForwardTransport);
 
 enum ForwardTransport {
@@ -150,7 +151,7 @@ impl Forwarder {
         }
     }
 
-    /// Closes the connection gracefully.
+    /// Closes the underlying connection gracefully.
     pub async fn close(self) {
         match self.0 {
             ForwardTransport::Spdy(pairs) => pairs.close().await,

@@ -12,7 +12,7 @@ const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of pairs whose second stream is missing.
 const MAX_HALF_PAIRS: usize = 64;
 
-/// The stream pairs of one SPDY connection, on either side.
+/// The stream pairs of one SPDY connection. Used by both clients and servers.
 pub(super) struct StreamPairs {
     connection: Connection,
     half_pairs: HashMap<String, HalfPair>,

@@ -15,20 +15,20 @@ use tokio_util::codec::{FramedRead, FramedWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Maximum number of queued responses to the peer: pings, resets and window updates. If a peer causes more
-/// without reading them, the connection is closed.
+/// Maximum number of queued responses to the peer: pings, resets and window updates. If a peer triggers more responses
+/// than this without reading them, the connection is closed.
 const CONTROL_QUEUE_CAPACITY: usize = 256;
-/// Maximum number of data frames that wait to be written, across all streams.
+/// Maximum number of data frames waiting to be written, across all streams.
 const DATA_QUEUE_CAPACITY: usize = 8;
-/// Maximum number of opened streams that wait to be accepted.
+/// Maximum number of opened streams waiting to be accepted.
 const ACCEPT_QUEUE_CAPACITY: usize = 32;
-/// The initial window of a SPDY/3.1 connection, which all streams share, in bytes.
+/// The initial flow-control window of a SPDY/3.1 connection, in bytes. All streams share it.
 const CONNECTION_WINDOW: u32 = 64 * 1024;
 
 /// Limits of a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum number of open streams. Further streams of the peer are refused.
+    /// Maximum number of open streams. Any further streams that the peer opens are refused.
     pub streams: usize,
     /// Reading from the connection pauses when a stream has this many frames queued.
     pub queue: usize,
@@ -44,10 +44,10 @@ impl Default for Limits {
     }
 }
 
-/// Items of the writer's data queue.
+/// An item in the writer task's data queue.
 pub(super) enum Outgoing {
     Frame(Frame),
-    /// All frames have been queued: flush, and end this direction of the transport.
+    /// No more frames will follow: flush, and shut down the write side of the transport.
     Finish,
 }
 
@@ -59,9 +59,9 @@ pub(super) struct Shared {
     pub(super) session: Window,
     pub(super) limits: Limits,
     /// The receive window that this side announces and renews for each stream, or `None` if only the transport limits
-    /// the peer. A client announces no window: container runtimes do not support windows, and close the connection
-    /// after their last data. Any frame that arrives afterwards makes their kernel drop the data that is still in
-    /// transit.
+    /// the peer. A client announces no window, because container runtimes do not support windows and close the
+    /// connection after sending their last data. A window update that arrived after that would make their kernel drop
+    /// the data that is still in transit.
     pub(super) window: Option<u32>,
     /// Cancelled when the connection has ended.
     closed: CancellationToken,
@@ -134,7 +134,7 @@ impl Shared {
         }
         self.session.close();
     }
-    /// Ends every stream. Readers see the end of their queue, writers an error.
+    /// Ends every stream. Receiving halves reach the end of their queue, and sending halves get an error.
     fn close(&self) {
         let mut streams = self.lock();
         self.close_senders(&mut streams);
@@ -245,7 +245,7 @@ impl Connection {
     pub fn closed(&self) -> CancellationToken {
         self.shared.closed.clone()
     }
-    /// Refuses all further streams of the peer.
+    /// Refuses any further streams that the peer opens.
     pub fn stop_accepting(&mut self) {
         self.incoming.close();
     }
@@ -395,7 +395,8 @@ impl Reader {
         let length = bytes.len() as u32;
         if length > 0 {
             self.deliver(id, Inbound::Data(bytes)).await;
-            // The connection's window is always renewed: only each stream's window and queue limit the peer.
+            // The connection's window is renewed without waiting for the data to be read, so only each stream's own
+            // window and queue limit the peer.
             self.received = self.received.saturating_add(length);
             if self.shared.window.is_some() && self.received >= CONNECTION_WINDOW / 2 {
                 let delta = std::mem::take(&mut self.received);
@@ -436,7 +437,7 @@ impl Reader {
     }
 
     fn handle_ping(&self, id: u32) -> Result<(), Error> {
-        // A ping's ID has the parity of the side that initiated it. This side sends no pings, so it only echoes the
+        // Clients use odd ping IDs and servers even ones. This side sends no pings of its own, so it only echoes the
         // peer's.
         if self.is_peer_initiated(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
     }

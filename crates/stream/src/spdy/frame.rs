@@ -9,7 +9,7 @@ use tokio_util::codec;
 pub const MAX_CONTROL: usize = 64 * 1024;
 /// Maximum size of one [`Frame::Data`] in bytes. A longer frame is returned in several pieces.
 pub const MAX_DATA: usize = 64 * 1024;
-/// SETTINGS entry with the initial window of a stream.
+/// The ID of the SETTINGS entry that holds a stream's initial window size.
 pub const INITIAL_WINDOW_SIZE: u32 = 7;
 
 const VERSION: u16 = 3;
@@ -74,7 +74,7 @@ pub enum Frame {
     Headers {
         /// The stream.
         id: u32,
-        /// True if the sender ends its direction.
+        /// True if the sender will send no more data on the stream.
         fin: bool,
         /// The headers.
         headers: Headers,
@@ -86,11 +86,11 @@ pub enum Frame {
         /// Number of additional bytes.
         delta: u32,
     },
-    /// Bytes of a stream.
+    /// Carries data on a stream.
     Data {
         /// The stream.
         id: u32,
-        /// True if the sender ends its direction.
+        /// True if the sender will send no more data on the stream.
         fin: bool,
         /// The bytes, at most [`MAX_DATA`].
         bytes: Bytes,
@@ -216,7 +216,7 @@ fn decode_settings(payload: &[u8]) -> Result<Frame, Error> {
     if entries.len() as u64 != u64::from(u32::from_be_bytes(*count)) * 8 {
         return Err(Error::Malformed("SETTINGS"));
     }
-    // The first byte of an entry holds persistence flags, which this connection does not use.
+    // The first byte of an entry holds persistence flags, which this implementation does not use.
     entries
         .chunks_exact(8)
         .map(|e| Ok((u32_at(e, 0)? & 0x00ff_ffff, u32_at(e, 4)?)))
@@ -230,7 +230,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Creates the encoder of a new connection.
+    /// Creates the encoder for a new connection.
     ///
     /// # Errors
     /// If zlib rejects the dictionary.

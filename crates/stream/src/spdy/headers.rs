@@ -78,7 +78,7 @@ const DICTIONARY_WORDS: &[&str] = &[
     "origin",
 ];
 
-/// The rest of the dictionary, without lengths.
+/// The second part of the dictionary, which has no length prefixes.
 const DICTIONARY_TAIL: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505203 \
 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
 404 Not Found500 Internal Server Error501 Not Implemented503 Service UnavailableJan Feb Mar Apr May Jun Jul \
@@ -106,7 +106,7 @@ impl Headers {
     pub fn new<const N: usize>(pairs: [(&str, &str); N]) -> Self {
         Self(pairs.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
     }
-    /// Returns the first value of `name`, ignoring case. SPDY separates several values of a name with NUL.
+    /// Returns the first value of the header called `name`, ignoring case. SPDY separates multiple values with NUL.
     pub fn get(&self, name: &str) -> Option<&str> {
         let (_, v) = self.0.iter().find(|(k, _)| k.eq_ignore_ascii_case(name))?;
         v.split('\0').next()
@@ -155,13 +155,13 @@ fn take_text(rest: &mut &[u8]) -> Result<String, Error> {
     String::from_utf8(head.to_vec()).map_err(|_| Error::Malformed("header text is not UTF-8"))
 }
 
-/// Compresses the header blocks of one direction.
+/// Compresses the header blocks that are sent on a connection.
 pub struct Compressor {
     zlib: Compress,
 }
 
 impl Compressor {
-    /// Creates the compressor of a new connection.
+    /// Creates the compressor for a new connection.
     ///
     /// # Errors
     /// If zlib rejects the dictionary.
@@ -195,7 +195,7 @@ impl Compressor {
     }
 }
 
-/// Decompresses the header blocks of one direction.
+/// Decompresses the header blocks that are received on a connection.
 pub struct Decompressor {
     zlib: Decompress,
 }
@@ -249,7 +249,7 @@ impl Decompressor {
 mod tests {
     use super::*;
 
-    /// Checks the Adler-32 of SPDY/3's dictionary, which zlib writes into the stream's header.
+    /// Checks the Adler-32 checksum of SPDY/3's dictionary, which zlib writes into the stream's header.
     #[test]
     fn dictionary_checksum_matches_the_specification() {
         let block = Compressor::new().and_then(|mut c| c.compress(&Headers::default())).expect("compress");

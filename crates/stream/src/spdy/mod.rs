@@ -1,8 +1,8 @@
 //! SPDY/3.1: streams over one connection, with compressed headers and flow control.
 //!
-//! kubectl, client-go and containerd neither announce nor respect windows. So the send window only applies
-//! after the peer has announced one in SETTINGS, and received data is limited by pausing reads while a stream's
-//! queue is full. Connections between two endpoints of this crate use windows.
+//! kubectl, client-go and containerd neither announce nor respect flow-control windows. The send window therefore only
+//! applies after the peer has announced one in a SETTINGS frame. Incoming data is limited by pausing reads while a
+//! stream's queue is full. Windows are used if both endpoints use this crate.
 
 mod connection;
 pub mod frame;
@@ -14,7 +14,7 @@ pub use connection::{Connection, Limits};
 pub use headers::Headers;
 pub use stream::{RecvHalf, SendHalf, Stream};
 
-/// Statuses of RST_STREAM frames that this crate sends.
+/// The status codes that this crate sends in RST_STREAM frames.
 pub mod status {
     /// The peer violated the protocol on this stream.
     pub const PROTOCOL_ERROR: u32 = 1;

@@ -1,4 +1,4 @@
-//! A stream: two halves with shared state.
+//! A SPDY stream, which consists of a sending and a receiving half that share state.
 
 use super::Headers;
 use super::connection::{Outgoing, Shared};
@@ -67,7 +67,7 @@ pub struct SendHalf {
 }
 
 impl SendHalf {
-    /// Sends bytes. Waits while a window or the transport is full.
+    /// Sends bytes. Waits while a flow-control window is exhausted or the transport's buffer is full.
     ///
     /// # Errors
     /// [`Error::Closed`] if the stream was reset or ended, or the connection has ended.
@@ -113,7 +113,7 @@ pub struct RecvHalf {
 }
 
 impl RecvHalf {
-    /// Returns the next bytes, or `None` if the peer has ended its direction.
+    /// Returns the next bytes, or `None` if the peer has finished sending.
     ///
     /// # Errors
     /// [`Error::Reset`], or [`Error::Closed`] if the connection was interrupted before the end.
@@ -134,7 +134,8 @@ impl RecvHalf {
             None => Err(Error::Closed),
         }
     }
-    /// Extends the peer's window once at least half of it was read, so that few frames are needed.
+    /// Extends the peer's send window, but only once at least half a window of data has been read. This keeps the
+    /// number of WINDOW_UPDATE frames low.
     fn update_window(&mut self, bytes: u32) {
         let Some(window) = self.handle.shared.window else { return };
         self.consumed = self.consumed.saturating_add(bytes);

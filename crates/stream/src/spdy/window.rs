@@ -1,4 +1,4 @@
-//! SPDY's send windows. They only apply after the peer has announced them.
+//! SPDY's flow-control windows for sending. They only apply after the peer has announced them.
 
 use crate::Error;
 use std::sync::{Mutex, PoisonError};
@@ -24,7 +24,7 @@ impl Window {
     pub(super) fn new(initial: Option<i64>) -> Self {
         Self { state: Mutex::new(State { initial, ..State::default() }), changed: Notify::new() }
     }
-    /// Waits until the window is open, and takes up to `max_bytes` bytes from it.
+    /// Waits until the window has room, and takes up to `max_bytes` bytes from it.
     pub(super) async fn take(&self, max_bytes: usize) -> Result<usize, Error> {
         loop {
             let changed = self.changed.notified();
@@ -61,7 +61,8 @@ impl Window {
     pub(super) fn grant(&self, delta: u32) {
         self.change(|s| s.granted = s.granted.saturating_add(i64::from(delta)));
     }
-    /// Sets the initial window size that the peer announced. This may make a window negative.
+    /// Sets the initial window size that the peer announced. If more than that has already been sent, the remaining
+    /// window becomes negative.
     pub(super) fn set_initial(&self, size: u32) {
         self.change(|s| s.initial = Some(i64::from(size)));
     }

@@ -58,8 +58,8 @@ impl Subprotocol {
         matches!(self, Self::V1 | Self::V1Base64)
     }
 
-    /// Returns the maximum number of channels of a connection. In text messages the numbers are the characters
-    /// from `0` to `~`.
+    /// Returns the maximum number of channels on a connection. In base64 text messages, channel numbers are encoded as
+    /// the characters from `0` to `~`.
     pub fn max_channels(self) -> usize {
         if self.is_base64() { usize::from(b'~' - b'0') + 1 } else { usize::from(HALF_CLOSE_CHANNEL) }
     }
