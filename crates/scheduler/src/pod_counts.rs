@@ -81,9 +81,7 @@ impl DomainCounts {
                 domains.total += count;
             }
         }
-        for (count, _) in
-            domains.counts.iter().zip(&domains.nodes_by_domain).filter(|(_, nodes_by_domain)| **nodes_by_domain > 0)
-        {
+        for (count, _) in domains.counts.iter().zip(&domains.nodes_by_domain).filter(|(_, nodes)| **nodes > 0) {
             *domains.domains_by_count.entry(*count).or_insert(0) += 1;
             domains.domain_count += 1;
         }

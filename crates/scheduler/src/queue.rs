@@ -69,6 +69,7 @@ struct QueuedPodInfo {
     attempts: u32,
     /// The pod may skip its backoff as long as it has had at most this many attempts.
     last_eager_attempt: u32,
+    /// A sequence number that orders pods of equal priority. The pod gets a new one after each failed attempt.
     arrival: u64,
     /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
     queued_at: Instant,

@@ -107,7 +107,7 @@ fn allocatable(node: &Value) -> [i64; 3] {
     [number(&a["cpu"]) * 1000, number(&a["memory"]), number(&a["example.com/gpu"])]
 }
 fn ports(pod: &Value) -> Vec<i64> {
-    let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|constraint| list(&constraint["ports"]));
+    let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|c| list(&c["ports"]));
     container_ports.map(|p| number(&p["hostPort"])).collect()
 }
 

@@ -89,6 +89,7 @@ pub(crate) struct Snapshot {
     /// The requested CPU (millicores) and memory (bytes), by slot. Containers without requests are treated as
     /// requesting default amounts.
     non_zero_requested: Vec<(i64, i64)>,
+    /// The pods on each node, by slot.
     pods: Vec<Vec<Arc<PodInfo>>>,
     placed: HashMap<SmolStr, PlacedPod>,
     /// Pods whose node does not exist yet, or no longer exists.
@@ -198,8 +199,7 @@ impl Snapshot {
         self.pod_counts.borrow_mut().by_slot(selector, || self.count_pods(selector))
     }
     fn count_pods(&self, selector: &PodSelector) -> Vec<i64> {
-        let count_matching =
-            |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).account_for_pod();
+        let count_matching = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).count();
         self.pods.iter().map(|pods| i64::try_from(count_matching(pods)).unwrap_or(i64::MAX)).collect()
     }
 

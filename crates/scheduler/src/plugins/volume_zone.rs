@@ -20,6 +20,7 @@ pub(super) struct VolumeZone;
 
 /// One of a volume's topology labels, and the zones or regions that it allows.
 struct VolumeTopology<'a> {
+    /// The label's key, and its non-deprecated equivalent.
     labels: (&'static str, &'static str),
     values: HashSet<&'a str>,
 }

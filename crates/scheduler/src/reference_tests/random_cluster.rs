@@ -107,8 +107,8 @@ impl RandomCluster {
         affinity
     }
     fn spread_constraint(&mut self) -> Value {
-        let mut constraint = json!({"maxSkew": 1 + self.below(3), "topologyKey": self.topology_key(), "labelSelector": self.selector(),
-            "whenUnsatisfiable": self.pick(&["DoNotSchedule", "ScheduleAnyway"])});
+        let mut constraint = json!({"maxSkew": 1 + self.below(3), "topologyKey": self.topology_key(),
+            "labelSelector": self.selector(), "whenUnsatisfiable": self.pick(&["DoNotSchedule", "ScheduleAnyway"])});
         if self.one_in(4) {
             constraint["nodeAffinityPolicy"] = json!("Ignore");
         }

@@ -311,6 +311,7 @@ async fn write_frames<W: tokio::io::AsyncWrite + Unpin>(
 /// Forwards received frames to their streams.
 struct Reader {
     shared: Arc<Shared>,
+    /// Passes the streams that the peer opens to `Connection::accept`.
     opened: mpsc::Sender<Stream>,
     role: Role,
     /// Number of bytes received since the last update of the connection's window.

@@ -68,6 +68,7 @@ impl Subprotocol {
         matches!(self, Self::V4Base64 | Self::V1Base64)
     }
 
+    /// Returns the message that carries `bytes` on a channel.
     pub(crate) fn data(self, channel: u8, bytes: &[u8]) -> Message {
         if self.is_base64() {
             let mut text = String::with_capacity(1 + bytes.len().div_ceil(3) * 4);
