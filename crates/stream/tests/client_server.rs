@@ -26,10 +26,10 @@ const FRAMINGS: [Framing; 6] = [
     Framing::Channels(Subprotocol::V1),
 ];
 
-const ALL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
-const TTY: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: true };
+const ALL_STREAMS: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+const ALL_STREAMS_WITH_TTY: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: true };
 
-async fn sessions(framing: Framing, options: StreamOptions) -> (Session, Session) {
+async fn session_pair(framing: Framing, options: StreamOptions) -> (Session, Session) {
     let (client, server) = duplex(4096);
     let (client, server) =
         tokio::join!(Session::open(client, framing, options), Session::accept(server, framing, options));
@@ -53,7 +53,7 @@ async fn echo(mut session: Session) {
     session.close().await;
 }
 
-async fn collect(session: &mut Session) -> [Vec<u8>; 5] {
+async fn collect_outputs(session: &mut Session) -> [Vec<u8>; 5] {
     let mut outputs: [Vec<u8>; 5] = Default::default();
     while let Some(item) = session.receiver.next().await.expect("item") {
         if let StreamEvent::Data(channel, bytes) = item {
@@ -66,7 +66,7 @@ async fn collect(session: &mut Session) -> [Vec<u8>; 5] {
 #[tokio::test]
 async fn a_command_runs_over_every_framing() {
     for framing in FRAMINGS {
-        let (mut client, server) = sessions(framing, ALL).await;
+        let (mut client, server) = session_pair(framing, ALL_STREAMS).await;
         let server = tokio::spawn(echo(server));
         client.sender.send(Channel::Stdin, Bytes::from("hello\n")).await.expect("send");
         if matches!(framing, Framing::Channels(p) if p != Subprotocol::V5) {
@@ -74,7 +74,7 @@ async fn a_command_runs_over_every_framing() {
         } else {
             client.sender.end(Channel::Stdin).await.expect("half-close");
         }
-        let outputs = collect(&mut client).await;
+        let outputs = collect_outputs(&mut client).await;
         assert_eq!(
             outputs.map(|b| String::from_utf8(b).expect("text")),
             ["", "hello\n", "bye", "done", ""],
@@ -88,7 +88,7 @@ async fn a_command_runs_over_every_framing() {
 #[tokio::test]
 async fn tty_session_has_a_resize_stream_and_no_stderr() {
     for framing in [Framing::Spdy, Framing::Channels(Subprotocol::V5)] {
-        let (mut client, mut server) = sessions(framing, TTY).await;
+        let (mut client, mut server) = session_pair(framing, ALL_STREAMS_WITH_TTY).await;
         // Streams are independent of each other, so the size is read before any input can overtake it.
         let (sent, received) =
             tokio::join!(client.sender.send(Channel::Resize, Bytes::from("80x24")), server.receiver.next());
@@ -99,7 +99,7 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
         assert_eq!(size, "80x24", "{framing:?}");
         let server = tokio::spawn(echo(server));
         client.sender.send(Channel::Stdin, Bytes::from("exit\n")).await.expect("send");
-        let outputs = collect(&mut client).await;
+        let outputs = collect_outputs(&mut client).await;
         assert_eq!(outputs[3], b"done", "{framing:?}");
         if framing == Framing::Spdy {
             assert!(outputs[2].is_empty(), "no stderr stream with a terminal");
@@ -113,8 +113,8 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
 #[tokio::test]
 async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
-        let (mut client, mut server) = sessions(framing, ALL).await;
-        let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect();
+        let (mut client, mut server) = session_pair(framing, ALL_STREAMS).await;
+        let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect_outputs();
         let payload = Bytes::from(data.clone());
         let server = tokio::spawn(async move {
             for chunk in payload.chunks(30_000) {
@@ -122,7 +122,7 @@ async fn data_larger_than_all_buffers_arrives_intact() {
             }
             server.close().await;
         });
-        let outputs = collect(&mut client).await;
+        let outputs = collect_outputs(&mut client).await;
         assert!(outputs[1] == data, "{framing:?}: {} bytes", outputs[1].len());
         client.close().await;
         server.await.expect("server");
@@ -147,9 +147,9 @@ async fn data_sent_before_the_connection_closed_is_received() {
         server.close().await;
     };
     let client = async {
-        let mut client = Session::open(client, Framing::Spdy, ALL).await.expect("client");
+        let mut client = Session::open(client, Framing::Spdy, ALL_STREAMS).await.expect("client");
         tokio::time::sleep(Duration::from_millis(50)).await;
-        collect(&mut client).await[1].len()
+        collect_outputs(&mut client).await[1].len()
     };
     let (received, ()) = tokio::join!(client, server);
     assert_eq!(received, 100_000);
@@ -231,7 +231,7 @@ async fn a_client_that_only_reads_writes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_reader_gets_everything() {
     for framing in FRAMINGS {
-        let (mut client, mut server) = sessions(framing, ALL).await;
+        let (mut client, mut server) = session_pair(framing, ALL_STREAMS).await;
         let server = tokio::spawn(async move {
             for _ in 0..50 {
                 server.sender.send(Channel::Stdout, Bytes::from(vec![b'x'; 1_000])).await.expect("send");
@@ -254,7 +254,8 @@ async fn a_slow_reader_gets_everything() {
 #[tokio::test]
 async fn client_disconnect_ends_the_session() {
     for framing in FRAMINGS {
-        let (client, mut server) = sessions(framing, StreamOptions { stdout: true, ..StreamOptions::default() }).await;
+        let (client, mut server) =
+            session_pair(framing, StreamOptions { stdout: true, ..StreamOptions::default() }).await;
         drop(client);
         assert_eq!(server.receiver.next().await.ok().flatten(), None, "{framing:?}");
         let mut sends = 0;
@@ -360,7 +361,7 @@ async fn each_forwarded_connection_has_a_data_and_an_error_stream() {
 }
 
 /// Returns a message of a channel as clients send it.
-fn message(protocol: Subprotocol, channel: u8, bytes: &[u8]) -> Message {
+fn channel_message(protocol: Subprotocol, channel: u8, bytes: &[u8]) -> Message {
     if protocol == Subprotocol::V4Base64 {
         return Message::text(format!("{channel}{}", STANDARD.encode(bytes)));
     }
@@ -369,7 +370,7 @@ fn message(protocol: Subprotocol, channel: u8, bytes: &[u8]) -> Message {
 
 /// The Python and JavaScript clients rely on the first message of each channel.
 #[tokio::test]
-async fn each_port_of_a_websocket_has_a_channel_for_data_and_one_for_errors() {
+async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
     for protocol in [Subprotocol::V4, Subprotocol::V4Base64] {
         let (client, server) = duplex(4096);
         let mut client = websocket::open(client, Role::Client).await;
@@ -388,22 +389,22 @@ async fn each_port_of_a_websocket_has_a_channel_for_data_and_one_for_errors() {
             }
             echoes.join_all().await.len()
         });
-        let mut expect = async |channel, bytes: &[u8]| {
+        let mut expect_message = async |channel, bytes: &[u8]| {
             let received = client.next().await.expect("open").expect("a message");
-            assert_eq!(received, message(protocol, channel, bytes));
+            assert_eq!(received, channel_message(protocol, channel, bytes));
             if channel == 3 && bytes.len() == 2 {
                 // Data for an error channel or an unknown channel is ignored.
                 for (channel, bytes) in [(1, "x"), (9, "x"), (0, "one"), (2, "two")] {
-                    client.send(message(protocol, channel, bytes.as_bytes())).await.expect("send");
+                    client.send(channel_message(protocol, channel, bytes.as_bytes())).await.expect("send");
                 }
             }
         };
         for (channel, port) in [(0, 80_u16), (1, 80), (2, 8080), (3, 8080)] {
-            expect(channel, &port.to_le_bytes()).await;
+            expect_message(channel, &port.to_le_bytes()).await;
         }
-        expect(0, b"one").await;
-        expect(2, b"two").await;
-        expect(3, b"refused").await;
+        expect_message(0, b"one").await;
+        expect_message(2, b"two").await;
+        expect_message(3, b"refused").await;
         assert!(client.next().await.expect("open").expect("a message").is_close(), "all connections have ended");
         drop(client);
         assert_eq!(server.await.expect("server"), 2);
@@ -446,7 +447,7 @@ async fn output_stops_when_the_client_closes() {
 
 /// Streams of an unknown type are reset, and a stream whose partner never arrives is dropped after a timeout.
 #[tokio::test(start_paused = true)]
-async fn half_pairs_expire() {
+async fn invalid_and_unpaired_port_forward_streams_are_reset() {
     let (client, server) = duplex(4096);
     let client = Connection::new(client, Role::Client, Limits::default()).expect("client");
     let mut server = Forwarder::new(server, Framing::Spdy, Role::Server).await.expect("server");
@@ -455,9 +456,9 @@ async fn half_pairs_expire() {
     if let Ok(mut invalid_stream) = client.open(Headers::new([("streamtype", "data"), ("port", "http")])).await {
         assert!(matches!(invalid_stream.recv.recv().await, Err(Error::Reset(_))));
     }
-    let mut half =
+    let mut unpaired_stream =
         client.open(Headers::new([("streamtype", "data"), ("port", "80"), ("requestid", "1")])).await.expect("open");
-    assert!(matches!(half.recv.recv().await, Err(Error::Reset(_))));
+    assert!(matches!(unpaired_stream.recv.recv().await, Err(Error::Reset(_))));
     drop(client);
     assert!(matches!(server.await.expect("server"), Ok(None)));
 }
@@ -479,7 +480,7 @@ async fn garbage_ends_the_connection() {
             client.shutdown().await.expect("shutdown");
             let drain_task = tokio::spawn(drain(client));
             let serve = async {
-                let mut session = Session::accept(server, framing, ALL).await?;
+                let mut session = Session::accept(server, framing, ALL_STREAMS).await?;
                 while session.receiver.next().await?.is_some() {}
                 Ok::<_, Error>(())
             };

@@ -48,11 +48,11 @@ fn headers_compressed_by_another_zlib_are_decoded() {
         "800300010000001700000003000000000000c22e555c02cc2e00000000ffff",
         "800300020000000d0000000202321800000000ffff",
     );
-    let syn = |id, kind| Frame::SynStream {
+    let syn = |id, stream_type| Frame::SynStream {
         id,
         fin: false,
         unidirectional: false,
-        headers: Headers::new([("streamtype", kind)]),
+        headers: Headers::new([("streamtype", stream_type)]),
     };
     let expected =
         vec![syn(1, "error"), syn(3, "stdin"), Frame::SynReply { id: 2, fin: false, headers: Headers::default() }];
@@ -61,7 +61,7 @@ fn headers_compressed_by_another_zlib_are_decoded() {
 }
 
 #[test]
-fn frames_may_arrive_in_any_pieces() {
+fn frames_are_decoded_when_they_arrive_byte_by_byte() {
     let frames = [
         Frame::SynStream { id: 1, fin: true, unidirectional: true, headers: Headers::new([("a", "b"), ("c", "")]) },
         Frame::Headers { id: 1, fin: false, headers: Headers::new([("late", "1")]) },
@@ -123,7 +123,7 @@ fn random_and_mutated_bytes_never_panic() {
         Frame::GoAway { last: 0, status: 1 },
     ]);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = || {
+    let mut next_random = || {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
@@ -132,11 +132,11 @@ fn random_and_mutated_bytes_never_panic() {
     let mut errors = 0;
     for _ in 0..20_000 {
         let mut bytes = valid.clone();
-        for _ in 0..1 + next() % 4 {
-            let index = next() % bytes.len();
-            bytes[index] = next() as u8;
+        for _ in 0..1 + next_random() % 4 {
+            let index = next_random() % bytes.len();
+            bytes[index] = next_random() as u8;
         }
-        bytes.truncate(next() % (bytes.len() + 1));
+        bytes.truncate(next_random() % (bytes.len() + 1));
         match decode_all(&bytes) {
             Ok(frames) => assert!(frames.len() <= bytes.len()),
             Err(_) => errors += 1,

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Directory with the token of the pod's service account.
-const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// A kind of object that the sidecars watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,9 +73,9 @@ impl Cluster {
         let variable = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set"));
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
         let host = if host.contains(':') { format!("[{host}]") } else { host };
-        let ca = std::fs::read(format!("{ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
+        let ca = std::fs::read(format!("{SERVICE_ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
         let mut config = HttpConfig::new(vec![format!("https://{host}:{port}")], tls_config(&ca, None)?);
-        config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{ACCOUNT_DIR}/token")).ok()));
+        config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{SERVICE_ACCOUNT_DIR}/token")).ok()));
         let transport = Arc::new(HttpTransport::new(config)?);
         let cluster = Self {
             writer: Writer::new(transport.clone(), "csi-sidecars", 0),
@@ -112,7 +112,9 @@ impl Cluster {
         let resource = kind.resource();
         let object_path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
         match self.writer.create(object_path, object).await {
-            Err(status) if status.reason != Reason::AlreadyExists => Err(failure("create", &resource, object, &status)),
+            Err(status) if status.reason != Reason::AlreadyExists => {
+                Err(request_error("create", &resource, object, &status))
+            }
             _ => Ok(()),
         }
     }
@@ -123,7 +125,7 @@ impl Cluster {
         let resource = kind.resource();
         let object_path = ObjectPath { subresource, ..path(&resource, object) };
         let written = self.writer.patch(object_path, MERGE_PATCH, &change).await;
-        written.map(drop).map_err(|status| failure("change", &resource, object, &status))
+        written.map(drop).map_err(|status| request_error("change", &resource, object, &status))
     }
 
     /// Deletes an object, unless it is already being deleted.
@@ -134,7 +136,7 @@ impl Cluster {
         let resource = kind.resource();
         let uid = Some(tree::text(object, "metadata.uid").to_owned());
         let deleted = self.writer.delete(path(&resource, object), &DeleteOptions { uid, ..Default::default() }).await;
-        deleted.map(drop).map_err(|status| failure("delete", &resource, object, &status))
+        deleted.map(drop).map_err(|status| request_error("delete", &resource, object, &status))
     }
 
     /// Adds a finalizer. Returns false if the object has it already.
@@ -163,7 +165,7 @@ fn path<'a>(resource: &'a Resource, object: &'a Value) -> ObjectPath<'a> {
     ObjectPath { resource, namespace, name, subresource: "" }
 }
 
-fn failure(verb: &str, resource: &Resource, object: &Value, status: &Status) -> anyhow::Error {
+fn request_error(verb: &str, resource: &Resource, object: &Value, status: &Status) -> anyhow::Error {
     anyhow!("cannot {verb} {} {}: {status}", resource.plural, tree::text(object, "metadata.name"))
 }
 

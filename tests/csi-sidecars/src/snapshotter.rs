@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
 const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
-const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
 pub async fn run(cluster: &Cluster, driver: &Driver) {
     let sync_snapshot = async |item: &Value| sync_snapshot(cluster, driver, item).await;
@@ -58,7 +58,7 @@ async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, na
     let Some(handle) = volume.as_ref().and_then(|volume| driver.handle(volume)) else { return Ok(()) };
     let class_name = tree::text(snapshot, "spec.volumeSnapshotClassName");
     let is_chosen = |class: &Value| match class_name {
-        "" => annotation(class, DEFAULT_CLASS) == "true" && tree::text(class, "driver") == driver.name,
+        "" => annotation(class, DEFAULT_CLASS_ANNOTATION) == "true" && tree::text(class, "driver") == driver.name,
         name => tree::text(class, "metadata.name") == name,
     };
     let class = cluster.all(Kind::SnapshotClass).into_iter().find(is_chosen).context("no VolumeSnapshotClass")?;

@@ -4,7 +4,7 @@ use crate::{Namespace, ensure, eventually, run};
 
 /// The name of the installed driver.
 const DRIVER: &str = "disks.csi.kybern.io";
-const DEFINITIONS: &str = include_str!("../../csi-sidecars/snapshots.yaml");
+const SNAPSHOT_CRDS: &str = include_str!("../../csi-sidecars/snapshots.yaml");
 const MANIFEST: &str = include_str!("../../csi-sidecars/deploy.yaml");
 
 /// The installed driver with the StorageClass `csi-disks`. The first pod of a claim runs on `node-1`.
@@ -17,17 +17,17 @@ pub struct CsiDriver<'a> {
 }
 
 impl<'a> CsiDriver<'a> {
-    /// Installs the driver, and waits until both nodes of a dev cluster have registered it. `data` is a directory that
+    /// Installs the driver, and waits until both nodes of a dev cluster have registered it. `data_dir` is a directory that
     /// both nodes share.
     ///
     /// # Panics
     /// If the cluster rejects it, or it is not ready within a minute.
-    pub fn install(ns: &'a Namespace, image: &str, data: &str) -> Self {
+    pub fn install(ns: &'a Namespace, image: &str, data_dir: &str) -> Self {
         let manifest = MANIFEST.replace("kybern.local/csi-example:1", image);
-        let this = Self { ns, manifest: manifest.replace("NAMESPACE", ns.name()).replace("DATA", data) };
-        ns.apply(DEFINITIONS);
+        let this = Self { ns, manifest: manifest.replace("NAMESPACE", ns.name()).replace("DATA", data_dir) };
+        ns.apply(SNAPSHOT_CRDS);
         let wait = ["wait", "--for=condition=Established", "--timeout=30s", "-f", "-"];
-        ns.kubectl_with(&wait, DEFINITIONS).expect("the definitions are established");
+        ns.kubectl_with(&wait, SNAPSHOT_CRDS).expect("the definitions are established");
         ns.apply(&this.manifest);
         ns.wait_for_rollout("csi-controller");
         for node in ["node-1", "node-2"] {
@@ -48,7 +48,7 @@ impl Drop for CsiDriver<'_> {
                 eprintln!("{}", self.ns.kubectl(args).unwrap_or_else(|error| format!("{error:#}")));
             }
         }
-        for manifest in [self.manifest.as_str(), DEFINITIONS] {
+        for manifest in [self.manifest.as_str(), SNAPSHOT_CRDS] {
             self.ns.kubectl_with(&["delete", "--ignore-not-found", "--wait=false", "-f", "-"], manifest).ok();
         }
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 /// The CIDRs of the cluster under test (see tests/e2e/run.sh). They must match, because some servers load that
 /// cluster's objects.
-const RANGES: [&str; 4] = ["--cluster-cidr", "10.42.0.0/16,fd42::/56", "--service-cidr", "10.43.0.0/16,fd43::/112"];
+const CIDR_FLAGS: [&str; 4] = ["--cluster-cidr", "10.42.0.0/16,fd42::/56", "--service-cidr", "10.43.0.0/16,fd43::/112"];
 
 /// A server with its own ports and data directory. It is killed when this value is dropped.
 #[derive(Debug)]
@@ -20,13 +20,13 @@ pub struct LocalServer {
 impl LocalServer {
     /// Starts a server with the program in `KYBERN`. `flags` are appended to the flags for its name, paths and ports.
     pub fn start(dir: &TempDir, name: &str, flags: &[&str]) -> Self {
-        let (api, peer) = (free_port().to_string(), free_port().to_string());
+        let (api_port, peer_port) = (free_port().to_string(), free_port().to_string());
         let (data_dir, kubeconfig) = (dir.path(name), dir.path(&format!("{name}.yaml")));
         let base = ["server", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", name];
         let paths = ["--data-dir", &data_dir, "--write-kubeconfig", &kubeconfig];
-        let ports = ["--https-listen-port", &api, "--peer-port", &peer];
-        let args = [&base[..], &paths, &ports, &RANGES, flags].concat().into_iter().map(str::to_owned).collect();
-        let url = format!("https://127.0.0.1:{api}");
+        let ports = ["--https-listen-port", &api_port, "--peer-port", &peer_port];
+        let args = [&base[..], &paths, &ports, &CIDR_FLAGS, flags].concat().into_iter().map(str::to_owned).collect();
+        let url = format!("https://127.0.0.1:{api_port}");
         let mut server = Self { args, process: None, url, data_dir, kubeconfig };
         server.restart();
         server

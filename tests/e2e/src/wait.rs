@@ -34,7 +34,7 @@ pub fn eventually_within<T>(description: &str, timeout: Duration, mut check: imp
 /// Converts a condition to a result, for [`eventually`].
 ///
 /// # Errors
-/// Returns `text` if `condition` is false.
-pub fn ensure(condition: bool, text: impl FnOnce() -> String) -> Result<()> {
-    if condition { Ok(()) } else { bail!(text()) }
+/// Returns `message` if `condition` is false.
+pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<()> {
+    if condition { Ok(()) } else { bail!(message()) }
 }

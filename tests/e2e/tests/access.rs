@@ -35,17 +35,25 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
     let (ns, other_ns) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
     let id = std::process::id();
     let (role, user) = (format!("rbac-{id}"), |prefix: &str| format!("{prefix}-{id}"));
-    let (local, shared, global) = (user("local"), user("shared"), user("global"));
+    let (role_user, namespaced_cluster_role_user, cluster_wide_user) = (user("local"), user("shared"), user("global"));
     let _cleanup = Cleanup(vec![format!("clusterrole/{role}"), format!("clusterrolebinding/{role}")]);
 
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
-    ns.run(&["create", "rolebinding", "local", "--role=pods", &format!("--user={local}")]);
+    ns.run(&["create", "rolebinding", "local", "--role=pods", &format!("--user={role_user}")]);
     run(&["create", "clusterrole", &role, "--verb=get,list", "--resource=pods,nodes"], None).unwrap();
-    ns.run(&["create", "rolebinding", "shared", &format!("--clusterrole={role}"), &format!("--user={shared}")]);
+    ns.run(&[
+        "create",
+        "rolebinding",
+        "shared",
+        &format!("--clusterrole={role}"),
+        &format!("--user={namespaced_cluster_role_user}"),
+    ]);
     let role_flag = format!("--clusterrole={role}");
-    run(&["create", "clusterrolebinding", &role, &role_flag, &format!("--user={global}")], None).unwrap();
+    run(&["create", "clusterrolebinding", &role, &role_flag, &format!("--user={cluster_wide_user}")], None).unwrap();
     eventually("the bindings take effect", || {
-        ensure(run(&["auth", "can-i", "list", "nodes", &format!("--as={global}")], None).is_ok(), || "not yet".into())
+        ensure(run(&["auth", "can-i", "list", "nodes", &format!("--as={cluster_wide_user}")], None).is_ok(), || {
+            "not yet".into()
+        })
     });
 
     let (own_namespace, other_namespace, all_namespaces) = (["-n", ns.name()], ["-n", other_ns.name()], ["-A"]);
@@ -58,21 +66,22 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
         ("a resource without a rule", &own_namespace, "secrets", [false, false, false]),
     ];
     for (case, scope, resource, expected) in cases {
-        let allowed = [&local, &shared, &global].map(|user| can_list(user, scope, resource));
+        let allowed =
+            [&role_user, &namespaced_cluster_role_user, &cluster_wide_user].map(|user| can_list(user, scope, resource));
         assert_eq!(allowed, expected, "{case}: Role, ClusterRole in a namespace, ClusterRole in the cluster");
     }
 }
 
 #[test]
 fn a_user_is_created_authorized_and_revoked() {
-    let (Ok(program), Ok(admin), Ok(cluster)) =
+    let (Ok(program), Ok(admin_kubeconfig), Ok(cluster)) =
         (std::env::var("KYBERN"), std::env::var("KUBECONFIG"), std::env::var("KYBERN_NAME"))
     else {
         eprintln!("skipped: KYBERN is not set");
         return;
     };
     let kybern = |args: &[&str]| {
-        let out = Command::new(&program).args(args).args(["--kubeconfig", &admin]).output().expect("kybern");
+        let out = Command::new(&program).args(args).args(["--kubeconfig", &admin_kubeconfig]).output().expect("kybern");
         let output = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned());
         (out.status.success(), output.concat())
     };

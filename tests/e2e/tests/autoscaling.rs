@@ -4,7 +4,7 @@ use kybern_e2e::{Namespace, ensure, eventually_within};
 use std::time::Duration;
 
 /// The CPU limit leaves capacity for other tests.
-const BUSY: &str = r#"
+const BUSY_DEPLOYMENT: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: busy }
@@ -24,13 +24,13 @@ spec:
 #[test]
 fn a_busy_deployment_is_scaled_up() {
     let ns = Namespace::new("autoscaling");
-    ns.apply(BUSY);
+    ns.apply(BUSY_DEPLOYMENT);
     let output = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
     assert_eq!(output, "horizontalpodautoscaler.autoscaling/busy autoscaled");
     // Metrics are available ten seconds after the pod became ready. The autoscaler runs every fifteen seconds.
     eventually_within("the Deployment scales up to its maximum", Duration::from_secs(120), || {
-        let size = ns.jsonpath(&["deployment", "busy"], "{.status.readyReplicas}")?;
-        ensure(size == "2", || ns.kubectl(&["describe", "hpa", "busy"]).unwrap_or_default())
+        let ready_replicas = ns.jsonpath(&["deployment", "busy"], "{.status.readyReplicas}")?;
+        ensure(ready_replicas == "2", || ns.kubectl(&["describe", "hpa", "busy"]).unwrap_or_default())
     });
     let utilization =
         ns.jsonpath(&["hpa", "busy"], "{.status.currentMetrics[0].resource.current.averageUtilization}").unwrap();

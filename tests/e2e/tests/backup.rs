@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Returns an object without its resourceVersion.
-fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
+fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> Value {
     let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None).expect(resource);
     let mut object: Value = serde_json::from_str(&json).expect("JSON");
     object["metadata"]["resourceVersion"].take();
@@ -46,8 +46,8 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     ns.run(&["patch", "configmap", "edited", "--patch", r#"{"data":{"a":"2"}}"#]);
     ns.run(&["patch", "secret", "rotated", "--patch", r#"{"stringData":{"password":"plugh"}}"#]);
     let compare = |extra_args: &[&str]| {
-        let live = ["snapshot", "diff", &file, "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
-        let out = kybern.output(&[&live[..], &passphrase_args, extra_args].concat());
+        let diff_args = ["snapshot", "diff", &file, "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
+        let out = kybern.output(&[&diff_args[..], &passphrase_args, extra_args].concat());
         (out.status.code(), String::from_utf8_lossy(&out.stdout).into_owned())
     };
     let (code, diff) = compare(&[]);
@@ -62,15 +62,18 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     assert_eq!(compare(&["--to", "/nonexistent"]).0, Some(2));
 
     let data = dir.path("first");
-    let restore = |secret: &[&str]| kybern.snapshot(&[&["restore", &file, "--data-dir", &data], secret].concat());
+    let restore = |passphrase_flags: &[&str]| {
+        kybern.snapshot(&[&["restore", &file, "--data-dir", &data], passphrase_flags].concat())
+    };
     assert!(restore(&[]).expect_err("no passphrase").contains("--passphrase-file"));
     assert!(!Path::new(&data).join("server").exists(), "nothing was changed");
     restore(&passphrase_args).expect("restored");
     assert!(restore(&passphrase_args).expect_err("the directory is in use").contains("holds the data of a cluster"));
 
     let copy = dir.path("copy.snapshot");
-    let local = ["save", &copy, "--local", "--data-dir", &data];
-    let saved = kybern.snapshot(&[&local[..], &passphrase_args].concat()).expect("the data of a stopped server");
+    let save_local_args = ["save", &copy, "--local", "--data-dir", &data];
+    let saved =
+        kybern.snapshot(&[&save_local_args[..], &passphrase_args].concat()).expect("the data of a stopped server");
     assert!(saved.contains("saved without a quorum"), "{saved}");
     let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
     assert!(compared.expect("every object is there").contains("no differences"));
@@ -85,15 +88,15 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let others = ["second", "third"].map(|name| start(name, &join.each_ref().map(String::as_str)));
     eventually("all three servers are voters", || {
         let list = kybern.run(&["server", "list", "--kubeconfig", first.kubeconfig()]).unwrap_or_else(|error| error);
-        let members = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
-        ensure(members == 3, || list)
+        let voters = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
+        ensure(voters == 3, || list)
     });
 
     let (old, new) = (Kubectl::new(), others[1].kubectl());
     for resource in ["configmap/settings", "secret/login", "service/web"] {
-        assert_eq!(object(&new, &ns, resource), object(&old, &ns, resource), "{resource}");
+        assert_eq!(get_object(&new, &ns, resource), get_object(&old, &ns, resource), "{resource}");
     }
-    let spec = |client| object(client, &ns, "deployment/web")["spec"].take();
+    let spec = |client| get_object(client, &ns, "deployment/web")["spec"].take();
     assert_eq!(spec(&new), spec(&old));
     let in_namespace = |args: &[&str]| new.run(&[&["--namespace", ns.name()], args].concat(), None);
     assert!(in_namespace(&["get", "configmap", "later"]).is_err(), "it was created after the snapshot");
@@ -181,7 +184,7 @@ fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
         return;
     };
     let (dir, port) = (TempDir::new("bucket"), free_port().to_string());
-    let _service = Process::start(Command::new(moto).args(["-H", "127.0.0.1", "-p", &port]));
+    let _s3_server = Process::start(Command::new(moto).args(["-H", "127.0.0.1", "-p", &port]));
     let bucket = format!("http://127.0.0.1:{port}/backups");
     eventually("the bucket exists", || {
         let created = Command::new("curl").args(["--silent", "--fail", "--request", "PUT", &bucket]).output()?;
@@ -208,6 +211,6 @@ fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
     kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data]).expect("restored");
     let server = LocalServer::start(&dir, "restored", &[]);
     server.wait_until_ready();
-    let settings = |client: Kubectl| object(&client, &ns, "configmap/settings");
+    let settings = |client: Kubectl| get_object(&client, &ns, "configmap/settings");
     assert_eq!(settings(server.kubectl()), settings(Kubectl::new()));
 }

@@ -20,8 +20,8 @@ fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
     ns.run(&["create", "poddisruptionbudget", "web", "--selector=app=web", "--max-unavailable=0"]);
     ns.wait_for_rollout("web");
     eventually("the budget's status is computed", || {
-        let healthy = ns.jsonpath(&["pdb", "web"], "{.status.currentHealthy} {.status.disruptionsAllowed}")?;
-        ensure(healthy == "2 0", || healthy.clone())
+        let counts = ns.jsonpath(&["pdb", "web"], "{.status.currentHealthy} {.status.disruptionsAllowed}")?;
+        ensure(counts == "2 0", || counts.clone())
     });
     let node = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].spec.nodeName}").unwrap();
     let _uncordon = UncordonGuard(node.clone());
@@ -87,11 +87,12 @@ fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
     let output = ns.run(&["autoscale", "deployment", "web", "--min=2", "--max=4", "--cpu-percent=50"]);
     assert_eq!(output, "horizontalpodautoscaler.autoscaling/web autoscaled");
     eventually("the Deployment is scaled up to the minimum", || {
-        let size = ns.jsonpath(&["deployment", "web"], "{.spec.replicas}")?;
-        ensure(size == "2", || size.clone())
+        let replicas = ns.jsonpath(&["deployment", "web"], "{.spec.replicas}")?;
+        ensure(replicas == "2", || replicas.clone())
     });
-    let condition = |kind: &str| {
-        let path = format!("{{range .status.conditions[?(@.type==\"{kind}\")]}}{{.status}} {{.reason}}{{end}}");
+    let condition = |condition_type: &str| {
+        let path =
+            format!("{{range .status.conditions[?(@.type==\"{condition_type}\")]}}{{.status}} {{.reason}}{{end}}");
         ns.jsonpath(&["hpa", "web"], &path)
     };
     eventually("the autoscaler reads its target's scale", || {
@@ -112,9 +113,9 @@ fn dependents_are_orphaned_or_deleted_first() {
     ns.run(&["delete", "deployment", "web", "--cascade=orphan"]);
     let owners = ns.jsonpath(&["replicasets", "-l", "app=web"], "{.items[*].metadata.ownerReferences}").unwrap();
     assert_eq!(owners, "", "the replica set has no owner reference");
-    let set = ns.run(&["get", "replicasets", "-l", "app=web", "-o", "name"]);
-    assert_eq!(set.lines().count(), 1, "{set}");
-    ns.run(&["delete", &set, "--cascade=foreground"]);
+    let replica_set = ns.run(&["get", "replicasets", "-l", "app=web", "-o", "name"]);
+    assert_eq!(replica_set.lines().count(), 1, "{replica_set}");
+    ns.run(&["delete", &replica_set, "--cascade=foreground"]);
     assert_eq!(ns.run(&["get", "pods", "-l", "app=web", "-o", "name"]), "", "its pods were deleted first");
 }
 

@@ -5,8 +5,8 @@ use kybern_e2e::{Namespace, shell_pod};
 use std::process::Command;
 
 /// Runs a client program with a namespace and a pod. Returns its output.
-fn run_client(program: &str, leading_args: &[&str], prefix: &str) -> Vec<String> {
-    let ns = Namespace::new(prefix);
+fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> Vec<String> {
+    let ns = Namespace::new(namespace_prefix);
     ns.apply(&shell_pod("runner", "echo started; sleep 600"));
     ns.wait_until_ready("runner");
     let output = Command::new(program).args(leading_args).args([ns.name(), "runner"]).output().expect(program);

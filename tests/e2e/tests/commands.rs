@@ -166,7 +166,7 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
 #[test]
 fn auth_reconcile_adds_rules_and_whoami_shows_the_user() {
     let ns = Namespace::new("reconcile");
-    let roles = format!(
+    let role = format!(
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {{ name: reader, namespace: {} }}\nrules:\n- {{ apiGroups: [''], resources: [pods], verbs: [get] }}\n",
         ns.name()
     );
@@ -177,8 +177,8 @@ fn auth_reconcile_adds_rules_and_whoami_shows_the_user() {
             String::from_utf8_lossy(&output.stderr).into_owned(),
         )
     };
-    assert_eq!(reconcile(&roles).0, "role.rbac.authorization.k8s.io/reader reconciled");
-    let (_, stderr) = reconcile(&roles.replace("[get]", "[list]"));
+    assert_eq!(reconcile(&role).0, "role.rbac.authorization.k8s.io/reader reconciled");
+    let (_, stderr) = reconcile(&role.replace("[get]", "[list]"));
     assert!(stderr.contains("missing rules added") && stderr.contains("Verbs:[list]"), "{stderr}");
     let verbs = ns.jsonpath(&["role", "reader"], "{.rules[*].verbs}").expect("verbs");
     assert!(verbs.contains("get") && verbs.contains("list"), "no permission is removed: {verbs}");
@@ -237,7 +237,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
 }
 
 #[test]
-fn the_cluster_is_dumped_and_nodes_are_cordoned() {
+fn cluster_info_dump_and_cordon_work() {
     let ns = Namespace::new("dump");
     ns.apply(&shell_pod("logger", "echo hello; sleep 600"));
     ns.wait_until_ready("logger");
@@ -293,18 +293,18 @@ fn explain_supports_api_versions_and_recursive_output() {
     assert!(new.contains("metrics\t<[]MetricSpec>"), "{new}");
     let list = run(&["api-resources", "--verbs=list", "--no-headers"], None).expect("resources");
     // Prints the whole tree of one kind of each group.
-    let mut groups = BTreeMap::new();
+    let mut kind_by_api_version = BTreeMap::new();
     for line in list.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();
         // The resource metrics API is served by another server with its own OpenAPI documents.
         if let [plural, .., version, _, kind] = words[..]
             && !version.starts_with("metrics.k8s.io")
         {
-            groups.insert(version, (plural, kind));
+            kind_by_api_version.insert(version, (plural, kind));
         }
     }
-    assert!(groups.len() > 10, "{groups:?}");
-    for (version, (plural, kind)) in groups {
+    assert!(kind_by_api_version.len() > 10, "{kind_by_api_version:?}");
+    for (version, (plural, kind)) in kind_by_api_version {
         let tree = run(&["explain", plural, "--recursive", "--api-version", version], None)
             .unwrap_or_else(|e| panic!("{plural}: {e:#}"));
         assert!(

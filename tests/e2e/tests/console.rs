@@ -6,7 +6,7 @@
 use kybern_e2e::{Namespace, TempDir, eventually, run, shell_pod, web_deployment};
 use std::process::Command;
 
-const DEFINITION: &str = r#"
+const CRD: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: consoletests.e2e.example.com}
@@ -24,7 +24,7 @@ spec:
         type: object
         properties: {spec: {type: object, properties: {colour: {type: string}}}}
 "#;
-const OBJECT: &str =
+const CUSTOM_OBJECT: &str =
     "apiVersion: e2e.example.com/v1\nkind: ConsoleTest\nmetadata: {name: leaf}\nspec: {colour: green}\n";
 
 /// Deletes cluster-scoped objects when the test ends, even if it fails.
@@ -55,8 +55,8 @@ fn the_console_works_in_a_browser() {
     let ns = Namespace::new("console");
     let binding = ns.name().to_owned();
     let _cleanup = Cleanup(format!("clusterrolebinding/{binding}"));
-    run(&["apply", "-f", "-"], Some(DEFINITION)).unwrap();
-    eventually("the custom resource is served", || ns.kubectl_with(&["apply", "-f", "-"], OBJECT));
+    run(&["apply", "-f", "-"], Some(CRD)).unwrap();
+    eventually("the custom resource is served", || ns.kubectl_with(&["apply", "-f", "-"], CUSTOM_OBJECT));
     let crash = shell_pod("crash", "echo there is no configuration; exit 1");
     ns.apply(&crash.replace("restartPolicy: Never", "restartPolicy: Always"));
     ns.apply(&web_deployment("web", 1));

@@ -41,14 +41,14 @@ impl<'a> DriverPod<'a> {
     }
 
     /// Returns the number of mounts on the node whose mountinfo line contains `text`.
-    fn mounts(&self, text: &str) -> Result<usize> {
+    fn count_mounts(&self, text: &str) -> Result<usize> {
         let table = self.exec(&["busybox", "cat", "/proc/self/mountinfo"])?;
         Ok(table.lines().filter(|line| line.contains(text)).count())
     }
 
     fn wait_for_mounts(&self, text: &str, count: usize) {
         eventually("the node has the expected mounts", || {
-            let mounts = self.mounts(text)?;
+            let mounts = self.count_mounts(text)?;
             ensure(mounts == count, || format!("{mounts} instead of {count}"))
         });
     }
@@ -135,7 +135,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
 }
 
 #[test]
-fn volumes_survive_a_crash_of_the_driver_and_of_the_agent() {
+fn volumes_survive_driver_and_agent_crashes() {
     let (Ok(image), Ok(program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
         return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };

@@ -102,8 +102,8 @@ fn copy(ns: &Namespace) {
 fn move_to_other_node(ns: &Namespace, volume: &str) {
     let node = "  nodeSelector: { kubernetes.io/hostname: node-2 }\n";
     ns.apply(&(pod("reader", "data", "cat /data/file; sleep 3600") + node));
-    let reason = format!("Multi-Attach error for volume {volume:?} Volume is already used by pod(s) writer");
-    wait_for_event(ns, "reader", "FailedAttachVolume", &reason);
+    let message = format!("Multi-Attach error for volume {volume:?} Volume is already used by pod(s) writer");
+    wait_for_event(ns, "reader", "FailedAttachVolume", &message);
     ns.run(&["delete", "pod", "writer"]);
     wait_for_log(ns, "reader", "new");
     assert_eq!(attachments(volume).unwrap(), "node-2=true");
@@ -119,9 +119,9 @@ fn delete(ns: &Namespace, data: &TempDir) {
         let remaining = run(&["get", "pv", "-o", csi_volumes], None)? + &snapshots;
         ensure(remaining.is_empty(), || remaining.clone())
     });
-    for kind in ["volumes", "snapshots"] {
-        let remaining = std::fs::read_dir(data.path(&format!("disks/{kind}"))).expect("the driver's directory");
-        assert_eq!(remaining.count(), 0, "{kind}");
+    for subdirectory in ["volumes", "snapshots"] {
+        let remaining = std::fs::read_dir(data.path(&format!("disks/{subdirectory}"))).expect("the driver's directory");
+        assert_eq!(remaining.count(), 0, "{subdirectory}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
-const DEFINITION: &str = r#"
+const CRD: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: backups.e2e.example.com}
@@ -41,7 +41,7 @@ impl Drop for Cleanup {
     }
 }
 
-fn backup(copies: u32) -> String {
+fn backup_manifest(copies: u32) -> String {
     format!(
         "apiVersion: e2e.example.com/v1\nkind: Backup\nmetadata: {{name: daily}}\nspec: {{source: disk, copies: {copies}}}\n"
     )
@@ -50,15 +50,15 @@ fn backup(copies: u32) -> String {
 /// Tests `kubectl diff` and a second `kubectl apply`. Changes the object to three copies.
 fn test_diff_and_apply(ns: &Namespace) {
     let diff = |copies| {
-        let output = ns.client().output(&["diff", "-f", "-"], Some(&backup(copies))).expect("kubectl diff");
+        let output = ns.client().output(&["diff", "-f", "-"], Some(&backup_manifest(copies))).expect("kubectl diff");
         let text = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&text).into_owned())
     };
     assert_eq!(diff(2), (Some(0), String::new()), "no difference after kubectl apply");
     let (code, changes) = diff(3);
     assert!(code == Some(1) && changes.contains("-  copies: 2\n+  copies: 3\n"), "{code:?} {changes}");
-    assert_eq!(ns.apply(&backup(2)), "backup.e2e.example.com/daily unchanged\n");
-    assert_eq!(ns.apply(&backup(3)), "backup.e2e.example.com/daily configured\n");
+    assert_eq!(ns.apply(&backup_manifest(2)), "backup.e2e.example.com/daily unchanged\n");
+    assert_eq!(ns.apply(&backup_manifest(3)), "backup.e2e.example.com/daily configured\n");
 }
 
 /// Tests `kubectl wait` for a field of the status.
@@ -93,18 +93,18 @@ fn test_permissions(ns: &Namespace) {
 fn a_custom_resource_behaves_like_a_built_in_one() {
     let _cleanup = Cleanup;
     let ns = Namespace::new("custom");
-    run(&["apply", "--server-side", "-f", "-"], Some(DEFINITION)).unwrap();
+    run(&["apply", "--server-side", "-f", "-"], Some(CRD)).unwrap();
     run(&["wait", "--for=condition=Established", "crd/backups.e2e.example.com", "--timeout=30s"], None).unwrap();
     let explained = run(&["explain", "backups.spec.source"], None).unwrap();
     assert!(explained.contains("Where the data is."), "{explained}");
-    ns.apply(&backup(2));
+    ns.apply(&backup_manifest(2));
     let header = |args: &[&str]| {
         let table = ns.run(args);
         table_cells(table.lines().next().unwrap_or_default()).join(" ")
     };
     assert_eq!(header(&["get", "bk"]), "NAME COPIES");
     assert_eq!(header(&["get", "bk", "-o", "wide"]), "NAME COPIES SOURCE");
-    let error = run(&["apply", "-n", ns.name(), "-f", "-"], Some(&backup(9))).expect_err("too many copies");
+    let error = run(&["apply", "-n", ns.name(), "-f", "-"], Some(&backup_manifest(9))).expect_err("too many copies");
     assert!(format!("{error:#}").contains("too many copies"), "{error:#}");
     test_diff_and_apply(&ns);
     ns.run(&["scale", "backups/daily", "--current-replicas=3", "--replicas=4"]);

@@ -6,10 +6,10 @@ use kybern_e2e::{Namespace, ensure, eventually, run};
 use serde_json::Value;
 use std::process::Command;
 
-const PLUGIN: &str = include_str!("../../devices/device-plugin.yaml");
-const DRIVER: &str = include_str!("../../devices/dra-driver.yaml");
+const DEVICE_PLUGIN_MANIFEST: &str = include_str!("../../devices/device-plugin.yaml");
+const DRA_DRIVER_MANIFEST: &str = include_str!("../../devices/dra-driver.yaml");
 
-const CLAIM: &str = r"
+const CLAIM_TEMPLATE: &str = r"
 apiVersion: resource.k8s.io/v1
 kind: ResourceClaimTemplate
 metadata: {name: one}
@@ -17,9 +17,9 @@ spec: {spec: {devices: {requests: [{name: device, exactly: {deviceClassName: exa
 ";
 
 /// Deletes the driver's cluster-scoped objects when the test ends, even if it fails.
-struct ClusterObjects;
+struct Cleanup;
 
-impl Drop for ClusterObjects {
+impl Drop for Cleanup {
     fn drop(&mut self) {
         for (kind, name) in [
             ("deviceclass", "example-devices"),
@@ -72,11 +72,11 @@ fn wait_until_unhealthy(ns: &Namespace, pod: &str) {
         let pod = ns.object_json(&["pod", pod])?;
         let resources = &pod["status"]["containerStatuses"][0]["allocatedResourcesStatus"];
         let statuses = resources.as_array().cloned().unwrap_or_default();
-        let is_broken = |name: &str| {
+        let is_unhealthy = |name: &str| {
             let status = statuses.iter().find(|resource| resource["name"] == name);
             status.is_some_and(|resource| resource["resources"][0]["health"] == "Unhealthy")
         };
-        ensure(is_broken("example.com/device") && is_broken("claim:claimed"), || resources.to_string())
+        ensure(is_unhealthy("example.com/device") && is_unhealthy("claim:claimed"), || resources.to_string())
     });
 }
 
@@ -89,44 +89,44 @@ fn wait_for_allocatable(ns: &Namespace, node: &str, expected: &str) {
 
 /// Kills the agent of a node, and waits until the plugin and the driver have registered with the new agent. Returns
 /// false if this is not a dev cluster.
-fn restart_agent(ns: &Namespace, node: &str, programs: [&str; 2]) -> bool {
+fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
     let (Ok(kybern), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else { return false };
     // The logs cannot be read while there is no agent.
-    let registrations = |program: &str| {
-        let log = ns.kubectl(&["logs", program]).unwrap_or_default();
+    let registrations = |pod: &str| {
+        let log = ns.kubectl(&["logs", pod]).unwrap_or_default();
         log.lines().filter(|line| line.starts_with("registered")).count()
     };
-    let before = programs.map(registrations);
+    let before = driver_pods.map(registrations);
     let killed = Command::new(kybern).args(["dev", "kill", node, "--name", &cluster]).status();
     assert!(killed.expect("kybern").success());
     eventually("the programs register again", || {
-        let now = programs.map(registrations);
+        let now = driver_pods.map(registrations);
         ensure(now[0] > before[0] && now[1] > before[1], || format!("{before:?} {now:?}"))
     });
     true
 }
 
 #[test]
-fn pods_keep_their_devices_when_they_become_unhealthy_or_the_agent_restarts() {
+fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts() {
     if std::env::var_os("KYBERN_DEVICES").is_none() {
         return eprintln!("skipped: KYBERN_DEVICES is not set to the image with the example drivers");
     }
     let ns = Namespace::new("devices");
-    let _objects = ClusterObjects;
-    ns.apply(PLUGIN);
-    ns.apply(&DRIVER.replace("namespace: default", &format!("namespace: {}", ns.name())));
+    let _cleanup = Cleanup;
+    ns.apply(DEVICE_PLUGIN_MANIFEST);
+    ns.apply(&DRA_DRIVER_MANIFEST.replace("namespace: default", &format!("namespace: {}", ns.name())));
     for program in ["daemonset/device-plugin", "daemonset/dra-driver"] {
         ns.run(&["rollout", "status", program, "--timeout=60s"]);
     }
-    ns.apply(CLAIM);
+    ns.apply(CLAIM_TEMPLATE);
     ns.apply(&pod("first", ""));
     ns.wait_until_ready("first");
-    let first = devices(&ns, "first");
-    assert_eq!(first.len(), 2, "{first:?}");
+    let first_devices = devices(&ns, "first");
+    assert_eq!(first_devices.len(), 2, "{first_devices:?}");
 
     let node = ns.jsonpath(&["pod", "first"], "{.spec.nodeName}").expect("the pod");
-    let programs = ["device-plugin", "dra-driver"].map(|program| pod_on(&ns, program, &node));
-    for ((program, pod), device) in ["device-plugin", "dra-driver"].into_iter().zip(&programs).zip(&first) {
+    let driver_pods = ["device-plugin", "dra-driver"].map(|program| pod_on(&ns, program, &node));
+    for ((program, pod), device) in ["device-plugin", "dra-driver"].into_iter().zip(&driver_pods).zip(&first_devices) {
         ns.run(&["exec", pod, "--", program, "unhealthy", device]);
     }
     wait_until_unhealthy(&ns, "first");
@@ -134,19 +134,22 @@ fn pods_keep_their_devices_when_they_become_unhealthy_or_the_agent_restarts() {
 
     let container = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
     let before = container(&ns.object_json(&["pod", "first"]).expect("the pod"));
-    if restart_agent(&ns, &node, [&programs[0], &programs[1]]) {
+    if restart_agent(&ns, &node, [&driver_pods[0], &driver_pods[1]]) {
         wait_for_allocatable(&ns, &node, "1");
         wait_until_unhealthy(&ns, "first");
         assert_eq!(container(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
-        assert_eq!(devices(&ns, "first"), first);
+        assert_eq!(devices(&ns, "first"), first_devices);
     }
     // The scheduler counts the first pod's device even though it is broken, so the node needs two healthy devices.
-    ns.run(&["exec", &programs[0], "--", "device-plugin", "healthy", &first[0]]);
+    ns.run(&["exec", &driver_pods[0], "--", "device-plugin", "healthy", &first_devices[0]]);
     wait_for_allocatable(&ns, &node, "2");
     ns.apply(&pod("second", &format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}")));
     ns.wait_until_ready("second");
-    let second = devices(&ns, "second");
-    assert!(second.len() == 2 && second.iter().all(|device| !first.contains(device)), "{second:?}");
+    let second_devices = devices(&ns, "second");
+    assert!(
+        second_devices.len() == 2 && second_devices.iter().all(|device| !first_devices.contains(device)),
+        "{second_devices:?}"
+    );
     // A pod is only gone when the driver has released its claim.
     ns.run(&["delete", "pod", "first", "second", "--timeout=60s"]);
 }

@@ -4,7 +4,7 @@ use kybern_e2e::{Namespace, ensure, eventually, shell_pod, web_deployment};
 use serde_json::json;
 
 #[test]
-fn a_service_is_found_by_external_name_by_port_and_by_address() {
+fn external_name_srv_and_ptr_lookups_resolve_to_the_service() {
     let ns = Namespace::new("names");
     ns.apply(&web_deployment("web", 1));
     ns.apply(&shell_pod("client", "sleep 3600"));
@@ -23,8 +23,8 @@ fn a_service_is_found_by_external_name_by_port_and_by_address() {
         ensure(page.contains("web-"), || page)
     });
 
-    let nslookup = |kind: &str, name: &str| {
-        ns.run(&["exec", "client", "--", "timeout", "3", "nslookup", &format!("-type={kind}"), name])
+    let nslookup = |record_type: &str, name: &str| {
+        ns.run(&["exec", "client", "--", "timeout", "3", "nslookup", &format!("-type={record_type}"), name])
     };
     let output = nslookup("srv", &format!("_http._tcp.{fqdn}"));
     assert!(output.contains(&format!(" 80 {fqdn}")), "{output}");

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web_deployment};
 
 /// Returns the nodes' IPv6 addresses, or `None` if the cluster only has IPv4.
-fn node_addresses() -> Option<Vec<String>> {
+fn node_ipv6_addresses() -> Option<Vec<String>> {
     let node_field = |path: &str| run(&["get", "nodes", "-o", &format!("jsonpath={path}")], None).unwrap();
     if !node_field("{.items[0].spec.podCIDRs}").contains(':') {
         eprintln!("skipped: the cluster has no IPv6 (kybern dev create --dual-stack)");
@@ -15,7 +15,7 @@ fn node_addresses() -> Option<Vec<String>> {
 
 #[test]
 fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
-    let Some(nodes) = node_addresses() else { return };
+    let Some(nodes) = node_ipv6_addresses() else { return };
     let ns = Namespace::new("six");
     ns.apply(&web_deployment("web", 2));
     ns.apply(&shell_pod("client", "sleep 3600"));
@@ -29,19 +29,19 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
         let url = format!("http://{host}/");
         ns.kubectl(&["exec", "client", "--", "timeout", "3", "wget", "-q", "-O", "-", &url])
     };
-    let pods = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[*].status.podIPs[1].ip}").unwrap();
-    assert_eq!(pods.split(' ').filter(|ip| ip.contains(':')).count(), 2, "{pods}");
-    for ip in pods.split(' ') {
+    let pod_ips = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[*].status.podIPs[1].ip}").unwrap();
+    assert_eq!(pod_ips.split(' ').filter(|ip| ip.contains(':')).count(), 2, "{pod_ips}");
+    for ip in pod_ips.split(' ') {
         assert!(get(&format!("[{ip}]:8080")).unwrap().contains("web-"), "pod {ip}");
     }
-    let service = ns.jsonpath(&["service", "web"], "{.spec.clusterIPs[1]}").unwrap();
-    let page = eventually("the service has its endpoints everywhere", || get(&format!("[{service}]")));
+    let service_ip = ns.jsonpath(&["service", "web"], "{.spec.clusterIPs[1]}").unwrap();
+    let page = eventually("the service has its endpoints everywhere", || get(&format!("[{service_ip}]")));
     assert!(page.contains("web-"), "{page}");
-    let owner = ns.jsonpath(&["ipaddresses", &service], "{.spec.parentRef.name}").unwrap();
+    let owner = ns.jsonpath(&["ipaddresses", &service_ip], "{.spec.parentRef.name}").unwrap();
     assert_eq!(owner, "web");
     let name = format!("web.{}.svc.cluster.local", ns.name());
     let lookup = ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=aaaa", &name]).unwrap();
-    assert!(lookup.contains(&service), "{lookup}");
+    assert!(lookup.contains(&service_ip), "{lookup}");
     let port: u16 = ns.jsonpath(&["service", "web"], "{.spec.ports[0].nodePort}").unwrap().parse().unwrap();
     for node in &nodes {
         let page = eventually("the node port answers", || http_get_ok(node, port));
@@ -52,8 +52,8 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
          spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}}",
     );
     eventually("the policy blocks the service", || {
-        ensure(get(&format!("[{service}]")).is_err(), || "still reachable".into())
+        ensure(get(&format!("[{service_ip}]")).is_err(), || "still reachable".into())
     });
     ns.run(&["delete", "networkpolicy", "closed"]);
-    eventually("the policy is gone", || get(&format!("[{service}]")));
+    eventually("the policy is gone", || get(&format!("[{service_ip}]")));
 }

@@ -44,8 +44,8 @@ struct Etcd {
 }
 
 impl Etcd {
-    fn restore(programs: &str, dir: &TempDir, snapshot: &str) -> Self {
-        let etcdctl = format!("{programs}/etcdctl");
+    fn restore(bin_dir: &str, dir: &TempDir, snapshot: &str) -> Self {
+        let etcdctl = format!("{bin_dir}/etcdctl");
         let (data, certificate) = (dir.path("etcd"), Certificate::create(dir));
         let (url, peer) = (format!("https://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
         let cluster = format!("default={peer}");
@@ -54,7 +54,7 @@ impl Etcd {
         let listen = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", &peer];
         let Certificate { ca, cert, key } = &certificate;
         let tls = ["--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth"];
-        let mut command = Command::new(format!("{programs}/etcd"));
+        let mut command = Command::new(format!("{bin_dir}/etcd"));
         let process = Process::start(command.args(member).args(listen).args(tls));
         let etcd = Self { _process: process, url, etcdctl, certificate };
         eventually("etcd responds", || {
@@ -109,7 +109,7 @@ impl Drop for Widget {
 }
 
 /// Returns an object without its resourceVersion.
-fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Result<Value> {
+fn get_object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Result<Value> {
     let json = client.run(&["--namespace", ns.name(), "get", resource, "-o", "json"], None)?;
     let mut object: Value = serde_json::from_str(&json)?;
     object["metadata"]["resourceVersion"].take();
@@ -118,9 +118,9 @@ fn object(client: &Kubectl, ns: &Namespace, resource: &str) -> anyhow::Result<Va
 
 #[test]
 fn objects_move_into_etcd_and_back() {
-    let variable = |name: &str| std::env::var(name).ok();
-    let (Some(kybern), Some(kubeconfig), Some(programs)) =
-        (variable("KYBERN"), variable("KUBECONFIG"), variable("ETCD_PROGRAMS"))
+    let env_var = |name: &str| std::env::var(name).ok();
+    let (Some(kybern), Some(kubeconfig), Some(bin_dir)) =
+        (env_var("KYBERN"), env_var("KUBECONFIG"), env_var("ETCD_PROGRAMS"))
     else {
         eprintln!("skipped: KYBERN or ETCD_PROGRAMS is not set");
         return;
@@ -135,10 +135,10 @@ fn objects_move_into_etcd_and_back() {
 
     let file = dir.path("exported.db");
     let exported = run(&kybern, &["export", &file, "--include-secrets", "--kubeconfig", &kubeconfig]);
-    let status = run(&format!("{programs}/etcdctl"), &["snapshot", "status", &file, "--write-out", "json"]);
+    let status = run(&format!("{bin_dir}/etcdctl"), &["snapshot", "status", &file, "--write-out", "json"]);
     let status: Value = serde_json::from_str(&status).expect("JSON");
     assert!(status["totalKey"].as_u64().is_some_and(|keys| keys > 50), "{status} {exported}");
-    let etcd = Etcd::restore(&programs, &dir, &file);
+    let etcd = Etcd::restore(&bin_dir, &dir, &file);
     let keys = etcd.run(&["get", "--prefix", "/registry/", "--keys-only"]);
     for key in ["configmaps/NS/settings", "secrets/NS/login", "services/specs/NS/web", "NS.example.org/widgets/NS/w"] {
         let key = format!("/registry/{}", key.replace("NS", ns.name()));
@@ -162,9 +162,9 @@ fn objects_move_into_etcd_and_back() {
     let (old, new) = (Kubectl::new(), server.kubectl());
     let custom = format!("{}/w", widget.definition);
     for resource in ["configmap/settings", "secret/login", "service/web", &custom] {
-        let imported = eventually(resource, || object(&new, &ns, resource));
-        assert_eq!(imported, object(&old, &ns, resource).expect(resource), "{resource}");
+        let imported = eventually(resource, || get_object(&new, &ns, resource));
+        assert_eq!(imported, get_object(&old, &ns, resource).expect(resource), "{resource}");
     }
-    let uid = |client| object(client, &ns, "deployment/web").expect("a Deployment")["metadata"]["uid"].take();
+    let uid = |client| get_object(client, &ns, "deployment/web").expect("a Deployment")["metadata"]["uid"].take();
     assert_eq!(uid(&new), uid(&old));
 }

@@ -38,7 +38,7 @@ const TRANSACTIONS: &[&str] = &[
 ];
 
 /// Commands that use a lease of 600 seconds. LEASE stands for its ID.
-const LEASES: &[&str] = &[
+const LEASE_COMMANDS: &[&str] = &[
     "put key/leased 1 --lease=LEASE",
     "lease timetolive LEASE --keys",
     "lease list",
@@ -51,7 +51,7 @@ const LEASES: &[&str] = &[
 ];
 
 /// Commands after the revisions before SECOND were compacted.
-const COMPACTED: &[&str] = &[
+const AFTER_COMPACTION: &[&str] = &[
     "get key/a --rev=FIRST",
     "get key/a --rev=SECOND",
     "compact SECOND",
@@ -60,20 +60,20 @@ const COMPACTED: &[&str] = &[
 ];
 
 /// Returns the directory with etcd and etcdctl.
-fn programs() -> Option<String> {
-    let programs = std::env::var("ETCD_PROGRAMS").ok().filter(|_| std::env::var_os("KYBERN").is_some());
-    if programs.is_none() {
+fn etcd_bin_dir() -> Option<String> {
+    let bin_dir = std::env::var("ETCD_PROGRAMS").ok().filter(|_| std::env::var_os("KYBERN").is_some());
+    if bin_dir.is_none() {
         eprintln!("skipped: KYBERN or ETCD_PROGRAMS is not set");
     }
-    programs
+    bin_dir
 }
 
-fn etcdctl(programs: &str, flags: &[&str]) -> Kubectl {
-    Kubectl::new().with_program(&format!("{programs}/etcdctl")).with_args(flags).with_env("ETCDCTL_API", "3")
+fn etcdctl(bin_dir: &str, flags: &[&str]) -> Kubectl {
+    Kubectl::new().with_program(&format!("{bin_dir}/etcdctl")).with_args(flags).with_env("ETCDCTL_API", "3")
 }
 
 /// Returns etcdctl with the certificate of a kubeconfig.
-fn etcdctl_as(programs: &str, kubeconfig: &str, url: &str) -> Kubectl {
+fn etcdctl_as(bin_dir: &str, kubeconfig: &str, url: &str) -> Kubectl {
     let fields = [
         ("ca", "(index .clusters 0).cluster", "certificate-authority-data"),
         ("crt", "(index .users 0).user", "client-certificate-data"),
@@ -87,7 +87,7 @@ fn etcdctl_as(programs: &str, kubeconfig: &str, url: &str) -> Kubectl {
         std::fs::write(&path, pem).expect("a file");
         path
     });
-    etcdctl(programs, &["--endpoints", url, "--cacert", &ca, "--cert", &cert, "--key", &key])
+    etcdctl(bin_dir, &["--endpoints", url, "--cacert", &ca, "--cert", &cert, "--key", &key])
 }
 
 fn wait_until_healthy(client: &Kubectl) {
@@ -102,18 +102,18 @@ struct Etcd {
 
 impl Etcd {
     /// Starts an etcd, with the keys of a snapshot if there is one.
-    fn start(programs: &str, data: &str, snapshot: Option<&str>) -> Self {
+    fn start(bin_dir: &str, data: &str, snapshot: Option<&str>) -> Self {
         let [url, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let cluster = format!("default={peer}");
         let member = ["--data-dir", data, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
         if let Some(file) = snapshot {
             let restore = [&["snapshot", "restore", file][..], &member].concat();
-            etcdctl(programs, &[]).run(&restore, None).expect("a valid snapshot");
+            etcdctl(bin_dir, &[]).run(&restore, None).expect("a valid snapshot");
         }
-        let mut command = Command::new(format!("{programs}/etcd"));
+        let mut command = Command::new(format!("{bin_dir}/etcd"));
         command.args(member).args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         let process = Process::start(command.args(["--listen-peer-urls", &peer]));
-        let etcd = Self { _process: process, client: etcdctl(programs, &["--endpoints", &url]) };
+        let etcd = Self { _process: process, client: etcdctl(bin_dir, &["--endpoints", &url]) };
         wait_until_healthy(&etcd.client);
         etcd
     }
@@ -129,7 +129,7 @@ struct Session<'a> {
 
 impl Session<'_> {
     /// Runs a command and returns its output and errors.
-    fn call(&self, command: &str, input: Option<&str>) -> String {
+    fn execute(&self, command: &str, input: Option<&str>) -> String {
         let words = command.split(' ').map(|word| {
             let replace = |word: String, (name, number): &(&str, String)| word.replace(*name, number);
             self.placeholders.iter().fold(word.to_owned(), replace)
@@ -146,7 +146,7 @@ impl Session<'_> {
     }
 
     fn run(&mut self, command: &str, input: Option<&str>) {
-        let mut output = self.call(command, input);
+        let mut output = self.execute(command, input);
         if let Some((_, lease)) = self.placeholders.iter().find(|(name, _)| *name == "LEASE") {
             output = output.replace(lease, "LEASE");
         }
@@ -158,14 +158,14 @@ impl Session<'_> {
 
     /// Puts a key, and records its revision under a name.
     fn put(&mut self, name: &'static str, key: &str, value: &str) {
-        let response = self.call(&format!("put {key} {value} -w json"), None);
+        let response = self.execute(&format!("put {key} {value} -w json"), None);
         let response: Value = serde_json::from_str(&response).unwrap_or_else(|error| panic!("{error}: {response}"));
         self.placeholders.push((name, response["header"]["revision"].to_string()));
     }
 
     /// Records all keys with the rank of their revisions. The revisions themselves differ in a cluster that has other
     /// keys.
-    fn compare_revisions(&mut self) {
+    fn record_revision_order(&mut self) {
         let kvs = kvs(self.client);
         let revision = |kv: &Value, field: &str| kv[field].as_i64().unwrap_or_default();
         let fields = ["create_revision", "mod_revision"];
@@ -204,37 +204,37 @@ fn transcript(client: &Kubectl) -> Vec<String> {
     {
         session.put(name, key, value);
     }
-    session.compare_revisions();
+    session.record_revision_order();
     READS_AND_WRITES.iter().for_each(|command| session.run(command, None));
     TRANSACTIONS.iter().for_each(|input| session.run("txn", Some(input)));
-    session.compare_revisions();
+    session.record_revision_order();
     session.put("LAST", "key/end", "x");
     session.watch();
-    let granted = session.call("lease grant 600", None);
+    let granted = session.execute("lease grant 600", None);
     let lease = granted.split(' ').nth(1).unwrap_or_else(|| panic!("{granted}"));
     session.placeholders.push(("LEASE", lease.to_owned()));
-    LEASES.iter().for_each(|command| session.run(command, None));
-    let compacted = session.call("compact SECOND", None);
+    LEASE_COMMANDS.iter().for_each(|command| session.run(command, None));
+    let compacted = session.execute("compact SECOND", None);
     assert!(compacted.starts_with("compacted revision"), "{compacted}");
-    COMPACTED.iter().for_each(|command| session.run(command, None));
+    AFTER_COMPACTION.iter().for_each(|command| session.run(command, None));
     session.transcript
 }
 
 /// Starts a server with an etcd API. Returns the server and the URL of that API.
-fn start_server(dir: &TempDir, name: &str, join: &[&str]) -> (LocalServer, String) {
+fn start_server(dir: &TempDir, name: &str, join_flags: &[&str]) -> (LocalServer, String) {
     let address = format!("127.0.0.1:{}", free_port());
-    let server = LocalServer::start(dir, name, &[join, &["--etcd-listen", &address]].concat());
+    let server = LocalServer::start(dir, name, &[join_flags, &["--etcd-listen", &address]].concat());
     server.wait_until_ready();
     (server, format!("https://{address}"))
 }
 
 #[test]
 fn responses_match_etcd() {
-    let Some(programs) = programs() else { return };
+    let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl");
-    let etcd = Etcd::start(&programs, &dir.path("etcd"), None);
+    let etcd = Etcd::start(&bin_dir, &dir.path("etcd"), None);
     let (server, url) = start_server(&dir, "server", &[]);
-    let client = etcdctl_as(&programs, server.kubeconfig(), &url);
+    let client = etcdctl_as(&bin_dir, server.kubeconfig(), &url);
     wait_until_healthy(&client);
     let (expected, actual) = (transcript(&etcd.client), transcript(&client));
     for (expected, actual) in expected.iter().zip(&actual) {
@@ -248,13 +248,13 @@ fn responses_match_etcd() {
     assert!(value.starts_with("k8s\0") && value.contains("xyzzy"), "{value:?}");
     let error = client.run(&["put", object, "x"], None).expect_err("objects are read-only").to_string();
     assert!(error.contains("change them through the Kubernetes API"), "{error}");
-    let without_certificate = etcdctl(&programs, &["--endpoints", &url, "--insecure-skip-tls-verify"]);
+    let without_certificate = etcdctl(&bin_dir, &["--endpoints", &url, "--insecure-skip-tls-verify"]);
     without_certificate.run(&["get", "key/a"], None).expect_err("a certificate is required");
 }
 
 #[test]
 fn roles_grant_access() {
-    let Some(programs) = programs() else { return };
+    let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl-roles");
     let (server, url) = start_server(&dir, "server", &[]);
     let role = json!({
@@ -268,7 +268,7 @@ fn roles_grant_access() {
     let config = dir.path("anna.yaml");
     let create = ["kubeconfig", "create", "anna", "--output", &config, "--data-dir", server.data_dir()];
     run_kybern(&[&create[..], &["--kubeconfig", server.kubeconfig()]].concat()).expect("a certificate");
-    let anna = etcdctl_as(&programs, &config, &url);
+    let anna = etcdctl_as(&bin_dir, &config, &url);
     wait_until_healthy(&anna);
     anna.run(&["put", "key/a", "1"], None).expect("the role allows it");
     let file = dir.path("refused.db");
@@ -289,13 +289,13 @@ fn all_endpoints(client: &Kubectl, args: &[&str], field: &str) -> anyhow::Result
 
 #[test]
 fn members_agree_and_snapshots_have_all_keys() {
-    let Some(programs) = programs() else { return };
+    let Some(bin_dir) = etcd_bin_dir() else { return };
     let dir = TempDir::new("etcdctl-members");
     let (first, url) = start_server(&dir, "first", &[]);
-    let join = first.join_flags();
-    let join: Vec<&str> = join.iter().map(String::as_str).collect();
-    let _others = ["second", "third"].map(|name| start_server(&dir, name, &join));
-    let client = etcdctl_as(&programs, first.kubeconfig(), &url);
+    let join_flags = first.join_flags();
+    let join_flags: Vec<&str> = join_flags.iter().map(String::as_str).collect();
+    let _others = ["second", "third"].map(|name| start_server(&dir, name, &join_flags));
+    let client = etcdctl_as(&bin_dir, first.kubeconfig(), &url);
     eventually("three members serve the API", || {
         let list = client.run(&["member", "list"], None)?;
         let is_complete = |line: &&str| line.contains(", started, ") && line.matches("https://").count() == 2;
@@ -322,7 +322,7 @@ fn members_agree_and_snapshots_have_all_keys() {
 
     let snapshot = dir.path("snapshot.db");
     client.run(&["snapshot", "save", &snapshot], None).expect("a snapshot");
-    let etcd = Etcd::start(&programs, &dir.path("etcd"), Some(&snapshot));
+    let etcd = Etcd::start(&bin_dir, &dir.path("etcd"), Some(&snapshot));
     assert_eq!(kvs(&etcd.client), kvs(&client));
     let namespace = ["get", "/registry/namespaces/kube-system", "--print-value-only"];
     assert_eq!(etcd.client.run(&namespace, None).expect("etcd"), client.run(&namespace, None).expect("Kybern"));
@@ -330,14 +330,14 @@ fn members_agree_and_snapshots_have_all_keys() {
     // The cluster's own backups have the clients' keys, too.
     let (backup, passphrase) = (dir.path("cluster.snapshot"), dir.path("passphrase"));
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
-    let secret = ["--passphrase-file", &passphrase];
+    let passphrase_args = ["--passphrase-file", &passphrase];
     let save = ["snapshot", "save", &backup, "--kubeconfig", first.kubeconfig()];
-    run_kybern(&[&save[..], &secret].concat()).expect("a snapshot");
+    run_kybern(&[&save[..], &passphrase_args].concat()).expect("a snapshot");
     let data = dir.path("restored");
     let restore = ["snapshot", "restore", &backup, "--data-dir", &data];
-    run_kybern(&[&restore[..], &secret].concat()).expect("restored");
+    run_kybern(&[&restore[..], &passphrase_args].concat()).expect("restored");
     let (restored, url) = start_server(&dir, "restored", &[]);
-    let client = etcdctl_as(&programs, restored.kubeconfig(), &url);
+    let client = etcdctl_as(&bin_dir, restored.kubeconfig(), &url);
     wait_until_healthy(&client);
     assert_eq!(client.run(&["get", "key/a"], None).expect("the key"), "key/a\n1\n");
 }

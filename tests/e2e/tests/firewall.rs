@@ -36,7 +36,7 @@ impl Drop for Firewall {
 }
 
 #[test]
-fn net_check_reports_a_rejecting_firewall_with_a_working_remedy() {
+fn net_check_reports_a_rejecting_firewall_and_suggests_a_fix_that_works() {
     let [Ok(kybern), Ok(cluster), Ok(kubeconfig)] = ["KYBERN", "KYBERN_NAME", "KUBECONFIG"].map(std::env::var) else {
         return eprintln!("skipped: this is not a dev cluster");
     };

@@ -41,9 +41,9 @@ fn copy_chart(directory: &TempDir, group: &str) -> String {
     copy
 }
 
-fn test_helm(variable: &str, prefix: &str) {
-    let (Ok(helm), Some(_)) = (std::env::var(variable), operators_image()) else {
-        return eprintln!("skipped: needs {variable} and the image with the operators");
+fn test_helm(helm_env_var: &str, prefix: &str) {
+    let (Ok(helm), Some(_)) = (std::env::var(helm_env_var), operators_image()) else {
+        return eprintln!("skipped: needs {helm_env_var} and the image with the operators");
     };
     let ns = Namespace::new(prefix);
     let greetings = Greetings::new(prefix, &ns);

@@ -10,23 +10,23 @@ fn history_shows_changed_fields_managers_and_users() {
     };
     let ns = Namespace::new("history");
     ns.run(&["create", "configmap", "settings", "--from-literal=color=red"]);
-    let first = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
+    let first_revision = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
     let blue = r#"{"data":{"color":"blue"}}"#;
     ns.run(&["patch", "configmap", "settings", "--field-manager=painter", "--patch", blue]);
     let history = |extra_args: &[&str]| {
-        let object = ["history", "configmap/settings", "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
-        kybern.run(&[&object[..], extra_args].concat()).expect("its history")
+        let history_args = ["history", "configmap/settings", "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
+        kybern.run(&[&history_args[..], extra_args].concat()).expect("its history")
     };
     let changes = history(&[]);
     let position = |text: &str| changes.find(text).unwrap_or_else(|| panic!("{text} in {changes}"));
     let newest_first = [
         position("updated by painter"),
         position(r#"data.color: "red" -> "blue""#),
-        position(&format!("\n{first} ")),
+        position(&format!("\n{first_revision} ")),
         position("created by kubectl-create"),
     ];
     assert!(newest_first.is_sorted(), "{changes}");
-    assert!(history(&["--revision", &first]).contains("color: red"));
+    assert!(history(&["--revision", &first_revision]).contains("color: red"));
 
     // Each request is in the audit log of the server that handled it.
     let log = |server: &str| format!("/var/lib/kybern/dev/{cluster}/{server}/server/audit/audit.log");

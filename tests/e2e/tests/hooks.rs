@@ -4,9 +4,9 @@ use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use std::time::{Duration, Instant};
 
 /// Starts a pod that prints a message when it receives SIGTERM, with a shell command as its preStop hook.
-fn start_pod_with_hook(ns: &Namespace, grace: u32, hook: &str) {
+fn start_pod_with_hook(ns: &Namespace, grace_seconds: u32, hook: &str) {
     let script = "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done";
-    let pod = shell_pod("p", script).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace}"));
+    let pod = shell_pod("p", script).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace_seconds}"));
     let command = serde_json::Value::from(hook);
     ns.apply(&format!(
         "{pod}    lifecycle: {{ preStop: {{ exec: {{ command: [\"/bin/sh\", \"-c\", {command}] }} }} }}\n"

@@ -62,10 +62,11 @@ fn deploy_service(ns: &Namespace, name: &str) {
 /// Stores a self-signed certificate for a host in the Secret `cert`. Returns the certificate's path.
 fn create_certificate(ns: &Namespace, dir: &TempDir, label: &str, host: &str) -> String {
     let (key, certificate) = (dir.path(&format!("{label}.key")), dir.path(&format!("{label}.crt")));
-    let (subject, name) = (format!("/CN={host}/O={label}"), format!("subjectAltName=DNS:{host}"));
+    let (subject, alt_name) = (format!("/CN={host}/O={label}"), format!("subjectAltName=DNS:{host}"));
     let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
-    let names = ["-subj", &subject, "-addext", &name, "-days", "1", "-keyout", &key, "-out", &certificate];
-    let output = Command::new("openssl").args(request).args(names).output().expect("openssl");
+    let certificate_args =
+        ["-subj", &subject, "-addext", &alt_name, "-days", "1", "-keyout", &key, "-out", &certificate];
+    let output = Command::new("openssl").args(request).args(certificate_args).output().expect("openssl");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (key, file) = (format!("--key={key}"), format!("--cert={certificate}"));
     let secret = ns.run(&["create", "secret", "tls", "cert", &key, &file, "--dry-run=client", "-o", "yaml"]);
@@ -175,11 +176,11 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
 
 /// Returns the HTML of a page that Chromium has loaded through a node. Chromium trusts only these keys, contacts no
 /// other hosts, and starts with an empty cache, because a cached page would need no certificate.
-fn browse(dir: &TempDir, node: &str, url: &str, keys: &[&str]) -> Result<String> {
+fn browse(dir: &TempDir, node: &str, url: &str, key_hashes: &[&str]) -> Result<String> {
     let _ = std::fs::remove_dir_all(dir.path("profile"));
     let (profile, resolver_rules) =
         (format!("--user-data-dir={}", dir.path("profile")), format!("--host-resolver-rules=MAP * {node}"));
-    let trusted = format!("--ignore-certificate-errors-spki-list={}", keys.join(","));
+    let trusted = format!("--ignore-certificate-errors-spki-list={}", key_hashes.join(","));
     let flags = ["--headless", "--no-sandbox", "--disable-gpu", "--incognito", "--disable-background-networking"];
     let out = Command::new("chromium")
         .args(flags)
@@ -199,9 +200,9 @@ fn public_key_hash(certificate: &str) -> String {
 
 /// Deploys a page that loads scripts from its own host, another path and another host, and records in the DOM any
 /// script that fails to load.
-fn deploy_pages(ns: &Namespace, name: &str, other: &str) {
+fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
-    let page = ["/own.js", "/shop/own.js", &format!("https://{other}/own.js")].map(script).concat();
+    let page = ["/own.js", "/shop/own.js", &format!("https://{other_host}/own.js")].map(script).concat();
     let mark = format!("document.body.dataset.{name}=1");
     let write = format!(
         "mkdir -p /tmp/www/shop; cd /tmp/www; echo '<body>{page}' >page.html; echo '{mark}' | tee own.js >shop/own.js; exec web"
@@ -238,8 +239,8 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
         rule(&two, "two", "one"),
     ));
     let nodes = node_addresses();
-    let load_page = |node: &str, host: &str, keys: &[&str]| {
-        let html = browse(&dir, node, &format!("https://{host}/page.html"), keys)?;
+    let load_page = |node: &str, host: &str, key_hashes: &[&str]| {
+        let html = browse(&dir, node, &format!("https://{host}/page.html"), key_hashes)?;
         let is_complete = html.contains("data-one=") && html.contains("data-two=") && !html.contains("data-lost=");
         ensure(is_complete, || format!("{node} {host}: {html}"))
     };

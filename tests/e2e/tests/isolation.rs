@@ -43,11 +43,13 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     // All pods must run at the same time, because the kernel reuses the inode number of a deleted namespace.
     ["one", "two", "isolated"].iter().for_each(|pod| ns.wait_until_ready(pod));
     let [one, two, isolated] = ["one", "two", "isolated"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
-    let parse =
-        |text: &str| text.split_once('\n').map(|(pid, ipc)| (pid.to_owned(), ipc.to_owned())).expect("two lines");
-    let ((pid, ipc), (same_pid, own_ipc), (own_pid, other_ipc)) = (parse(&one), parse(&two), parse(&isolated));
-    assert!(pid == same_pid && pid != own_pid, "{one} {two} {isolated}");
-    assert!(ipc != own_ipc && ipc != other_ipc && own_ipc != other_ipc, "{one} {two} {isolated}");
+    let parse = |text: &str| {
+        text.split_once('\n').map(|(one_pid, one_ipc)| (one_pid.to_owned(), one_ipc.to_owned())).expect("two lines")
+    };
+    let ((one_pid, one_ipc), (two_pid, two_ipc), (isolated_pid, isolated_ipc)) =
+        (parse(&one), parse(&two), parse(&isolated));
+    assert!(one_pid == two_pid && one_pid != isolated_pid, "{one} {two} {isolated}");
+    assert!(one_ipc != two_ipc && one_ipc != isolated_ipc && two_ipc != isolated_ipc, "{one} {two} {isolated}");
 }
 
 #[test]
@@ -137,9 +139,9 @@ fn has_feature(path: &str) -> bool {
 #[test]
 fn pods_can_use_the_features_that_their_node_reports() {
     let ns = Namespace::new("features");
-    let users = shell_pod("users", "cat /proc/self/uid_map; touch /v/file; stat -c %u /v/file");
+    let user_namespace_pod = shell_pod("users", "cat /proc/self/uid_map; touch /v/file; stat -c %u /v/file");
     let volume = "    volumeMounts: [{ name: v, mountPath: /v }]\n  volumes: [{ name: v, emptyDir: {} }]\n";
-    ns.apply(&pin_to_node(&first_node(), &(users + volume + "  hostUsers: false\n")));
+    ns.apply(&pin_to_node(&first_node(), &(user_namespace_pod + volume + "  hostUsers: false\n")));
     if has_feature(r#"runtimeHandlers[?(@.name=="")].features.userNamespaces"#) {
         let logs = logs_after_success(&ns, "users");
         let words: Vec<&str> = logs.split_whitespace().collect();

@@ -66,7 +66,7 @@ fn an_indexed_job_gives_every_pod_its_index() {
 }
 
 #[test]
-fn a_failing_job_ends_at_its_limit_or_by_its_policy() {
+fn a_job_fails_by_backoff_limit_or_pod_failure_policy() {
     let ns = Namespace::new("failing");
     ns.apply(&job("limit", "exit 1", "backoffLimit: 0"));
     let policy = "podFailurePolicy: { rules: [{ action: FailJob, onExitCodes: { operator: In, values: [42] } }] }";

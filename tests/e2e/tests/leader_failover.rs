@@ -107,13 +107,13 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     for round in 0..KILLS {
         let victim = eventually("a leader", leader);
         ns.kubectl(&["set", "env", "deployment/web", &format!("ROUND={round}")]).ok();
-        let before = count.load(Ordering::Relaxed);
-        let killed = Instant::now();
+        let writes_before = count.load(Ordering::Relaxed);
+        let killed_at = Instant::now();
         run_dev("kill", &victim);
         eventually_within("writes resume", Duration::from_secs(20), || {
-            ensure(count.load(Ordering::Relaxed) > before + WRITERS as u64, || "no write yet".into())
+            ensure(count.load(Ordering::Relaxed) > writes_before + WRITERS as u64, || "no write yet".into())
         });
-        outages.push(killed.elapsed().as_secs_f64());
+        outages.push(killed_at.elapsed().as_secs_f64());
         eventually("the killed server is back", || run(&["get", "--raw", "/readyz"], None));
         eventually_within("there is a leader again", Duration::from_secs(20), leader);
     }

@@ -39,15 +39,15 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
     let dir = TempDir::new("witness");
     let mut first = LocalServer::start(&dir, "first", &[]);
     first.wait_until_ready();
-    let join = first.join_flags();
-    let join: Vec<&str> = join.iter().map(String::as_str).collect();
-    let mut second = LocalServer::start(&dir, "second", &join);
+    let join_flags = first.join_flags();
+    let join_flags: Vec<&str> = join_flags.iter().map(String::as_str).collect();
+    let mut second = LocalServer::start(&dir, "second", &join_flags);
     second.wait_until_ready();
-    let mut witness = LocalServer::start(&dir, "witness", &[&join[..], &["--witness"]].concat());
+    let mut witness = LocalServer::start(&dir, "witness", &[&join_flags[..], &["--witness"]].concat());
     wait_for_roles(&first, &["votes", "votes", "witness"]);
 
-    let new = changed_program(&dir);
-    let plan = ["upgrade", "--to", &new, "--dry-run", "--kubeconfig", first.kubeconfig()];
+    let new_program = changed_program(&dir);
+    let plan = ["upgrade", "--to", &new_program, "--dry-run", "--kubeconfig", first.kubeconfig()];
     eventually("the upgrade plan includes the witness", || {
         let planned = run_kybern(&plan)?;
         let is_planned = |line: &str| line.starts_with("witness witness ") && line.ends_with(" upgrade");
@@ -69,7 +69,7 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
 }
 
 #[test]
-fn the_data_of_one_server_becomes_a_new_cluster() {
+fn recover_turns_the_surviving_server_into_a_new_cluster() {
     if std::env::var_os("KYBERN").is_none() {
         eprintln!("skipped: KYBERN is not set");
         return;
@@ -77,9 +77,9 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
     let dir = TempDir::new("recover");
     let mut lost = LocalServer::start(&dir, "lost", &[]);
     lost.wait_until_ready();
-    let join = lost.join_flags();
-    let join: Vec<&str> = join.iter().map(String::as_str).collect();
-    let mut survivor = LocalServer::start(&dir, "survivor", &join);
+    let join_flags = lost.join_flags();
+    let join_flags: Vec<&str> = join_flags.iter().map(String::as_str).collect();
+    let mut survivor = LocalServer::start(&dir, "survivor", &join_flags);
     wait_for_roles(&lost, &["votes", "votes"]);
     create_config_map(&lost, "settings");
     survivor.wait_until_ready();
@@ -101,8 +101,8 @@ fn the_data_of_one_server_becomes_a_new_cluster() {
     assert_config_maps(&survivor, &["settings"]);
     create_config_map(&survivor, "later");
     wait_for_roles(&survivor, &["votes"]);
-    let join = survivor.join_flags();
-    let third = LocalServer::start(&dir, "third", &join.iter().map(String::as_str).collect::<Vec<_>>());
+    let join_flags = survivor.join_flags();
+    let third = LocalServer::start(&dir, "third", &join_flags.iter().map(String::as_str).collect::<Vec<_>>());
     third.wait_until_ready();
     assert_config_maps(&third, &["settings", "later"]);
 }
@@ -116,10 +116,10 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) ->
         eventually("there is load", || ensure(written.load(Ordering::Relaxed) >= goal, || "too few writes".to_owned()));
     };
     wait_for_load(1);
-    let join = first.join_flags();
+    let join_flags = first.join_flags();
     let mut others = Vec::new();
     for name in ["second", "third", "fourth", "fifth"] {
-        others.push(LocalServer::start(dir, name, &join.each_ref().map(String::as_str)));
+        others.push(LocalServer::start(dir, name, &join_flags.each_ref().map(String::as_str)));
         wait_for_load(1 + others.len());
     }
     for name in ["fifth", "fourth"] {
@@ -136,7 +136,7 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) ->
 }
 
 #[test]
-fn servers_join_and_leave_under_load_without_a_failed_write() {
+fn servers_join_and_leave_under_load_without_losing_a_write() {
     if std::env::var_os("KYBERN").is_none() {
         eprintln!("skipped: KYBERN is not set");
         return;

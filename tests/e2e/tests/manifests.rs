@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// Returns the path of a file in a server's manifests directory. None if the servers are on other machines.
-fn manifest(server: &str, file: &str) -> Option<PathBuf> {
+fn manifest_path(server: &str, file: &str) -> Option<PathBuf> {
     let cluster = std::env::var("KYBERN_NAME").ok()?;
     let directory = format!("/var/lib/kybern/dev/{cluster}/{server}/server/manifests");
     Some(PathBuf::from(directory).join(file))
@@ -17,7 +17,7 @@ fn config_map(namespace: &str, name: &str, value: &str) -> String {
 }
 
 /// Waits until a ConfigMap has this value.
-fn wait_for(ns: &Namespace, name: &str, value: &str) {
+fn wait_for_value(ns: &Namespace, name: &str, value: &str) {
     eventually("the manifest is applied", || {
         let found = ns.jsonpath(&["configmap", name], "{.data.key}")?;
         ensure(found == value, || format!("{name} has {found}"))
@@ -40,7 +40,8 @@ fn wait_until_deleted(ns: &Namespace, name: &str) {
 
 #[test]
 fn files_on_any_server_are_applied_and_pruned() {
-    let (Some(first), Some(third)) = (manifest("server-1", "e2e.yaml"), manifest("server-3", "e2e.yaml")) else {
+    let (Some(first), Some(third)) = (manifest_path("server-1", "e2e.yaml"), manifest_path("server-3", "e2e.yaml"))
+    else {
         eprintln!("skipped: needs a dev cluster");
         return;
     };
@@ -48,14 +49,14 @@ fn files_on_any_server_are_applied_and_pruned() {
     let both_config_maps =
         |value: &str| [config_map(ns.name(), "a", value), config_map(ns.name(), "b", value)].join("---\n");
     std::fs::write(&first, both_config_maps("one")).expect("a manifest");
-    wait_for(&ns, "a", "one");
-    wait_for(&ns, "b", "one");
+    wait_for_value(&ns, "a", "one");
+    wait_for_value(&ns, "b", "one");
     // The newest copy of the file takes precedence.
     std::fs::write(&third, config_map(ns.name(), "a", "two")).expect("a manifest");
-    wait_for(&ns, "a", "two");
+    wait_for_value(&ns, "a", "two");
     wait_until_deleted(&ns, "b");
     std::fs::remove_file(&third).expect("the manifest");
-    wait_for(&ns, "b", "one");
+    wait_for_value(&ns, "b", "one");
     std::fs::remove_file(&first).expect("the manifest");
     wait_until_deleted(&ns, "a");
     wait_until_deleted(&ns, "b");
@@ -63,7 +64,7 @@ fn files_on_any_server_are_applied_and_pruned() {
 
 #[test]
 fn an_invalid_manifest_is_reported_until_it_is_corrected() {
-    let Some(file) = manifest("server-2", "e2e-invalid.yaml") else {
+    let Some(file) = manifest_path("server-2", "e2e-invalid.yaml") else {
         eprintln!("skipped: needs a dev cluster");
         return;
     };
@@ -80,7 +81,7 @@ fn an_invalid_manifest_is_reported_until_it_is_corrected() {
     let output = status();
     assert!(output.contains("manifest e2e-invalid.yaml cannot be applied: ConfigMap"), "{output}");
     std::fs::write(&file, config_map(ns.name(), "lower", "one")).expect("a manifest");
-    wait_for(&ns, "lower", "one");
+    wait_for_value(&ns, "lower", "one");
     eventually("the status no longer names the file", || {
         let output = status();
         ensure(output.contains("servers") && !output.contains("e2e-invalid.yaml"), || output.clone())

@@ -5,7 +5,7 @@ use serde_json::json;
 use std::process::Command;
 
 #[test]
-fn a_page_is_fetched_across_nodes_by_address_service_name_and_node_port() {
+fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port() {
     let ns = Namespace::new("network");
     ns.apply(&web_deployment("web", 2));
     ns.wait_for_rollout("web");

@@ -154,9 +154,9 @@ impl PolicyMatrix {
     }
 
     /// Applies a policy for `subject` in this direction with these rules.
-    fn policy(&self, name: &str, rules: Value) {
-        let kind = if self.is_ingress() { "Ingress" } else { "Egress" };
-        let mut spec = json!({"podSelector": {"matchLabels": {"app": "subject"}}, "policyTypes": [kind]});
+    fn apply_policy(&self, name: &str, rules: Value) {
+        let policy_type = if self.is_ingress() { "Ingress" } else { "Egress" };
+        let mut spec = json!({"podSelector": {"matchLabels": {"app": "subject"}}, "policyTypes": [policy_type]});
         spec[self.direction] = rules;
         let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
             "metadata": {"name": name}, "spec": spec});
@@ -205,7 +205,7 @@ impl PolicyMatrix {
                 [ALL_PORTS, NO_PORTS, ALL_PORTS],
             ),
         ] {
-            self.policy("p", json!([self.rule(peers, json!([]))]));
+            self.apply_policy("p", json!([self.rule(peers, json!([]))]));
             self.expect(case, expected);
         }
     }
@@ -219,20 +219,20 @@ impl PolicyMatrix {
             ("a protocol", json!([{"protocol": "UDP"}]), "dns"),
             ("another protocol", json!([{"protocol": "SCTP"}]), NO_PORTS),
         ] {
-            self.policy("p", json!([self.rule(json!([]), ports)]));
+            self.apply_policy("p", json!([self.rule(json!([]), ports)]));
             self.expect(case, [expected; 3]);
         }
     }
 
     /// Changes the selected pods and namespaces, and combines policies.
     fn test_changes(&self) {
-        let near = json!([{"podSelector": {"matchLabels": {"role": "friend"}}}]);
+        let friends = json!([{"podSelector": {"matchLabels": {"role": "friend"}}}]);
         let blue = json!([{"namespaceSelector": {"matchLabels": {"team": "blue"}}}]);
-        self.policy("p", json!([self.rule(near, json!([{"port": "alt"}]))]));
+        self.apply_policy("p", json!([self.rule(friends, json!([{"port": "alt"}]))]));
         self.expect("no pod has the label", [NO_PORTS; 3]);
         self.ns.run(&["label", "pod", "near", "role=friend"]);
         self.expect("one pod has the label", ["alt", NO_PORTS, NO_PORTS]);
-        self.policy("q", json!([self.rule(blue, json!([]))]));
+        self.apply_policy("q", json!([self.rule(blue, json!([]))]));
         self.expect("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
         run(&["label", "namespace", self.other.name(), "team=red", "--overwrite"], None).expect("a label");
         self.expect("the namespace's label changes", ["alt", NO_PORTS, NO_PORTS]);
@@ -249,7 +249,7 @@ impl PolicyMatrix {
 
     fn run(&self) {
         self.expect("no policy", [ALL_PORTS; 3]);
-        self.policy("p", json!([]));
+        self.apply_policy("p", json!([]));
         self.expect("nobody", [NO_PORTS; 3]);
         self.test_peers();
         self.test_ports();
@@ -290,13 +290,13 @@ fn policies_apply_from_a_new_pods_first_connection() {
         subject.address
     );
     let probes = isolated.probe("").script();
-    for (name, label, command, host) in
+    for (name, label, command, host_network) in
         [("blocked", "isolated", &call, false), ("free", "free", &call, false), ("host", "host", &probes, true)]
     {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": label}},
-            "spec": {"nodeName": node, "hostNetwork": host, "restartPolicy": "Never", "containers": [container]},
+            "spec": {"nodeName": node, "hostNetwork": host_network, "restartPolicy": "Never", "containers": [container]},
         });
         ns.apply(&pod.to_string());
     }

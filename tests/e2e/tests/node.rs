@@ -19,7 +19,7 @@ fn exec(ns: &Namespace, pod: &str, script: &str) -> String {
     ns.run(&["exec", pod, "-c", "main", "--", "/bin/sh", "-c", script])
 }
 
-fn wait_for_reason(ns: &Namespace, pod: &str, reason: &str) -> String {
+fn wait_for_waiting_reason(ns: &Namespace, pod: &str, reason: &str) -> String {
     eventually(reason, || {
         let waiting = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting.reason}")?;
         ensure(waiting == reason, || waiting.clone())
@@ -149,7 +149,7 @@ fn security_contexts_and_default_confinement_are_applied() {
         assert!(status.contains(line), "{line} in {status}");
     }
     assert!(status.trim_end().ends_with("80"), "{status}");
-    let message = wait_for_reason(&ns, "root", "CreateContainerConfigError");
+    let message = wait_for_waiting_reason(&ns, "root", "CreateContainerConfigError");
     assert!(message.starts_with("container has runAsNonRoot and image will run as root (pod: \"root_"), "{message}");
     eventually("the sysctl is forbidden", || {
         let status = ns.jsonpath(&["pod", "sysctl"], "{.status.phase} {.status.reason}")?;
@@ -176,10 +176,10 @@ fn unavailable_images_report_the_reason() {
                 .replace("image: kybern.local/web:1", &format!("image: {image}\n    imagePullPolicy: {policy}")),
         );
     }
-    let never = wait_for_reason(&ns, "never", "ErrImageNeverPull");
+    let never = wait_for_waiting_reason(&ns, "never", "ErrImageNeverPull");
     assert_eq!(never, "Container image \"kybern.local/none:1\" is not present with pull policy of Never");
-    wait_for_reason(&ns, "bad", "InvalidImageName");
-    let backoff = wait_for_reason(&ns, "gone", "ImagePullBackOff");
+    wait_for_waiting_reason(&ns, "bad", "InvalidImageName");
+    let backoff = wait_for_waiting_reason(&ns, "gone", "ImagePullBackOff");
     assert!(backoff.starts_with("Back-off pulling image \"127.0.0.1:1/none:1\": ErrImagePull: "), "{backoff}");
     assert!(backoff.contains("connection refused"), "the message has the cause: {backoff}");
 }

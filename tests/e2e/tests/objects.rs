@@ -19,13 +19,13 @@ fn a_config_map_supports_every_verb() {
     let by_field = ns.kubectl(&["get", "configmap", "--field-selector", "metadata.name=c", "-o", "name"]).unwrap();
     assert_eq!(by_field.trim(), "configmap/c");
 
-    for (kind, patch) in [
+    for (patch_type, patch) in [
         ("merge", r#"{"data":{"b":"2"}}"#),
         ("strategic", r#"{"data":{"c":"3"}}"#),
         ("json", r#"[{"op":"add","path":"/data/d","value":"4"}]"#),
     ] {
-        let output = ns.kubectl(&["patch", "configmap", "c", "--type", kind, "-p", patch]).unwrap();
-        assert_eq!(output.trim(), "configmap/c patched", "{kind}");
+        let output = ns.kubectl(&["patch", "configmap", "c", "--type", patch_type, "-p", patch]).unwrap();
+        assert_eq!(output.trim(), "configmap/c patched", "{patch_type}");
     }
     let columns = "custom-columns=NAME:.metadata.name,B:.data.b,C:.data.c,D:.data.d";
     let table = ns.kubectl(&["get", "configmap", "c", "-o", columns]).unwrap();
@@ -129,7 +129,7 @@ fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
 }
 
 #[test]
-fn labels_are_added_overwritten_only_on_request_and_removed() {
+fn labels_are_added_and_removed_and_changing_one_needs_overwrite() {
     let ns = Namespace::new("labels");
     ns.run(&["create", "configmap", "c"]);
     assert_eq!(ns.run(&["label", "configmap", "c", "tier=a"]), "configmap/c labeled");

@@ -46,7 +46,7 @@ fn the_old_client_reads_and_writes() {
 }
 
 #[test]
-fn the_old_client_streams() {
+fn the_old_client_supports_logs_exec_and_cp() {
     let Some(program) = old_kubectl() else { return };
     let ns = Namespace::new("oldstream");
     ns.apply(&shell_pod("p", "echo up; sleep 3600"));

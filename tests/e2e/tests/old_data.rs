@@ -5,7 +5,8 @@ use serde_json::Value;
 use std::process::Command;
 
 /// The kubectl arguments that list the objects that the script has created.
-const GET: [&str; 6] = ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
+const LIST_OBJECTS_ARGS: [&str; 6] =
+    ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
 
 /// Returns the user-created objects of a list, without their resourceVersions.
 fn objects(list: &str) -> Vec<Value> {
@@ -19,17 +20,17 @@ fn objects(list: &str) -> Vec<Value> {
 
 #[test]
 fn the_data_of_an_older_release_is_saved_and_restored() {
-    let (Ok(program), Ok(old)) = (std::env::var("KYBERN"), std::env::var("KYBERN_OLD_DATA")) else {
+    let (Ok(program), Ok(old_dir)) = (std::env::var("KYBERN"), std::env::var("KYBERN_OLD_DATA")) else {
         eprintln!("skipped: KYBERN_OLD_DATA is not set, see tests/upgrade.sh");
         return;
     };
     let (kybern, dir) = (Kybern { program, kubeconfig: String::new() }, TempDir::new("upgrade"));
-    let expected = objects(&std::fs::read_to_string(format!("{old}/objects.json")).expect("the objects"));
+    let expected = objects(&std::fs::read_to_string(format!("{old_dir}/objects.json")).expect("the objects"));
     assert!(expected.len() > 20, "{} objects", expected.len());
     let start = |name: &str, flags: &[&str]| {
         let server = LocalServer::start(&dir, name, flags);
         server.wait_until_ready();
-        let found = objects(&server.kubectl().run(&GET, None).expect("the objects"));
+        let found = objects(&server.kubectl().run(&LIST_OBJECTS_ARGS, None).expect("the objects"));
         assert!(found == expected, "{name}: {found:#?} instead of {expected:#?}");
         server
     };
@@ -39,7 +40,7 @@ fn the_data_of_an_older_release_is_saved_and_restored() {
         kybern.snapshot(&[command, &["--passphrase-file", &passphrase]].concat()).expect("success");
     };
 
-    let (file, data) = (dir.path("old.snapshot"), format!("{old}/data"));
+    let (file, data) = (dir.path("old.snapshot"), format!("{old_dir}/data"));
     snapshot(&["save", &file, "--local", "--data-dir", &data]);
     snapshot(&["restore", &file, "--data-dir", &dir.path("second")]);
     drop(start("second", &[]));

@@ -40,7 +40,7 @@ impl Framework {
 }
 
 /// The CustomResourceDefinition through which the replicas of a kopf operator find each other.
-const PEERINGS: &str = r#"
+const PEERING_CRD: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: kopfpeerings.kopf.dev}
@@ -56,9 +56,9 @@ spec:
 "#;
 
 /// Deletes the KopfPeering definition when the test ends, even if it fails.
-struct Peerings;
+struct PeeringCrdCleanup;
 
-impl Drop for Peerings {
+impl Drop for PeeringCrdCleanup {
     fn drop(&mut self) {
         run(&["delete", "crd/kopfpeerings.kopf.dev", "--ignore-not-found", "--timeout=30s"], None).ok();
     }
@@ -175,9 +175,9 @@ fn create_certificate(ns: &Namespace) {
 }
 
 /// Prints the operator's pods, events and logs if the test fails.
-struct Report<'a>(&'a Namespace);
+struct FailureReport<'a>(&'a Namespace);
 
-impl Drop for Report<'_> {
+impl Drop for FailureReport<'_> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;
@@ -193,7 +193,7 @@ fn test_operator(framework: Framework) {
     let Some(image) = operators_image() else { return };
     let ns = Namespace::new(framework.name());
     let greetings = Greetings::new(framework.name(), &ns);
-    let _report = Report(&ns);
+    let _report = FailureReport(&ns);
     greetings.define();
 
     // The webhooks are registered before their server exists.
@@ -254,8 +254,8 @@ fn an_operator_written_with_kopf_works() {
     if operators_image().is_none() {
         return;
     }
-    let _peerings = Peerings;
-    run(&["create", "-f", "-"], Some(PEERINGS)).unwrap();
+    let _cleanup = PeeringCrdCleanup;
+    run(&["create", "-f", "-"], Some(PEERING_CRD)).unwrap();
     run(&["wait", "--for=condition=Established", "crd/kopfpeerings.kopf.dev", "--timeout=30s"], None).unwrap();
     test_operator(Framework::Kopf);
 }

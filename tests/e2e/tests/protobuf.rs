@@ -32,7 +32,7 @@ fn config_map(name: &str, key: &str, value: &str) -> Vec<u8> {
     envelope("ConfigMap", &[field(1, &field(1, name.as_bytes())), field(2, &entry)].concat())
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = bytes.split_first()?;
@@ -49,11 +49,11 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
 fn fields(mut bytes: &[u8], number: u64) -> Vec<&[u8]> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
-        let tag = varint(&mut bytes).expect("a tag");
+        let tag = read_varint(&mut bytes).expect("a tag");
         match tag & 7 {
-            0 => drop(varint(&mut bytes).expect("a number")),
+            0 => drop(read_varint(&mut bytes).expect("a number")),
             2 => {
-                let length = usize::try_from(varint(&mut bytes).expect("a length")).expect("a length");
+                let length = usize::try_from(read_varint(&mut bytes).expect("a length")).expect("a length");
                 let (content, rest) = bytes.split_at(length);
                 bytes = rest;
                 if tag >> 3 == number {
@@ -70,14 +70,14 @@ fn first_field(bytes: &[u8], number: u64) -> &[u8] {
     fields(bytes, number).first().copied().unwrap_or_default()
 }
 
-fn text(bytes: &[u8], path: &[u64]) -> String {
+fn string_at(bytes: &[u8], path: &[u64]) -> String {
     String::from_utf8(path.iter().fold(bytes, |message, number| first_field(message, *number)).to_vec()).expect("text")
 }
 
 /// Returns the kind and the message of a body.
 fn decode_body(body: &[u8]) -> (String, &[u8]) {
     let rest = body.strip_prefix(b"k8s\0").unwrap_or_else(|| panic!("no prefix: {}", String::from_utf8_lossy(body)));
-    (text(rest, &[1, 2]), first_field(rest, 2))
+    (string_at(rest, &[1, 2]), first_field(rest, 2))
 }
 
 /// Sends requests over TLS with the credentials of the kubeconfig.
@@ -101,7 +101,7 @@ impl ProtobufClient {
             ("--key", "{.users[0].user.client-key-data}"),
         ] {
             let file = scratch.path(option);
-            let decoded = run_base64(&view(path));
+            let decoded = decode_base64(&view(path));
             std::fs::write(&file, decoded).expect("a file");
             arguments.extend([option.to_owned(), file]);
         }
@@ -109,13 +109,13 @@ impl ProtobufClient {
         Self { scratch, arguments, base }
     }
 
-    fn command(&self, method: &str, path: &str, media: &str, body: Option<&[u8]>) -> Command {
+    fn command(&self, method: &str, path: &str, content_type: &str, body: Option<&[u8]>) -> Command {
         let mut command = Command::new("curl");
         command.args(&self.arguments).args(["--request", method, "--header", &format!("Accept: {MEDIA_TYPE}")]);
         if let Some(body) = body {
             let file = self.scratch.path("body");
             std::fs::write(&file, body).expect("a file");
-            command.args(["--header", &format!("Content-Type: {media}"), "--data-binary", &format!("@{file}")]);
+            command.args(["--header", &format!("Content-Type: {content_type}"), "--data-binary", &format!("@{file}")]);
         }
         command.arg(format!("{}{path}", self.base));
         command
@@ -125,14 +125,14 @@ impl ProtobufClient {
         self.call_with(method, path, MEDIA_TYPE, body)
     }
 
-    fn call_with(&self, method: &str, path: &str, media: &str, body: Option<&[u8]>) -> Vec<u8> {
-        let output = self.command(method, path, media, body).output().expect("curl");
+    fn call_with(&self, method: &str, path: &str, content_type: &str, body: Option<&[u8]>) -> Vec<u8> {
+        let output = self.command(method, path, content_type, body).output().expect("curl");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         output.stdout
     }
 }
 
-fn run_base64(encoded: &str) -> Vec<u8> {
+fn decode_base64(encoded: &str) -> Vec<u8> {
     use std::io::Write;
     let mut child =
         Command::new("base64").arg("-d").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("base64");
@@ -149,15 +149,15 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let client = ProtobufClient::new(ns.name());
     let created = client.call("POST", "", Some(&config_map("one", "key", "ü")));
     let (kind, message) = decode_body(&created);
-    assert_eq!((kind.as_str(), text(message, &[1, 1])), ("ConfigMap", "one".to_owned()));
-    assert_eq!(text(message, &[2, 2]), "ü");
+    assert_eq!((kind.as_str(), string_at(message, &[1, 1])), ("ConfigMap", "one".to_owned()));
+    assert_eq!(string_at(message, &[2, 2]), "ü");
     client.call("POST", "", Some(&config_map("two", "key", "2")));
 
     let listed = client.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
     let (kind, list) = decode_body(&listed);
-    let names: Vec<String> = fields(list, 2).into_iter().map(|item| text(item, &[1, 1])).collect();
+    let names: Vec<String> = fields(list, 2).into_iter().map(|item| string_at(item, &[1, 1])).collect();
     assert_eq!((kind.as_str(), names), ("ConfigMapList", vec!["one".to_owned(), "two".to_owned()]));
-    let revision = text(list, &[1, 2]);
+    let revision = string_at(list, &[1, 2]);
     assert!(revision.parse::<u64>().is_ok(), "{revision}");
 
     let path = format!("?watch=1&timeoutSeconds=30&resourceVersion={revision}");
@@ -169,7 +169,7 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let (_, message) = decode_body(&patched);
     assert_eq!(fields(message, 2).len(), 2, "two keys");
     let replaced = client.call("PUT", "/two", Some(&config_map("two", "other", "3")));
-    assert_eq!(text(decode_body(&replaced).1, &[2, 1]), "other");
+    assert_eq!(string_at(decode_body(&replaced).1, &[2, 1]), "other");
     let deleted = client.call("DELETE", "/one", None);
     assert_eq!(decode_body(&deleted).0, "Status");
     for (event_type, name) in [("MODIFIED", "one"), ("MODIFIED", "two"), ("DELETED", "one")] {
@@ -180,7 +180,7 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
         let object = first_field(&frame, 2);
         let (kind, message) = decode_body(first_field(object, 1));
         assert_eq!(
-            (text(&frame, &[1]).as_str(), kind.as_str(), text(message, &[1, 1])),
+            (string_at(&frame, &[1]).as_str(), kind.as_str(), string_at(message, &[1, 1])),
             (event_type, "ConfigMap", name.to_owned())
         );
     }
@@ -189,7 +189,7 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
 
     let missing = client.call("GET", "/one", None);
     let (kind, status) = decode_body(&missing);
-    assert_eq!((kind.as_str(), text(status, &[4])), ("Status", "NotFound".to_owned()));
+    assert_eq!((kind.as_str(), string_at(status, &[4])), ("Status", "NotFound".to_owned()));
     // kubectl reads the same data as JSON.
     assert_eq!(ns.jsonpath(&["configmap", "two"], "{.data}").expect("data"), r#"{"other":"3"}"#);
 }

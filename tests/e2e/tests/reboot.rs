@@ -69,7 +69,7 @@ fn pin_to_node(pod: &str) -> String {
 }
 
 #[test]
-fn a_database_survives_a_power_cut_of_its_node_with_its_data() {
+fn a_database_keeps_its_data_when_its_node_loses_power() {
     if std::env::var("KYBERN").is_err() {
         return eprintln!("skipped: faults need a dev cluster (KYBERN is not set)");
     }

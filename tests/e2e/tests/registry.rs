@@ -28,17 +28,17 @@ fn create_storage(scratch: &TempDir, root: &Path) -> PathBuf {
     std::fs::copy("/bin/busybox", tree.join("bin/busybox")).expect("busybox");
     std::fs::copy("/bin/busybox", tree.join("bin/sh")).expect("sh");
     run("tar", &["-C", tree.to_str().expect("UTF-8"), "-cf", layer.to_str().expect("UTF-8"), "."]);
-    let diff = format!("sha256:{}", digest(&layer));
+    let diff_id = format!("sha256:{}", digest(&layer));
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let image = json!({ "architecture": architecture, "os": "linux", "config": { "Env": ["PATH=/bin"] },
-        "rootfs": { "type": "layers", "diff_ids": [diff] } });
+        "rootfs": { "type": "layers", "diff_ids": [diff_id] } });
     std::fs::write(&config, image.to_string()).expect("config");
-    let describe = |path: &Path, kind: &str| {
+    let describe = |path: &Path, media_type: &str| {
         let size = std::fs::metadata(path).expect("size").len();
-        json!({ "mediaType": kind, "size": size, "digest": format!("sha256:{}", digest(path)) })
+        json!({ "mediaType": media_type, "size": size, "digest": format!("sha256:{}", digest(path)) })
     };
-    const KIND: &str = "application/vnd.docker.distribution.manifest.v2+json";
-    let manifest = json!({ "schemaVersion": 2, "mediaType": KIND,
+    const MANIFEST_MEDIA_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
+    let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE,
         "config": describe(&config, "application/vnd.docker.container.image.v1+json"),
         "layers": [describe(&layer, "application/vnd.docker.image.rootfs.diff.tar")] });
     let manifest_path = PathBuf::from(scratch.path("manifest.json"));

@@ -38,8 +38,8 @@ impl DevCluster {
     fn check_voters(&self, expected: usize) -> Result<()> {
         let list = self.kybern.run(&["server", "list", "--kubeconfig", &self.kybern.kubeconfig]);
         let list = list.map_err(|error| anyhow!(error))?;
-        let members = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
-        ensure(members == expected, || list)
+        let voters = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
+        ensure(voters == expected, || list)
     }
 }
 
@@ -74,7 +74,7 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
 }
 
 #[test]
-fn cluster_that_lost_all_servers_continues_from_a_snapshot() {
+fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     let Some(cluster) = DevCluster::from_env() else {
         eprintln!("skipped: KYBERN or KYBERN_NAME is not set");
         return;
@@ -118,9 +118,10 @@ fn cluster_that_lost_all_servers_continues_from_a_snapshot() {
     eventually("kubectl works as before", || ns.kubectl(&["get", "configmap", "deleted"]));
     eventually("all three servers are voters", || cluster.check_voters(3));
     assert!(ns.run_expecting_error(&["get", "configmap", "later"]).contains("NotFound"));
-    let (object, snapshots) = (["history", "configmap/deleted", "-n", ns.name()], dir.path(""));
+    let (history_args, snapshots) = (["history", "configmap/deleted", "-n", ns.name()], dir.path(""));
     let args = ["--from-snapshots", &snapshots, "--kubeconfig", &kybern.kubeconfig];
-    let changes = kybern.run(&[&object[..], &args, &passphrase_args].concat()).expect("the changes before the restore");
+    let changes =
+        kybern.run(&[&history_args[..], &args, &passphrase_args].concat()).expect("the changes before the restore");
     assert!(changes.contains("by painter") && changes.contains(r#"data.color: "red" -> "blue""#), "{changes}");
     for pod in &pods {
         let mark = eventually("the node is back", || in_pod(pod, "cat /tmp/mark"));

@@ -35,10 +35,10 @@ fn no_request_fails_while_the_servers_are_restarted() {
         .spawn()
         .expect("the load");
     let mut stdout = BufReader::new(load.stdout.take().expect("its output"));
-    let mut first = String::new();
-    stdout.read_line(&mut first).expect("the first line");
-    assert_eq!(first, "running\n");
-    let mut times = Vec::new();
+    let mut first_line = String::new();
+    stdout.read_line(&mut first_line).expect("the first line");
+    assert_eq!(first_line, "running\n");
+    let mut restart_seconds = Vec::new();
     // The load continues before, between and after the restarts.
     let pause = || std::thread::sleep(Duration::from_secs(1));
     pause();
@@ -54,18 +54,18 @@ fn no_request_fails_while_the_servers_are_restarted() {
                 client.run(&["get", "--raw", "/readyz"], None)
             });
         }
-        times.push(start.elapsed().as_secs_f64());
+        restart_seconds.push(start.elapsed().as_secs_f64());
         pause();
     }
     drop(load.stdin.take());
-    let mut last = String::new();
-    stdout.read_to_string(&mut last).expect("the summary");
+    let mut summary_text = String::new();
+    stdout.read_to_string(&mut summary_text).expect("the summary");
     assert!(load.wait().expect("the load exits").success());
-    let summary: Value = serde_json::from_str(last.trim()).expect("JSON");
+    let summary: Value = serde_json::from_str(summary_text.trim()).expect("JSON");
     assert_eq!(summary["failures"], serde_json::json!([]));
     let requests = summary["requests"].as_u64().expect("a number");
     assert!(requests > 100, "{requests} requests are too few");
     let remaining = eventually("the ConfigMaps can be listed", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
     assert!(!remaining.contains("load-"), "{remaining}");
-    eprintln!("{requests} requests, none failed; restarts took (s) {times:.2?}");
+    eprintln!("{requests} requests, none failed; restarts took (s) {restart_seconds:.2?}");
 }

@@ -20,7 +20,7 @@ impl Cluster {
         Some(Self { program: var("KYBERN")?, name: var("KYBERN_NAME")?, kubeconfig: var("KUBECONFIG")? })
     }
 
-    fn data(&self, host: &str) -> String {
+    fn data_dir(&self, host: &str) -> String {
         format!("/var/lib/kybern/dev/{}/{host}", self.name)
     }
 
@@ -31,7 +31,7 @@ impl Cluster {
 
     /// Runs `kybern ARGS` on the first server and returns its output.
     fn run(&self, args: &[&str]) -> String {
-        let data = self.data("server-1");
+        let data = self.data_dir("server-1");
         let mut command = Command::new(&self.program);
         command.args(args).args(["--data-dir", &data, "--kubeconfig", &self.kubeconfig]);
         let out = command.output().expect("kybern");
@@ -46,12 +46,12 @@ impl Cluster {
     }
 
     /// Returns a server's CA from its data directory.
-    fn ca(&self, host: &str, domain: &str) -> String {
-        std::fs::read_to_string(format!("{}/server/tls/{domain}-ca.crt", self.data(host))).expect("a CA")
+    fn ca(&self, host: &str, ca_name: &str) -> String {
+        std::fs::read_to_string(format!("{}/server/tls/{ca_name}-ca.crt", self.data_dir(host))).expect("a CA")
     }
 
     fn node_certificate(&self) -> String {
-        std::fs::read_to_string(format!("{}/pki/node.pem", self.data("node-1"))).expect("a node's certificate")
+        std::fs::read_to_string(format!("{}/pki/node.pem", self.data_dir("node-1"))).expect("a node's certificate")
     }
 }
 
@@ -92,7 +92,7 @@ fn under_load(ns: &Namespace, step: &str, work: impl FnOnce()) {
     assert!(succeeded >= 8 && failed.is_empty(), "{step}: {succeeded} requests, failed: {failed:#?}");
 }
 
-fn pods_ca(ns: &Namespace) -> String {
+fn ca_bundle_in_pod(ns: &Namespace) -> String {
     ns.run(&["exec", "client", "--", "cat", "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"])
 }
 
@@ -116,18 +116,18 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     old.run(&["get", "ns"], None).expect("users' certificates are left alone");
 
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
-    for domain in ["client", "server", "peer"] {
-        let current = cluster.ca("server-1", domain);
-        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{domain}: the old CA is gone");
-        let others = ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data(s)).exists().then_some(s));
+    for ca_name in ["client", "server", "peer"] {
+        let current = cluster.ca("server-1", ca_name);
+        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{ca_name}: the old CA is gone");
+        let others = ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data_dir(s)).exists().then_some(s));
         for host in others.into_iter().flatten() {
-            assert_eq!(cluster.ca(host, domain), current, "{domain} on {host}");
+            assert_eq!(cluster.ca(host, ca_name), current, "{ca_name} on {host}");
         }
     }
     let current = cluster.ca("server-1", "server");
     assert_ne!(current, server_ca);
     eventually("pods have the new CA", || {
-        let bundle = pods_ca(&ns);
+        let bundle = ca_bundle_in_pod(&ns);
         // The bundle also contains the CA that signs the nodes' certificates.
         ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
     });

@@ -43,8 +43,9 @@ const SLEEP_CONTAINER: &str = r#"
     command: ["/bin/sh", "-c", "sleep 3600"]
 "#;
 
-fn condition(ns: &Namespace, pod: &str, kind: &str, field: &str) -> String {
-    ns.jsonpath(&["pod", pod], &format!("{{.status.conditions[?(@.type==\"{kind}\")].{field}}}")).unwrap_or_default()
+fn condition(ns: &Namespace, pod: &str, condition_type: &str, field: &str) -> String {
+    ns.jsonpath(&["pod", pod], &format!("{{.status.conditions[?(@.type==\"{condition_type}\")].{field}}}"))
+        .unwrap_or_default()
 }
 
 fn node_of(ns: &Namespace, pod: &str) -> String {

@@ -11,13 +11,13 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 /// Maximum number of bytes in one message.
-const MAX_WRITE: usize = 32 * 1024;
+const MAX_WRITE_BYTES: usize = 32 * 1024;
 
 /// The byte stream inside a WebSocket. It ends when the WebSocket is closed.
 pub struct Tunnel<T> {
     socket: WebSocketStream<T>,
     /// The unread rest of the current message.
-    rest: Bytes,
+    unread: Bytes,
     /// True once the close message was queued.
     closing: bool,
 }
@@ -25,7 +25,7 @@ pub struct Tunnel<T> {
 impl<T: Io> Tunnel<T> {
     /// Creates a tunnel over an open WebSocket.
     pub fn new(socket: WebSocketStream<T>) -> Self {
-        Self { socket, rest: Bytes::new(), closing: false }
+        Self { socket, unread: Bytes::new(), closing: false }
     }
 }
 
@@ -39,12 +39,12 @@ fn io_error(e: Error) -> io::Error {
 
 impl<T: Io> AsyncRead for Tunnel<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.rest.is_empty() {
+        while self.unread.is_empty() {
             match ready!(Pin::new(&mut self.socket).poll_next(cx)) {
                 None | Some(Ok(Message::Close(_)) | Err(Error::ConnectionClosed | Error::AlreadyClosed)) => {
                     return Poll::Ready(Ok(()));
                 }
-                Some(Ok(Message::Binary(bytes))) => self.rest = bytes,
+                Some(Ok(Message::Binary(bytes))) => self.unread = bytes,
                 Some(Ok(Message::Text(_))) => {
                     return Poll::Ready(Err(io::Error::new(
                         io::ErrorKind::InvalidData,
@@ -55,9 +55,9 @@ impl<T: Io> AsyncRead for Tunnel<T> {
                 Some(Err(e)) => return Poll::Ready(Err(io_error(e))),
             }
         }
-        let n = self.rest.len().min(out.remaining());
-        out.put_slice(&self.rest[..n]);
-        self.rest.advance(n);
+        let n = self.unread.len().min(out.remaining());
+        out.put_slice(&self.unread[..n]);
+        self.unread.advance(n);
         Poll::Ready(Ok(()))
     }
 }
@@ -65,7 +65,7 @@ impl<T: Io> AsyncRead for Tunnel<T> {
 impl<T: Io> AsyncWrite for Tunnel<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(io_error)?;
-        let n = bytes.len().min(MAX_WRITE);
+        let n = bytes.len().min(MAX_WRITE_BYTES);
         Pin::new(&mut self.socket)
             .start_send(Message::Binary(Bytes::copy_from_slice(&bytes[..n])))
             .map_err(io_error)?;

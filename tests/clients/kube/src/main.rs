@@ -21,8 +21,8 @@ struct Test {
 }
 
 fn config_map(name: &str, value: &str) -> ConfigMap {
-    let tree = json!({"metadata": {"name": name, "labels": {"app": "kube"}}, "data": {"key": value}});
-    serde_json::from_value(tree).expect("a config map")
+    let object = json!({"metadata": {"name": name, "labels": {"app": "kube"}}, "data": {"key": value}});
+    serde_json::from_value(object).expect("a config map")
 }
 
 /// Returns the HTTP status code of a rejected request, or 0 for any other result.
@@ -40,19 +40,21 @@ impl Test {
         }
         let all = self.config_maps.list(&ListParams::default().labels("app=kube")).await?;
         ensure!(all.iter().map(ResourceExt::name_any).collect::<Vec<_>>() == ["a", "b", "c"]);
-        let page = self.config_maps.list(&ListParams::default().labels("app=kube").limit(2)).await?;
-        let next = page.metadata.continue_.clone().context("a second page")?;
-        let rest =
-            self.config_maps.list(&ListParams::default().labels("app=kube").limit(2).continue_token(&next)).await?;
-        ensure!(page.items.len() == 2 && rest.items.len() == 1);
-        ensure!(page.metadata.resource_version == rest.metadata.resource_version);
+        let first_page = self.config_maps.list(&ListParams::default().labels("app=kube").limit(2)).await?;
+        let continue_token = first_page.metadata.continue_.clone().context("a second page")?;
+        let second_page = self
+            .config_maps
+            .list(&ListParams::default().labels("app=kube").limit(2).continue_token(&continue_token))
+            .await?;
+        ensure!(first_page.items.len() == 2 && second_page.items.len() == 1);
+        ensure!(first_page.metadata.resource_version == second_page.metadata.resource_version);
         let metadata = self.config_maps.list_metadata(&ListParams::default().labels("app=kube")).await?;
         ensure!(metadata.items.len() == 3, "as PartialObjectMetadata");
         ensure!(error_code(self.config_maps.get("missing").await) == 404);
         ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("a", "x")).await) == 409);
         ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("A", "x")).await) == 422);
-        let found = discovery::group(&self.client, "apps").await?;
-        ensure!(found.recommended_kind("Deployment").is_some());
+        let apps_group = discovery::group(&self.client, "apps").await?;
+        ensure!(apps_group.recommended_kind("Deployment").is_some());
         Ok(())
     }
 
@@ -118,8 +120,8 @@ impl Test {
 
     async fn apply(&self) -> Result<()> {
         let body = |value: &str| {
-            let tree = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": {"key": value}});
-            Patch::Apply(tree)
+            let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": {"key": value}});
+            Patch::Apply(manifest)
         };
         self.config_maps.patch("applied", &PatchParams::apply("first"), &body("1")).await?;
         match self.config_maps.patch("applied", &PatchParams::apply("second"), &body("2")).await {

@@ -19,11 +19,11 @@ use tonic::{Request, Response, Status};
 /// The resource that pods request.
 const RESOURCE: &str = "example.com/device";
 /// The directory in which the node and its plugins listen.
-const DIR: &str = "/var/lib/kubelet/device-plugins";
+const PLUGINS_DIR: &str = "/var/lib/kubelet/device-plugins";
 /// The kubelet's registration socket.
-const NODE_SOCKET: &str = "kubelet.sock";
+const KUBELET_SOCKET: &str = "kubelet.sock";
 /// The socket of this plugin.
-const SOCKET: &str = "example.sock";
+const PLUGIN_SOCKET: &str = "example.sock";
 /// The delay before registration is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -84,16 +84,16 @@ fn device_file(id: &str) -> pb::DeviceSpec {
 
 /// Registers with the node, and retries until its socket accepts connections.
 async fn register() -> Result<()> {
-    let node = Endpoint::from_shared(format!("unix://{DIR}/{NODE_SOCKET}"))?;
+    let kubelet = Endpoint::from_shared(format!("unix://{PLUGINS_DIR}/{KUBELET_SOCKET}"))?;
     let channel = loop {
-        match node.connect().await {
+        match kubelet.connect().await {
             Ok(channel) => break channel,
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
     let request = pb::RegisterRequest {
         version: "v1beta1".into(),
-        endpoint: SOCKET.into(),
+        endpoint: PLUGIN_SOCKET.into(),
         resource_name: RESOURCE.into(),
         options: Some(pb::DevicePluginOptions::default()),
     };
@@ -105,23 +105,23 @@ async fn register() -> Result<()> {
 /// Serves the devices. Registers again whenever the node's socket is recreated, because a restarted agent has no
 /// registrations and has removed the plugins' sockets.
 async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
-    let dir = Path::new(DIR);
+    let dir = Path::new(PLUGINS_DIR);
     loop {
         let mut events = FileEvents::new()?;
-        events.watch(dir, AddWatchFlags::IN_CREATE).context(DIR)?;
+        events.watch(dir, AddWatchFlags::IN_CREATE).context(PLUGINS_DIR)?;
         let plugin = DevicePluginServer::new(Plugin(devices.clone()));
-        let serving = Server::builder().add_service(plugin).serve_with_incoming(listen(&dir.join(SOCKET))?);
-        let replaced = async {
+        let serving = Server::builder().add_service(plugin).serve_with_incoming(listen(&dir.join(PLUGIN_SOCKET))?);
+        let kubelet_restarted = async {
             register().await?;
             loop {
-                if events.next().await?.iter().any(|event| event.name.as_deref() == Some(NODE_SOCKET.as_ref())) {
+                if events.next().await?.iter().any(|event| event.name.as_deref() == Some(KUBELET_SOCKET.as_ref())) {
                     return anyhow::Ok(());
                 }
             }
         };
         tokio::select! {
             served = serving => served?,
-            replaced = replaced => replaced?,
+            kubelet_restarted = kubelet_restarted => kubelet_restarted?,
         }
     }
 }

@@ -26,11 +26,11 @@ const DRIVER: &str = "devices.example.com";
 /// The directory in which drivers register.
 const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 /// The driver's own directory.
-const DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
+const DRIVER_DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
 /// The directory in which container runtimes look for devices.
 const CDI_DIR: &str = "/var/run/cdi";
 /// The directory with the token and CA of the pod's service account.
-const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The interval between health reports. On the node, a report expires after 30 seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before publishing the devices is retried.
@@ -47,17 +47,17 @@ struct Driver {
 
 /// Connects to the API with the pod's service account.
 fn connect() -> Result<HttpTransport> {
-    let [host, port] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"].map(variable);
+    let [host, port] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"].map(env_var);
     let (host, port) = (host?, port?);
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let ca = std::fs::read(format!("{ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
+    let ca = std::fs::read(format!("{SERVICE_ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
     let mut config = HttpConfig::new(vec![format!("https://{host}:{port}")], tls_config(&ca, None)?);
     // The token is replaced before it expires.
-    config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{ACCOUNT_DIR}/token")).ok()));
+    config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{SERVICE_ACCOUNT_DIR}/token")).ok()));
     Ok(HttpTransport::new(config)?)
 }
 
-fn variable(name: &str) -> Result<String> {
+fn env_var(name: &str) -> Result<String> {
     std::env::var(name).with_context(|| format!("{name} is not set"))
 }
 
@@ -121,8 +121,8 @@ impl Driver {
 }
 
 /// Returns the path of a claim's CDI specification.
-fn cdi_file(claim: &str) -> PathBuf {
-    Path::new(CDI_DIR).join(format!("{DRIVER}-{claim}.json"))
+fn cdi_file(claim_uid: &str) -> PathBuf {
+    Path::new(CDI_DIR).join(format!("{DRIVER}-{claim_uid}.json"))
 }
 
 fn cdi_specification(devices: &[pb::Device]) -> Value {
@@ -203,12 +203,12 @@ fn health_report(node: &str, devices: &Devices) -> health::NodeWatchResourcesRes
 }
 
 async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
-    let (api, node) = (Arc::new(connect()?), variable("NODE_NAME")?);
+    let (api, node) = (Arc::new(connect()?), env_var("NODE_NAME")?);
     let driver = Driver { api, node, devices, registered: Arc::default() };
     let services = Server::builder()
         .add_service(DraPluginServer::new(driver.clone()))
         .add_service(DraResourceHealthServer::new(driver.clone()));
-    let socket = Path::new(DIR).join("dra.sock");
+    let socket = Path::new(DRIVER_DIR).join("dra.sock");
     // The node connects as soon as the driver registers.
     let services = services.serve_with_incoming(listen(&socket)?);
     let info = PluginInfo {

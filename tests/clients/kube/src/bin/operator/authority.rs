@@ -23,7 +23,7 @@ pub async fn publish<K: Resource<DynamicType = ()>>(
     let mut changes = watcher(registrations.clone(), config).default_backoff().applied_objects().boxed();
     while let Some(change) = changes.next().await {
         let patch = match &change {
-            Ok(registration) => missing_bundles(registration, &bundle),
+            Ok(registration) => ca_bundle_patch(registration, &bundle),
             Err(error) => {
                 eprintln!("cannot watch {} {name}: {error}", resource.kind);
                 None
@@ -40,7 +40,7 @@ pub async fn publish<K: Resource<DynamicType = ()>>(
 }
 
 /// Returns a patch that adds the CA bundle wherever the registration lacks it, or None if nothing is missing.
-fn missing_bundles(registration: &DynamicObject, bundle: &Value) -> Option<Value> {
+fn ca_bundle_patch(registration: &DynamicObject, bundle: &Value) -> Option<Value> {
     let Some(webhooks) = registration.data["webhooks"].as_array() else {
         let is_missing = registration.data["spec"]["caBundle"] != *bundle;
         return is_missing.then(|| json!({"spec": {"caBundle": bundle}}));

@@ -12,7 +12,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
 
-const SECRET: &str = "certificate";
+const SECRET_NAME: &str = "certificate";
 
 /// A self-signed certificate and its key, in PEM.
 pub struct Certificate {
@@ -26,21 +26,21 @@ impl Certificate {
     pub async fn ensure(client: &Client, service: &str) -> Result<Self> {
         let secrets: Api<Secret> = Api::default_namespaced(client.clone());
         loop {
-            if let Some(secret) = secrets.get_opt(SECRET).await.context("cannot read the certificate's Secret")? {
-                return Self::read(secret);
+            if let Some(secret) = secrets.get_opt(SECRET_NAME).await.context("cannot read the certificate's Secret")? {
+                return Self::from_secret(secret);
             }
-            let name = format!("{service}.{}.svc", client.default_namespace());
-            match secrets.create(&PostParams::default(), &new_secret(&name)?).await {
+            let dns_name = format!("{service}.{}.svc", client.default_namespace());
+            match secrets.create(&PostParams::default(), &new_secret(&dns_name)?).await {
                 Err(kube::Error::Api(status)) if status.is_already_exists() => {}
                 created => drop(created.context("cannot create the certificate's Secret")?),
             }
         }
     }
 
-    fn read(secret: Secret) -> Result<Self> {
+    fn from_secret(secret: Secret) -> Result<Self> {
         let mut data = secret.data.unwrap_or_default();
         let mut take = |key: &str| {
-            let value = data.remove(key).with_context(|| format!("the Secret {SECRET} has no {key}"))?;
+            let value = data.remove(key).with_context(|| format!("the Secret {SECRET_NAME} has no {key}"))?;
             anyhow::Ok(value.0)
         };
         Ok(Self { certificate: take("tls.crt")?, key: take("tls.key")? })
@@ -66,11 +66,11 @@ impl Certificate {
     }
 }
 
-fn new_secret(name: &str) -> Result<Secret> {
-    let created = rcgen::generate_simple_self_signed(vec![name.to_owned()])?;
+fn new_secret(dns_name: &str) -> Result<Secret> {
+    let created = rcgen::generate_simple_self_signed(vec![dns_name.to_owned()])?;
     let data = [("tls.crt", created.cert.pem()), ("tls.key", created.signing_key.serialize_pem())];
     Ok(Secret {
-        metadata: ObjectMeta { name: Some(SECRET.to_owned()), ..ObjectMeta::default() },
+        metadata: ObjectMeta { name: Some(SECRET_NAME.to_owned()), ..ObjectMeta::default() },
         string_data: Some(BTreeMap::from(data.map(|(key, value)| (key.to_owned(), value)))),
         type_: Some("kubernetes.io/tls".to_owned()),
         ..Secret::default()

@@ -57,7 +57,7 @@ impl Election {
         let now = MicroTime(Timestamp::now());
         let Some(mut lease) = self.leases.get_opt(&self.lease).await? else {
             let metadata = ObjectMeta { name: Some(self.lease.clone()), ..ObjectMeta::default() };
-            let lease = Lease { metadata, spec: Some(self.held_since(now, 0)) };
+            let lease = Lease { metadata, spec: Some(self.spec_as_holder(now, 0)) };
             return self.leases.create(&PostParams::default(), &lease).await.map(|_| true);
         };
         let current = lease.spec.take().unwrap_or_default();
@@ -65,12 +65,12 @@ impl Election {
             self.observed = Some((current.clone(), Instant::now()));
         }
         let is_holder = current.holder_identity.as_ref() == Some(&self.replica);
-        let is_renewed = self.observed.as_ref().is_some_and(|(_, changed)| changed.elapsed() < LEASE_DURATION);
-        if !is_holder && is_renewed && current.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty()) {
+        let is_unexpired = self.observed.as_ref().is_some_and(|(_, changed)| changed.elapsed() < LEASE_DURATION);
+        if !is_holder && is_unexpired && current.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty()) {
             return Ok(false);
         }
         let transitions = current.lease_transitions.unwrap_or_default();
-        let mut spec = self.held_since(now, if is_holder { transitions } else { transitions + 1 });
+        let mut spec = self.spec_as_holder(now, if is_holder { transitions } else { transitions + 1 });
         if is_holder {
             spec.acquire_time = current.acquire_time;
         }
@@ -79,7 +79,7 @@ impl Election {
         self.leases.replace(&self.lease, &PostParams::default(), &lease).await.map(|_| true)
     }
 
-    fn held_since(&self, now: MicroTime, transitions: i32) -> LeaseSpec {
+    fn spec_as_holder(&self, now: MicroTime, transitions: i32) -> LeaseSpec {
         LeaseSpec {
             acquire_time: Some(now.clone()),
             holder_identity: Some(self.replica.clone()),

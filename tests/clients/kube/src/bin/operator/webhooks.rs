@@ -23,9 +23,9 @@ fn respond(path: &str, request: &AdmissionRequest<Greeting>) -> anyhow::Result<A
         let patch = json!([{"op": "replace", "path": "/spec/text", "value": text.trim()}]);
         return Ok(response.with_patch(serde_json::from_value(patch)?)?);
     }
-    let word = variable("FORBIDDEN")?;
-    if path == "/validate" && text.contains(&word) {
-        return Ok(response.deny(format!("the text must not contain {word:?}")));
+    let forbidden_word = variable("FORBIDDEN")?;
+    if path == "/validate" && text.contains(&forbidden_word) {
+        return Ok(response.deny(format!("the text must not contain {forbidden_word:?}")));
     }
     Ok(response)
 }
