@@ -36,7 +36,7 @@ async fn session_pair(framing: Framing, options: StreamOptions) -> (Session, Ses
     (client.expect("client"), server.expect("server"))
 }
 
-/// Simulates a process that copies its input to its output, then writes an error and a status.
+/// Simulates a process that copies stdin to stdout, then writes to stderr and reports its exit status.
 async fn echo(mut session: Session) {
     while let Some(item) = session.receiver.next().await.expect("item") {
         match item {
@@ -89,12 +89,13 @@ async fn a_command_runs_over_every_framing() {
 async fn tty_session_has_a_resize_stream_and_no_stderr() {
     for framing in [Framing::Spdy, Framing::Channels(Subprotocol::V5)] {
         let (mut client, mut server) = session_pair(framing, ALL_STREAMS_WITH_TTY).await;
-        // Streams are independent of each other, so the size is read before any input can overtake it.
+        // Streams are not ordered relative to each other, so receive the size before sending any input that could
+        // overtake it.
         let (sent, received) =
             tokio::join!(client.sender.send(Channel::Resize, Bytes::from("80x24")), server.receiver.next());
         sent.expect("resize");
         let Some(StreamEvent::Data(Channel::Resize, size)) = received.expect("item") else {
-            panic!("{framing:?}: the first event is not a size");
+            panic!("{framing:?}: the first event is not a terminal size");
         };
         assert_eq!(size, "80x24", "{framing:?}");
         let server = tokio::spawn(echo(server));
@@ -109,7 +110,7 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
     }
 }
 
-/// Sends more data than all buffers hold together. All of it arrives although the reader starts late.
+/// Sends more data than all the buffers can hold together. All of it must arrive, even though the reader starts late.
 #[tokio::test]
 async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
@@ -129,7 +130,8 @@ async fn data_larger_than_all_buffers_arrives_intact() {
     }
 }
 
-/// A container runtime closes the connection after its last data. The data is read later and must be complete.
+/// A container runtime closes the connection right after sending its last data. A client that reads later must still
+/// get all of it.
 #[tokio::test]
 async fn data_sent_before_the_connection_closed_is_received() {
     let (client, server) = duplex(4096);
@@ -143,7 +145,7 @@ async fn data_sent_before_the_connection_closed_is_received() {
         for _ in 0..10 {
             stdout.send.send(Bytes::from(vec![b'x'; 10_000])).await.expect("send");
         }
-        // No stream is ended or reset.
+        // Close the connection without ending or resetting any stream.
         server.close().await;
     };
     let client = async {
@@ -155,7 +157,7 @@ async fn data_sent_before_the_connection_closed_is_received() {
     assert_eq!(received, 100_000);
 }
 
-/// A peer that sends individual frames, with a separate pipe for each direction.
+/// A peer that sends hand-built SPDY frames, with a separate pipe for each direction.
 struct Peer {
     encoder: Encoder,
     writer: DuplexStream,
@@ -207,7 +209,7 @@ async fn failed_write_does_not_lose_received_data() {
     assert_eq!(tokio::join!(count_bytes(&mut stream), send_and_close).0, 500_000);
 }
 
-/// Any data that reaches a container runtime after it has closed its socket makes its kernel drop the data that
+/// If any data reaches a container runtime after it has closed its socket, the kernel on its side drops the output that
 /// is still in transit.
 #[tokio::test]
 async fn a_client_that_only_reads_writes_nothing() {
@@ -227,7 +229,7 @@ async fn a_client_that_only_reads_writes_nothing() {
     assert_eq!(peer.reader.read(&mut buffer).await.expect("EOF"), 0);
 }
 
-/// A slow reader (`kubectl exec … | less`) receives all data and a clean end.
+/// A slow reader (`kubectl exec … | less`) receives all the data, and the session ends without an error.
 #[tokio::test(start_paused = true)]
 async fn a_slow_reader_gets_everything() {
     for framing in FRAMINGS {
@@ -360,7 +362,7 @@ async fn each_forwarded_connection_has_a_data_and_an_error_stream() {
     }
 }
 
-/// Returns a message of a channel as clients send it.
+/// Returns a WebSocket message for `channel`, encoded the way clients encode it.
 fn channel_message(protocol: Subprotocol, channel: u8, bytes: &[u8]) -> Message {
     if protocol == Subprotocol::V4Base64 {
         return Message::text(format!("{channel}{}", STANDARD.encode(bytes)));
@@ -368,7 +370,7 @@ fn channel_message(protocol: Subprotocol, channel: u8, bytes: &[u8]) -> Message 
     Message::binary([&[channel][..], bytes].concat())
 }
 
-/// The Python and JavaScript clients rely on the first message of each channel.
+/// The first message on each channel is the port number. The Python and JavaScript clients rely on this.
 #[tokio::test]
 async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
     for protocol in [Subprotocol::V4, Subprotocol::V4Base64] {
@@ -445,7 +447,8 @@ async fn output_stops_when_the_client_closes() {
     server.await.expect("server");
 }
 
-/// Streams of an unknown type are reset, and a stream whose partner never arrives is dropped after a timeout.
+/// Port forwarding pairs each data stream with an error stream. A stream with invalid headers is reset at once, and a
+/// stream whose partner never arrives is reset after a timeout.
 #[tokio::test(start_paused = true)]
 async fn invalid_and_unpaired_port_forward_streams_are_reset() {
     let (client, server) = duplex(4096);
@@ -468,7 +471,8 @@ async fn drain(mut io: DuplexStream) {
     io.read_to_end(&mut sink).await.ok();
 }
 
-/// Malformed input promptly ends every server connection, with an error or gracefully.
+/// With every framing, malformed input makes the server end the connection instead of hanging, either with an error or
+/// gracefully.
 #[tokio::test(start_paused = true)]
 async fn garbage_ends_the_connection() {
     for framing in FRAMINGS {

@@ -76,7 +76,8 @@ fn frames_are_decoded_when_they_arrive_byte_by_byte() {
     assert_eq!(decoded, frames);
 }
 
-/// A data frame may announce 16 MiB. The decoder returns the available bytes and buffers no more.
+/// A data frame's header may declare up to 16 MiB. The decoder returns the payload in pieces instead of buffering the
+/// whole frame.
 #[test]
 fn long_data_frame_is_returned_in_pieces() {
     let mut bytes = hex::decode("0000000101020000").expect("hex");
@@ -106,8 +107,8 @@ fn broken_frames_are_errors() {
     ];
     for (name, bytes) in cases {
         let raw = hex::decode(bytes).expect("hex");
-        // ASCII text looks like the header of a long data frame, so it is not an error, but it may only produce
-        // data.
+        // ASCII text looks like the header of a long data frame. The HTTP case therefore decodes without an error, but
+        // must produce only data frames.
         let result = decode_all(&raw).map(|f| f.iter().all(|f| matches!(f, Frame::Data { .. })));
         assert!(name.starts_with("HTTP") == result.is_ok(), "{name}: {result:?}");
     }

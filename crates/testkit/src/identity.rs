@@ -6,8 +6,8 @@ use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_rbac::{Authorizer, Decision};
 use serde_json::{Value, json};
 
-/// Uses the bearer token as the username. `admin` is in `system:masters`, and `system:node:NAME` in
-/// `system:nodes`.
+/// Uses the bearer token as the username. The user `admin` is in the group `system:masters`, and `system:node:NAME` is
+/// in `system:nodes`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BearerIsUser;
 

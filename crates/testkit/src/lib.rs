@@ -1,4 +1,4 @@
-//! An in-process API server with an in-memory store, for testing its clients.
+//! An in-process API server with an in-memory store, for testing code that talks to the API.
 //!
 //! Entry points: [`TestServer::start`] (a server and a client with all permissions), [`TestServer::http`] (an
 //! HTTP request through the whole request pipeline), [`objects`] (minimal objects). Only used in tests.
@@ -6,7 +6,7 @@
 pub mod identity;
 pub mod objects;
 
-/// The authorizers, for tests that need real roles.
+/// The real authorizers, for tests that need RBAC to be enforced.
 pub use kybern_rbac as rbac;
 
 use bytes::Bytes;
@@ -52,7 +52,7 @@ impl Default for Builder {
         Self {
             authenticator: Arc::new(BearerIsUser),
             authorizer: Arc::new(AllowAll),
-            // Pods in tests need no service account.
+            // Lets tests create pods without creating a service account first.
             admission: ChainOptions { disable: vec!["ServiceAccount".to_owned()], ..ChainOptions::default() },
             encryptor: Arc::new(IdentityEncryptor),
             store: None,
@@ -66,7 +66,7 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Authorizes requests with `authorizer` instead of allowing all.
+    /// Authorizes requests with `authorizer` instead of allowing all of them.
     pub fn authorizer(mut self, authorizer: Arc<dyn Authorizer>) -> Self {
         self.authorizer = authorizer;
         self
@@ -76,17 +76,17 @@ impl Builder {
         self.authenticator = authenticator;
         self
     }
-    /// Encrypts the kinds that are encrypted at rest with `encryptor`.
+    /// Uses `encryptor` for the kinds that are encrypted at rest.
     pub fn encryptor(mut self, encryptor: Arc<dyn Encryptor>) -> Self {
         self.encryptor = encryptor;
         self
     }
-    /// Uses an existing store, like a second server of the same cluster.
+    /// Uses an existing store, so that the server acts as a second server in the same cluster.
     pub fn store(mut self, store: Arc<dyn Store>) -> Self {
         self.store = Some(store);
         self
     }
-    /// Issues service account tokens.
+    /// Uses `issuer` to issue service account tokens.
     pub fn issuer(mut self, issuer: Arc<Issuer>) -> Self {
         self.issuer = Some(issuer);
         self
@@ -205,7 +205,7 @@ impl TestServer {
         self.client(UserInfo { name: "admin".into(), groups: vec!["system:masters".into()], ..UserInfo::default() })
     }
 
-    /// Returns a client with this identity.
+    /// Returns a client that is authenticated as `user`.
     pub fn client(&self, user: UserInfo) -> Arc<dyn Transport> {
         Arc::new(self.server.transport(user, "testkit"))
     }
@@ -218,7 +218,7 @@ impl TestServer {
         TestResponse { code: parts.status.as_u16(), headers: parts.headers, bytes }
     }
 
-    /// Sends an HTTP request as the administrator, with a JSON body (null for none).
+    /// Sends an HTTP request with a JSON body as the administrator. Pass `Value::Null` to send no body.
     ///
     /// # Panics
     /// If the method or the path is malformed, which fails the test.

@@ -1,10 +1,10 @@
-//! Wire protocols, generated from `proto/`: the node protocol, Raft, etcd, CRI, containerd, key management and node
-//! plugins.
+//! Wire protocols, generated from `proto/`: Kybern's node protocol, Raft, etcd, CRI, containerd, key management and
+//! node plugins.
 //!
 //! This crate contains no logic and depends on no other Kybern crate.
 #![expect(missing_docs, clippy::allow_attributes, reason = "generated from the commented files in proto/")]
 
-/// The node protocol (`proto/node.proto`).
+/// The protocol between node agents and servers (`proto/node.proto`).
 pub mod node {
     tonic::include_proto!("kybern.node.v1");
 }
@@ -34,7 +34,7 @@ pub mod containerd {
                 tonic::include_proto!("containerd.services.content.v1");
             }
         }
-        /// Image names.
+        /// The image store, which maps image names to content.
         pub mod images {
             /// Version 1.
             pub mod v1 {
@@ -48,7 +48,7 @@ pub mod containerd {
                 tonic::include_proto!("containerd.services.leases.v1");
             }
         }
-        /// The file systems of images and containers.
+        /// Snapshots: the file systems of images and containers.
         pub mod snapshots {
             /// Version 1.
             pub mod v1 {
@@ -107,7 +107,7 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// The protocol between the members of the store (`proto/raft.proto`).
+/// The Raft protocol between the servers that replicate the store (`proto/raft.proto`).
 pub mod raft {
     tonic::include_proto!("kybern.raft.v1");
 }

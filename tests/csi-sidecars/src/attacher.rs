@@ -40,7 +40,7 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
         || cluster.add_finalizer(Kind::Volume, &volume, finalizer).await?
         || tree::flag(attachment, "status.attached")
     {
-        // A change of the finalizers triggers another pass.
+        // Adding a finalizer triggers another pass, which attaches the volume.
         return Ok(());
     }
     let result = match node {
@@ -84,7 +84,7 @@ pub fn is_attached(cluster: &Cluster, volume: &Value) -> bool {
     cluster.all(Kind::Attachment).iter().any(|item| item["spec"]["source"]["persistentVolumeName"] == *name)
 }
 
-/// Removes the finalizer of a deleted volume once it is no longer attached to any node.
+/// Removes the finalizer from a volume that is being deleted, once it is no longer attached to any node.
 async fn release_volume(cluster: &Cluster, finalizer: &str, volume: &Value) -> Result<()> {
     if !is_deleting(volume) || is_attached(cluster, volume) {
         return Ok(());

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Directory with the token of the pod's service account.
+/// The directory with the token and CA certificate of the pod's service account.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// A kind of object that the sidecars watch.
@@ -49,7 +49,7 @@ const KINDS: [(Kind, &str, &str); 10] = [
     (Kind::SnapshotClass, SNAPSHOT_GROUP, "volumesnapshotclasses"),
 ];
 
-/// API group of snapshots.
+/// The API group of the snapshot kinds.
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
 impl Kind {
@@ -68,7 +68,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Connects with the service account of this pod, and waits for the objects of all built-in kinds.
+    /// Connects with this pod's service account, and waits until the caches for all built-in kinds have synced.
     pub async fn in_pod() -> Result<Self> {
         let variable = |name: &str| std::env::var(name).with_context(|| format!("{name} is not set"));
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
@@ -107,7 +107,7 @@ impl Cluster {
         self.informers.all(&kind.resource()).get(&NamespacedName::new(namespace, name))?.object.tree().ok()
     }
 
-    /// Creates an object, unless it exists.
+    /// Creates an object, unless it already exists.
     pub async fn create(&self, kind: Kind, object: &Value) -> Result<()> {
         let resource = kind.resource();
         let object_path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
@@ -179,8 +179,8 @@ pub fn is_deleting(object: &Value) -> bool {
     tree::at(object, "metadata.deletionTimestamp").is_some_and(|at| !at.is_null())
 }
 
-/// Calls `sync` for each object of a kind after every change in the cluster, and retries after a failure. Objects are
-/// processed concurrently. Runs forever.
+/// Calls `sync` for each object of the given kind after every change to any watched object, and retries after a
+/// failure. Objects are processed concurrently. `verb` describes the action in error messages. Runs forever.
 pub async fn reconcile_all(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
     /// The value in `synced` while a call for the object is running.
     const RUNNING: u64 = u64::MAX;

@@ -38,12 +38,12 @@ impl Driver {
         Ok(Self { name, client, capabilities: capabilities.collect() })
     }
 
-    /// Returns a client of the driver's controller.
+    /// Returns a client for the driver's CSI Controller service.
     pub fn controller(&self) -> ControllerClient<Channel> {
         self.client.clone()
     }
 
-    /// Returns true if the driver's controller has a capability.
+    /// Returns true if the driver's Controller service has the given capability.
     pub fn has(&self, capability: Capability) -> bool {
         self.capabilities.contains(&i32::from(capability))
     }

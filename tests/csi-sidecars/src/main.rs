@@ -1,5 +1,5 @@
 //! Stand-ins for the sidecars of a CSI driver: external-provisioner, external-attacher, external-resizer,
-//! external-snapshotter and its snapshot-controller.
+//! external-snapshotter, and the snapshot-controller that goes with it.
 //!
 //! They run in one process next to the driver, and use the same objects, annotations, finalizers and calls as the real
 //! sidecars. They do not scale to large clusters: each change triggers a pass over all objects.
@@ -38,7 +38,7 @@ async fn run(socket: &str) -> Result<()> {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let socket = std::env::args().nth(1).context("the first argument is the path of the driver's socket")?;
+    let socket = std::env::args().nth(1).context("the first argument must be the path to the driver's socket")?;
     // PID 1 in a container ignores SIGTERM unless it installs a handler.
     let mut sigterm = signal(SignalKind::terminate())?;
     tokio::select! {

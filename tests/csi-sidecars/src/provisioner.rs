@@ -1,4 +1,4 @@
-//! Creates the volumes of claims and deletes released ones, as external-provisioner does.
+//! Creates volumes for claims and deletes released volumes, as external-provisioner does.
 
 use crate::attacher::is_attached;
 use crate::cluster::{Cluster, Kind, SNAPSHOT_GROUP, annotation, is_deleting, reconcile_all};
@@ -82,7 +82,8 @@ fn to_owned_map<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> HashMa
 enum ContentSource {
     Empty,
     Copy(Source),
-    /// The snapshot or claim does not have its data yet, or a populator provides the volume.
+    /// The source snapshot or claim has no data yet, or the source is of another kind and is left to a volume
+    /// populator.
     NotReady,
 }
 
@@ -108,7 +109,8 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
     found.map_or(ContentSource::NotReady, ContentSource::Copy)
 }
 
-/// Returns the node's labels that the driver uses as topology keys. None if there is no such node or no such label.
+/// Returns the node's labels for the driver's topology keys, or None if the node does not exist or has none of these
+/// labels.
 fn node_topology(cluster: &Cluster, driver: &Driver, node: &str) -> Option<pb::Topology> {
     let (node, csi_node) = (cluster.get(Kind::Node, "", node)?, cluster.get(Kind::CsiNode, "", node)?);
     let node_driver = tree::list(&csi_node, "spec.drivers").iter().find(|entry| entry["name"] == driver.name)?;
@@ -156,7 +158,8 @@ fn persistent_volume(
     }))
 }
 
-/// Deletes a released volume: first its data, then the object, which the finalizer keeps until then.
+/// Deletes a released volume: first its data in the driver, then the PersistentVolume. The finalizer keeps the object
+/// until the data is gone.
 async fn delete(cluster: &Cluster, driver: &Driver, volume: &Value) -> Result<()> {
     let Some(handle) = driver.handle(volume) else { return Ok(()) };
     let is_provisioned_by_driver = annotation(volume, PROVISIONED_BY) == driver.name;

@@ -1,4 +1,4 @@
-//! Expands the volumes of claims, as external-resizer does. The node then grows the file system.
+//! Expands a volume when its claim requests more space, as external-resizer does. The node then grows the file system.
 
 use crate::cluster::{Cluster, Kind, reconcile_all};
 use crate::driver::{Capability, Driver, volume_capability};

@@ -47,7 +47,7 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
     cluster.patch(Kind::Snapshot, snapshot, "status", json!({"status": status})).await
 }
 
-/// Creates the content of a snapshot whose claim has a volume of this driver.
+/// Creates the VolumeSnapshotContent for a snapshot, if the source claim's volume belongs to this driver.
 async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, name: &str) -> Result<()> {
     let metadata = &snapshot["metadata"];
     let claim = tree::text(snapshot, "spec.source.persistentVolumeClaimName");

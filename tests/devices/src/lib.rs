@@ -1,5 +1,5 @@
-//! Shared code of the example device plugin and the example DRA driver: [`registration`] registers them with a node,
-//! and [`run`] serves two devices whose health can be changed while the program runs.
+//! Code shared by the example device plugin and the example DRA driver: [`registration`] registers a plugin with its
+//! node, and [`run`] serves devices whose health can be changed while the program runs.
 
 pub mod registration;
 
@@ -20,11 +20,12 @@ const CONTROL_SOCKET: &str = "/tmp/control.sock";
 /// The health of each device, by name. True means healthy.
 pub type Devices = BTreeMap<String, bool>;
 
-/// Runs a program with these devices until it is terminated. With arguments such as `unhealthy example-0`, changes a
-/// device of the running program instead.
+/// Runs `serve` with one healthy device for each of `names`, until the process is terminated. If the command line has
+/// arguments, such as `unhealthy example-0`, it instead asks the instance that is already running to change that
+/// device's health.
 ///
 /// # Errors
-/// The program's error, or the reason why a device cannot be changed.
+/// When `serve` fails, or when the device's health cannot be changed.
 pub async fn run<F>(names: &[&str], serve: impl FnOnce(watch::Receiver<Devices>) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,

@@ -19,7 +19,7 @@ struct RegistrationService {
 /// `registered` each time the node accepts the plugin.
 ///
 /// # Errors
-/// When the socket cannot be served.
+/// When listening or serving on the socket fails.
 pub async fn register(socket: &Path, info: pb::PluginInfo, registered: Arc<Notify>) -> Result<()> {
     let service = RegistrationServer::new(RegistrationService { info, registered });
     Ok(Server::builder().add_service(service).serve_with_incoming(listen(socket)?).await?)

@@ -1,4 +1,4 @@
-//! Pods that respond with the client address that they see, which shows the path that a packet has taken.
+//! Pods that respond with the client address they see. The address reveals which path a packet took.
 
 use crate::Namespace;
 use anyhow::{Context, Result};
@@ -39,7 +39,7 @@ pub fn client_ip_service(name: &str, port: u16, mut spec: Value) -> String {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}).to_string()
 }
 
-/// Converts IPv4-mapped IPv6 addresses, which the pods' HTTP server returns, to IPv4.
+/// Rewrites the IPv4-mapped IPv6 addresses in a response (`[::ffff:10.0.0.1]`) as plain IPv4 addresses.
 pub fn unmap_ipv4(text: &str) -> String {
     text.replace("[::ffff:", "").replace(']', "")
 }

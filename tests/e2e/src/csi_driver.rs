@@ -1,4 +1,4 @@
-//! The example CSI driver of `crates/csi-example`, with stand-ins for the usual sidecars from `tests/csi-sidecars`.
+//! The example CSI driver from `crates/csi-example`, with stand-ins for the usual sidecars from `tests/csi-sidecars`.
 
 use crate::{Namespace, ensure, eventually, run};
 
@@ -7,9 +7,11 @@ const DRIVER: &str = "disks.csi.kybern.io";
 const SNAPSHOT_CRDS: &str = include_str!("../../csi-sidecars/snapshots.yaml");
 const MANIFEST: &str = include_str!("../../csi-sidecars/deploy.yaml");
 
-/// The installed driver with the StorageClass `csi-disks`. The first pod of a claim runs on `node-1`.
+/// The installed driver and its StorageClass `csi-disks`. The first pod that uses a claim of this class runs on
+/// `node-1`.
 ///
-/// Dropping this value deletes its objects. If the test has failed, it first prints the pods, claims, events and logs.
+/// Dropping this value uninstalls the driver. If the test has failed, it first prints the pods, claims, events and
+/// logs.
 #[derive(Debug)]
 pub struct CsiDriver<'a> {
     ns: &'a Namespace,
@@ -17,17 +19,17 @@ pub struct CsiDriver<'a> {
 }
 
 impl<'a> CsiDriver<'a> {
-    /// Installs the driver, and waits until both nodes of a dev cluster have registered it. `data_dir` is a directory that
-    /// both nodes share.
+    /// Installs the driver, and waits until both nodes of the `kybern dev` cluster have registered it. `data_dir` is a
+    /// directory that both nodes share.
     ///
     /// # Panics
-    /// If the cluster rejects it, or it is not ready within a minute.
+    /// If the cluster rejects the manifests, or the driver is not ready within a minute.
     pub fn install(ns: &'a Namespace, image: &str, data_dir: &str) -> Self {
         let manifest = MANIFEST.replace("kybern.local/csi-example:1", image);
         let this = Self { ns, manifest: manifest.replace("NAMESPACE", ns.name()).replace("DATA", data_dir) };
         ns.apply(SNAPSHOT_CRDS);
         let wait = ["wait", "--for=condition=Established", "--timeout=30s", "-f", "-"];
-        ns.kubectl_with(&wait, SNAPSHOT_CRDS).expect("the definitions are established");
+        ns.kubectl_with(&wait, SNAPSHOT_CRDS).expect("the CRDs are established");
         ns.apply(&this.manifest);
         ns.wait_for_rollout("csi-controller");
         for node in ["node-1", "node-2"] {

@@ -1,11 +1,11 @@
-//! The custom resource of the operators in `tests/clients`. An operator answers a Greeting: the status repeats its text
-//! and names the operator's pod.
+//! Greeting, the custom resource that the operators in `tests/clients` manage. An operator "answers" a Greeting by
+//! writing the Greeting's text and the name of its own pod to the status.
 
 use crate::{Kubectl, Namespace, ensure, eventually, run};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-/// Returns the image with the operators, or None if the cluster does not have it.
+/// Returns the image that contains the operators, or None if `KYBERN_OPERATORS` is not set.
 pub fn operators_image() -> Option<String> {
     let image = std::env::var("KYBERN_OPERATORS").ok();
     if image.is_none() {
@@ -14,8 +14,8 @@ pub fn operators_image() -> Option<String> {
     image
 }
 
-/// Greetings in a separate API group for one test. Dropping this value deletes them and the group's cluster-scoped
-/// objects.
+/// The Greetings of one test, in an API group of their own. Dropping this value deletes them, their CRD and the
+/// operator's cluster-scoped objects.
 #[derive(Debug)]
 pub struct Greetings {
     group: String,
@@ -39,7 +39,7 @@ impl Greetings {
         format!("{}.example.com", self.namespace)
     }
 
-    /// Returns the plural with the group, for kubectl.
+    /// Returns the full resource name for kubectl: `greetings.GROUP`.
     pub fn plural(&self) -> String {
         format!("greetings.{}", self.group)
     }
@@ -51,9 +51,9 @@ impl Greetings {
     pub fn define(&self) {
         let definition = include_str!("../charts/greetings/crds/greetings.yaml");
         let definition = definition.replace("greetings.example.com", &self.group);
-        run(&["create", "-f", "-"], Some(&definition)).expect("the definition");
+        run(&["create", "-f", "-"], Some(&definition)).expect("the CRD is created");
         let crd = format!("crd/{}", self.plural());
-        run(&["wait", "--for=condition=Established", &crd, "--timeout=30s"], None).expect("an established definition");
+        run(&["wait", "--for=condition=Established", &crd, "--timeout=30s"], None).expect("the CRD is established");
     }
 
     fn manifest(&self, name: &str, text: &str) -> String {
@@ -71,11 +71,11 @@ impl Greetings {
         Ok(serde_json::from_str(&self.client.run(&args, Some(&self.manifest("trial", text)))?)?)
     }
 
-    /// Creates a Greeting, and retries until the webhooks allow it. Each API server picks up their certificate
-    /// independently.
+    /// Creates a Greeting. Retries until the webhooks allow it, because each API server picks up the webhooks'
+    /// certificate at a different time.
     ///
     /// # Panics
-    /// After a minute, with the last error.
+    /// If it still fails after a minute. The message includes the last error.
     pub fn create(&self, name: &str, text: &str) {
         let manifest = self.manifest(name, text);
         eventually("a Greeting is created", || self.client.run(&["create", "-f", "-"], Some(&manifest)));
@@ -84,7 +84,7 @@ impl Greetings {
     /// Waits until Greetings with this text are rejected with a message that contains `reason`.
     ///
     /// # Panics
-    /// After a minute, with the last response.
+    /// If that does not happen within a minute. The message includes the last response.
     pub fn wait_until_rejected(&self, text: &str, reason: &str) {
         eventually(&format!("a Greeting {text:?} is rejected with: {reason}"), || {
             let response = match self.try_create(text) {
@@ -95,10 +95,10 @@ impl Greetings {
         });
     }
 
-    /// Waits until a Greeting has been answered. Returns the operator's pod.
+    /// Waits until the Greeting's status contains `text`. Returns the name of the operator pod that wrote it.
     ///
     /// # Panics
-    /// After a minute, with the Greeting.
+    /// If that does not happen within a minute. The message includes the Greeting.
     pub fn wait_for_answer(&self, name: &str, text: &str) -> String {
         eventually(&format!("the Greeting {name} is answered with {text:?}"), || {
             let json = self.client.run(&["get", &self.plural(), name, "-o", "json"], None)?;

@@ -15,7 +15,7 @@ pub fn kubectl_program() -> String {
 /// Runs kubectl and returns its standard output.
 ///
 /// # Errors
-/// If it fails, with its standard error.
+/// If kubectl fails. The error includes its standard error output.
 pub fn run(args: &[&str], input: Option<&str>) -> Result<String> {
     Kubectl::new().run(args, input)
 }
@@ -43,12 +43,12 @@ impl Default for Kubectl {
 }
 
 impl Kubectl {
-    /// Uses [`kubectl_program`] and the cluster of `KUBECONFIG`.
+    /// Uses [`kubectl_program`] and the cluster that `KUBECONFIG` points to.
     pub fn new() -> Self {
         Self { program: kubectl_program(), global_args: Vec::new(), env: Vec::new() }
     }
 
-    /// Uses another program.
+    /// Uses `program` instead of the default kubectl.
     #[must_use]
     pub fn with_program(mut self, program: &str) -> Self {
         program.clone_into(&mut self.program);
@@ -87,7 +87,7 @@ impl Kubectl {
     /// Runs kubectl and returns its standard output.
     ///
     /// # Errors
-    /// If it fails, with its standard error.
+    /// If kubectl fails. The error includes its standard error output.
     pub fn run(&self, args: &[&str], input: Option<&str>) -> Result<String> {
         let output = self.output(args, input)?;
         if !output.status.success() {
@@ -96,7 +96,8 @@ impl Kubectl {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs kubectl in a terminal of `columns` by `rows` with `input`. Returns the terminal's output and the exit code.
+    /// Runs kubectl in a terminal of `columns` by `rows`, and types `input` into it. Returns the terminal's output and
+    /// the exit code.
     ///
     /// # Errors
     /// If `script` (from util-linux) cannot be started.
@@ -131,7 +132,7 @@ impl Kubectl {
         Ok(child.wait_with_output()?)
     }
 
-    /// Like [`Kubectl::background`], with `input` on a standard input that stays open.
+    /// Like [`Kubectl::background`], but writes `input` to standard input and leaves it open.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -177,7 +178,7 @@ impl BackgroundKubectl {
     /// Returns the output so far.
     ///
     /// # Panics
-    /// If its reader has panicked.
+    /// If the thread that reads the output has panicked.
     pub fn output_so_far(&self) -> String {
         String::from_utf8_lossy(&self.text.lock().expect("the output buffer")).into_owned()
     }

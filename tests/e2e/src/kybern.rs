@@ -6,7 +6,7 @@ use std::io::Write;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The `kybern` program and the administrator's kubeconfig of the cluster under test.
+/// The `kybern` program, and the administrator's kubeconfig for the cluster under test.
 #[derive(Debug, Clone)]
 pub struct Kybern {
     /// Path of the program.
@@ -16,7 +16,8 @@ pub struct Kybern {
 }
 
 impl Kybern {
-    /// Returns the program, or `None` if the tests run on another cluster.
+    /// Reads `KYBERN` and `KUBECONFIG`. Returns `None` if either is unset, as when the tests run against a cluster that
+    /// is not Kybern.
     pub fn from_env() -> Option<Self> {
         Some(Self { program: std::env::var("KYBERN").ok()?, kubeconfig: std::env::var("KUBECONFIG").ok()? })
     }
@@ -32,10 +33,10 @@ impl Kybern {
     /// Runs `kybern ARGS` and returns its standard output.
     ///
     /// # Errors
-    /// If it fails, with its standard error.
+    /// Returns the standard error output if the command fails.
     ///
     /// # Panics
-    /// If the error has more than one line, or if the program cannot be started.
+    /// If a failed command does not print exactly one `error: ` line, or if the program cannot be started.
     pub fn run(&self, args: &[&str]) -> Result<String, String> {
         let out = self.output(args);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().to_owned();
@@ -47,19 +48,20 @@ impl Kybern {
         Err(stderr)
     }
 
-    /// Runs `kybern snapshot ARGS`, see [`Kybern::run`].
+    /// Runs `kybern snapshot ARGS`. See [`Kybern::run`].
     ///
     /// # Errors
-    /// If it fails, with its standard error.
+    /// Returns the standard error output if the command fails.
     pub fn snapshot(&self, args: &[&str]) -> Result<String, String> {
         self.run(&[&["snapshot"], args].concat())
     }
 }
 
-/// Copies the program in `KYBERN` and appends a byte, so that the copy works the same but counts as a different build.
+/// Copies the program that `KYBERN` points to and appends a byte, so that the copy works the same but counts as a
+/// different build. Returns the path of the copy.
 ///
 /// # Panics
-/// If there is no program, or if it cannot be copied.
+/// If `KYBERN` is not set, or if the program cannot be copied.
 pub fn changed_program(dir: &TempDir) -> String {
     let path = dir.path("new-version");
     std::fs::copy(std::env::var("KYBERN").expect("KYBERN is set"), &path).expect("a copy of the program");
@@ -68,10 +70,10 @@ pub fn changed_program(dir: &TempDir) -> String {
     path
 }
 
-/// Runs `kybern ARGS` with the program in `KYBERN`, see [`Kybern::run`].
+/// Runs `kybern ARGS` with the program that `KYBERN` points to. See [`Kybern::run`].
 ///
 /// # Errors
-/// If it fails, with its standard error.
+/// If the command fails. The error includes its standard error output.
 pub fn run_kybern(args: &[&str]) -> anyhow::Result<String> {
     let kybern = Kybern { program: std::env::var("KYBERN")?, kubeconfig: String::new() };
     kybern.run(args).map_err(anyhow::Error::msg)

@@ -1,8 +1,8 @@
 //! Helpers for end-to-end tests: kubectl, and a namespace for each test.
 //!
-//! This crate does not depend on the server's code. `KUBECONFIG` selects the cluster, `KUBECTL` the client, and
-//! `KYBERN` the program with which tests inject failures. Tests that need `KYBERN` are skipped on other clusters. Each
-//! file in `tests/` covers one topic; shared helpers are here.
+//! This crate does not depend on the server's code. `KUBECONFIG` selects the cluster, `KUBECTL` the kubectl binary, and
+//! `KYBERN` the `kybern` binary, which tests use to inject failures. Tests that need `KYBERN` are skipped on clusters
+//! that are not Kybern. Each file in `tests/` covers one topic; shared helpers are here.
 
 mod client_ip;
 mod csi_driver;
@@ -30,7 +30,7 @@ pub use namespace::Namespace;
 pub use process::Process;
 pub use wait::{DEFAULT_TIMEOUT, ensure, eventually, eventually_within};
 
-/// Returns the cells of a line of kubectl's tables, whose columns are at least two spaces apart.
+/// Splits a row of a kubectl table into cells. Columns are at least two spaces apart.
 pub fn table_cells(line: &str) -> Vec<&str> {
     line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
 }

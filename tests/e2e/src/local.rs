@@ -1,4 +1,4 @@
-//! Local resources of the tests: files, ports and plain HTTP requests.
+//! Helpers for the machine that runs the tests: temporary files, free ports and plain HTTP requests.
 
 use crate::ensure;
 use anyhow::Result;
@@ -38,8 +38,8 @@ impl Drop for TempDir {
     }
 }
 
-/// Returns an unused port on the loopback address. It is below the kernel's ephemeral port range, so it stays free
-/// until the test's program uses it.
+/// Returns an unused local port. It is below the kernel's ephemeral port range, so no outgoing connection takes it
+/// before the test uses it.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(21_000);
     loop {
@@ -53,7 +53,7 @@ pub fn free_port() -> u16 {
 /// The response to a plain HTTP request.
 #[derive(Debug)]
 pub struct HttpResponse {
-    /// The local address of the request.
+    /// The local address from which the request was sent.
     pub source: IpAddr,
     /// The headers and the body.
     pub text: String,
@@ -83,7 +83,7 @@ pub fn http_get_ok(host: &str, port: u16) -> Result<String> {
     Ok(text)
 }
 
-/// Returns the path of the network namespace of a dev cluster's node.
+/// Returns the path to the network namespace of a node in a `kybern dev` cluster.
 ///
 /// # Panics
 /// If it does not exist.
@@ -93,5 +93,5 @@ pub fn node_netns(cluster: &str, node: &str) -> String {
         let name = p.file_name().unwrap_or_default().to_string_lossy().into_owned();
         name.contains(cluster) && name.ends_with(node)
     };
-    found.into_iter().find(is_match).expect("the node's namespace").display().to_string()
+    found.into_iter().find(is_match).expect("the node's network namespace").display().to_string()
 }

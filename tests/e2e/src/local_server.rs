@@ -3,8 +3,8 @@
 use crate::{Kubectl, Process, TempDir, eventually, free_port, run_kybern};
 use std::process::Command;
 
-/// The CIDRs of the cluster under test (see tests/e2e/run.sh). They must match, because some servers load that
-/// cluster's objects.
+/// The same CIDRs as the cluster under test uses (see tests/e2e/run.sh). They must match, because some of these servers
+/// load that cluster's objects.
 const CIDR_FLAGS: [&str; 4] = ["--cluster-cidr", "10.42.0.0/16,fd42::/56", "--service-cidr", "10.43.0.0/16,fd43::/112"];
 
 /// A server with its own ports and data directory. It is killed when this value is dropped.
@@ -18,7 +18,8 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Starts a server with the program in `KYBERN`. `flags` are appended to the flags for its name, paths and ports.
+    /// Starts a server with the program that `KYBERN` points to. `flags` are appended to the flags for its name, paths
+    /// and ports.
     pub fn start(dir: &TempDir, name: &str, flags: &[&str]) -> Self {
         let (api_port, peer_port) = (free_port().to_string(), free_port().to_string());
         let (data_dir, kubeconfig) = (dir.path(name), dir.path(&format!("{name}.yaml")));
@@ -71,7 +72,7 @@ impl LocalServer {
         &self.kubeconfig
     }
 
-    /// Returns a client of this server.
+    /// Returns a kubectl that talks to this server.
     pub fn kubectl(&self) -> Kubectl {
         Kubectl::new().with_args(&["--kubeconfig", &self.kubeconfig])
     }

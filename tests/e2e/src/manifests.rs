@@ -1,6 +1,6 @@
 //! Shared manifests. They use the image that `deploy/web-image.sh` creates.
 
-/// Returns a Deployment of the web image.
+/// Returns a Deployment that runs the web image.
 pub fn web_deployment(name: &str, replicas: u32) -> String {
     format!(
         r#"

@@ -37,15 +37,15 @@ impl Namespace {
     /// Runs kubectl in this namespace and returns its standard output.
     ///
     /// # Errors
-    /// If it fails, with its standard error.
+    /// If kubectl fails. The error includes its standard error output.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         self.client.run(args, None)
     }
 
-    /// Like [`Namespace::kubectl`], with text on standard input.
+    /// Like [`Namespace::kubectl`], but writes `input` to standard input.
     ///
     /// # Errors
-    /// If it fails, with its standard error.
+    /// If kubectl fails. The error includes its standard error output.
     pub fn kubectl_with(&self, args: &[&str], input: &str) -> Result<String> {
         self.client.run(args, Some(input))
     }
@@ -53,7 +53,7 @@ impl Namespace {
     /// Runs kubectl and returns its standard output without the final newline.
     ///
     /// # Panics
-    /// If it fails, with its standard error.
+    /// If kubectl fails. The message includes its standard error output.
     pub fn run(&self, args: &[&str]) -> String {
         self.kubectl(args).expect("kubectl").trim_end().to_owned()
     }
@@ -87,10 +87,10 @@ impl Namespace {
         Ok(serde_json::from_str(&self.kubectl(&args)?)?)
     }
 
-    /// Returns the value of a JSONPath expression.
+    /// Evaluates a JSONPath expression on an object or a list.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// If the object cannot be read.
     pub fn jsonpath(&self, object: &[&str], path: &str) -> Result<String> {
         let output = format!("jsonpath={path}");
         let mut args = vec!["get", "-o", &output];
@@ -101,7 +101,7 @@ impl Namespace {
     /// Waits until a Deployment is rolled out, and returns kubectl's output.
     ///
     /// # Panics
-    /// After one minute.
+    /// If the rollout does not finish within a minute.
     pub fn wait_for_rollout(&self, deployment: &str) -> String {
         self.run(&["rollout", "status", &format!("deployment/{deployment}"), "--timeout=60s"])
     }
@@ -109,7 +109,7 @@ impl Namespace {
     /// Waits until a pod is ready.
     ///
     /// # Panics
-    /// After one minute.
+    /// If the pod is not ready within a minute.
     pub fn wait_until_ready(&self, pod: &str) {
         self.run(&["wait", &format!("pod/{pod}"), "--for=condition=Ready", "--timeout=60s"]);
     }

@@ -1,4 +1,4 @@
-//! Waits for conditions of a cluster.
+//! Polls until a condition holds.
 
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Repeats `check` until it succeeds or [`DEFAULT_TIMEOUT`] has passed.
 ///
 /// # Panics
-/// After the timeout, with the last error.
+/// If the timeout passes. The message includes the last error.
 pub fn eventually<T>(description: &str, check: impl FnMut() -> Result<T>) -> T {
     eventually_within(description, DEFAULT_TIMEOUT, check)
 }
@@ -17,7 +17,7 @@ pub fn eventually<T>(description: &str, check: impl FnMut() -> Result<T>) -> T {
 /// Repeats `check` until it succeeds or `timeout` has passed.
 ///
 /// # Panics
-/// After the timeout, with the last error.
+/// If the timeout passes. The message includes the last error.
 pub fn eventually_within<T>(description: &str, timeout: Duration, mut check: impl FnMut() -> Result<T>) -> T {
     let start = Instant::now();
     loop {
@@ -34,7 +34,7 @@ pub fn eventually_within<T>(description: &str, timeout: Duration, mut check: imp
 /// Converts a condition to a result, for [`eventually`].
 ///
 /// # Errors
-/// Returns `message` if `condition` is false.
+/// Fails with the result of `message` if `condition` is false.
 pub fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<()> {
     if condition { Ok(()) } else { bail!(message()) }
 }

@@ -58,7 +58,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
 
     let (own_namespace, other_namespace, all_namespaces) = (["-n", ns.name()], ["-n", other_ns.name()], ["-A"]);
     let cases: [(&str, &[&str], &str, [bool; 3]); 5] = [
-        ("its namespace", &own_namespace, "pods", [true, true, true]),
+        ("the bindings' namespace", &own_namespace, "pods", [true, true, true]),
         ("another namespace", &other_namespace, "pods", [false, false, true]),
         ("all namespaces", &all_namespaces, "pods", [false, false, true]),
         // A RoleBinding gives no access to cluster-scoped resources, whatever its role contains.
@@ -68,7 +68,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
     for (case, scope, resource, expected) in cases {
         let allowed =
             [&role_user, &namespaced_cluster_role_user, &cluster_wide_user].map(|user| can_list(user, scope, resource));
-        assert_eq!(allowed, expected, "{case}: Role, ClusterRole in a namespace, ClusterRole in the cluster");
+        assert_eq!(allowed, expected, "{case}: Role, ClusterRole bound in a namespace, ClusterRole bound cluster-wide");
     }
 }
 
@@ -133,5 +133,5 @@ fn a_user_is_created_authorized_and_revoked() {
         Ok(_) => ensure(false, || "still accepted".into()),
     });
     let (_, output) = create_user(&[&group]);
-    eventually(&format!("a new certificate of the same user works: {output}"), list);
+    eventually(&format!("a new certificate for the same user works: {output}"), list);
 }

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually_within};
 use std::time::Duration;
 
-/// The CPU limit leaves capacity for other tests.
+/// A Deployment whose pod runs a busy loop. The CPU limit leaves capacity for other tests.
 const BUSY_DEPLOYMENT: &str = r#"
 apiVersion: apps/v1
 kind: Deployment
@@ -27,14 +27,14 @@ fn a_busy_deployment_is_scaled_up() {
     ns.apply(BUSY_DEPLOYMENT);
     let output = ns.run(&["autoscale", "deployment", "busy", "--min=1", "--max=2", "--cpu-percent=50"]);
     assert_eq!(output, "horizontalpodautoscaler.autoscaling/busy autoscaled");
-    // Metrics are available ten seconds after the pod became ready. The autoscaler runs every fifteen seconds.
+    // Metrics are available ten seconds after the pod becomes ready. The autoscaler runs every fifteen seconds.
     eventually_within("the Deployment scales up to its maximum", Duration::from_secs(120), || {
         let ready_replicas = ns.jsonpath(&["deployment", "busy"], "{.status.readyReplicas}")?;
         ensure(ready_replicas == "2", || ns.kubectl(&["describe", "hpa", "busy"]).unwrap_or_default())
     });
     let utilization =
         ns.jsonpath(&["hpa", "busy"], "{.status.currentMetrics[0].resource.current.averageUtilization}").unwrap();
-    assert!(utilization.parse::<u32>().is_ok_and(|used| used > 50), "utilisation {utilization}");
+    assert!(utilization.parse::<u32>().is_ok_and(|used| used > 50), "utilization {utilization}");
     let events = ns.kubectl(&["events", "--for", "hpa/busy"]).unwrap();
     assert!(
         events.contains("New size: 2; reason: cpu resource utilization (percentage of request) above target"),

@@ -72,8 +72,9 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
 
     let copy = dir.path("copy.snapshot");
     let save_local_args = ["save", &copy, "--local", "--data-dir", &data];
-    let saved =
-        kybern.snapshot(&[&save_local_args[..], &passphrase_args].concat()).expect("the data of a stopped server");
+    let saved = kybern
+        .snapshot(&[&save_local_args[..], &passphrase_args].concat())
+        .expect("a snapshot of a stopped server's data");
     assert!(saved.contains("saved without a quorum"), "{saved}");
     let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
     assert!(compared.expect("every object is there").contains("no differences"));

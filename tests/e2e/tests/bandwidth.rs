@@ -3,12 +3,13 @@
 use kybern_e2e::{Namespace, eventually};
 use std::time::{Duration, Instant};
 
-/// The limit in bits per second, and a command that serves a file whose transfer takes two seconds at that limit.
+/// `BANDWIDTH` is the limit in bits per second. `SERVE_FILE` is a command that serves a file that takes two seconds to
+/// transfer at that limit.
 const BANDWIDTH: &str = "8M";
 const SERVE_FILE: &str = "dd if=/dev/zero of=/tmp/part bs=1M count=2 2>/dev/null; mv /tmp/part /tmp/zeros; \
     exec httpd -f -p 8080 -h /tmp";
 
-/// Returns the time that a pod takes to fetch another pod's file.
+/// Returns how long the pod `to` takes to download the file from the pod `from`.
 fn fetch_duration(ns: &Namespace, from: &str, to: &str) -> Duration {
     let url = format!("http://{}:8080/zeros", ns.jsonpath(&["pod", from], "{.status.podIP}").unwrap());
     let start = Instant::now();
@@ -19,7 +20,7 @@ fn fetch_duration(ns: &Namespace, from: &str, to: &str) -> Duration {
 #[test]
 fn bandwidth_annotations_limit_ingress_and_egress() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: another cluster's network may not support these annotations (KYBERN is not set)");
+        eprintln!("skipped: KYBERN is not set, and other clusters may not support the bandwidth annotations");
         return;
     }
     let ns = Namespace::new("bandwidth");

@@ -1,5 +1,5 @@
-//! Tests of disruption budgets and drains, quotas, the limits of autoscaling, cascading deletion, and manually
-//! managed endpoints.
+//! Tests of disruption budgets and drains, taints, quotas, an autoscaler's minimum replica count, cascading deletion,
+//! and manually managed endpoints.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells, web_deployment};
 

@@ -1,10 +1,11 @@
-//! Tests with other clients: the Python client and the `kube` crate each list, watch, patch, apply and exec. The test
-//! of a client that is not installed is skipped.
+//! Tests with clients other than kubectl: the Python client and the `kube` crate each list, watch, patch, apply and
+//! exec. A test is skipped if its client is not installed.
 
 use kybern_e2e::{Namespace, shell_pod};
 use std::process::Command;
 
-/// Runs a client program with a namespace and a pod. Returns its output.
+/// Creates a namespace with a running pod, and runs a client program with their names as its last arguments. Returns
+/// the lines of its output.
 fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> Vec<String> {
     let ns = Namespace::new(namespace_prefix);
     ns.apply(&shell_pod("runner", "echo started; sleep 600"));
@@ -18,7 +19,7 @@ fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> V
 #[test]
 fn the_python_client_works() {
     let Ok(python) = std::env::var("KYBERN_PYTHON") else {
-        eprintln!("skipped: KYBERN_PYTHON is not set to a Python with the client");
+        eprintln!("skipped: KYBERN_PYTHON is not set to a Python interpreter with the Kubernetes client");
         return;
     };
     let program = "../clients/python/client.py";

@@ -43,8 +43,8 @@ fn server_side_apply_reports_and_forces_conflicts() {
     let diff = diff.expect("kubectl");
     assert_eq!(diff.status.code(), Some(1), "{}", text(&diff.stderr));
     assert!(text(&diff.stdout).contains("+  a: \"3\""), "{}", text(&diff.stdout));
-    // After a change from client-side to server-side apply, changed values cause no conflict, and omitted
-    // fields are removed.
+    // After switching from client-side to server-side apply, changed values cause no conflict, and omitted fields are
+    // removed.
     ns.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: { name: d }\ndata: { a: \"1\", b: \"2\" }\n");
     let changed = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: d }\ndata: { a: \"3\" }\n";
     ns.kubectl_with(&["apply", "--server-side", "-f", "-"], changed).expect("apply");
@@ -62,7 +62,7 @@ fn the_last_applied_configuration_is_viewed_and_set() {
     std::fs::write(&file, config_map("2")).expect("a file");
     assert_eq!(ns.run(&["apply", "set-last-applied", "-f", &file]), "configmap/c configured");
     assert!(ns.run(&["apply", "view-last-applied", "configmap", "c"]).contains("a: \"2\""));
-    assert_eq!(ns.jsonpath(&["configmap", "c"], "{.data.a}").expect("data"), "1", "the object itself stays");
+    assert_eq!(ns.jsonpath(&["configmap", "c"], "{.data.a}").expect("data"), "1", "the data is unchanged");
     let edit = ns
         .client()
         .with_env("KUBE_EDITOR", "sed -i /a:/s/2/3/")
@@ -119,7 +119,7 @@ fn set_subcommands_update_objects() {
 fn a_pod_is_run_from_the_command_line() {
     let ns = Namespace::new("run");
     let image = "--image=kybern.local/web:1";
-    // The container echoes its input, because output before kubectl has attached would be lost.
+    // The container echoes its input, because anything that it printed before kubectl attached would be lost.
     let args = ["run", "once", image, "--restart=Never", "--rm", "--stdin", "--quiet", "--", "cat"];
     let output = ns.kubectl_with(&args, "hello\n").expect("run");
     assert!(output.contains("hello"), "{output}");
@@ -158,7 +158,7 @@ fn kubectl_proxy_serves_the_api_and_service_proxies() {
         get(&format!("/api/v1/namespaces/{}/services/web:80/proxy/", ns.name()))
     });
     assert!(!page.is_empty());
-    assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "404 stays an error");
+    assert!(get("/api/v1/namespaces/none/pods/x").is_err(), "the proxy passes a 404 through");
     drop(proxy);
     assert!(http_get_ok("127.0.0.1", port).is_err(), "the proxy has stopped");
 }
@@ -212,7 +212,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     let ns = Namespace::new("wait");
     let waiter = ns.background(&["wait", "--for=create", "configmap/c", "--timeout=30s"]);
     ns.apply(&config_map("1"));
-    eventually("the wait for its creation ends", || {
+    eventually("kubectl wait sees the creation", || {
         ensure(waiter.output_so_far().contains("configmap/c condition met"), || waiter.output_so_far())
     });
     assert_eq!(
@@ -229,7 +229,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     let deletion_waiter = ns.background(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]);
     std::thread::sleep(Duration::from_millis(300));
     ns.run(&["delete", "configmap", "c"]);
-    eventually("the wait for its deletion ends", || {
+    eventually("kubectl wait sees the deletion", || {
         ensure(deletion_waiter.output_so_far().contains("configmap/c condition met"), || {
             deletion_waiter.output_so_far()
         })
@@ -292,7 +292,7 @@ fn explain_supports_api_versions_and_recursive_output() {
     let new = run(&["explain", "hpa.spec"], None).expect("explain");
     assert!(new.contains("metrics\t<[]MetricSpec>"), "{new}");
     let list = run(&["api-resources", "--verbs=list", "--no-headers"], None).expect("resources");
-    // Prints the whole tree of one kind of each group.
+    // Pick one kind from each API group version, and run `explain --recursive` on it.
     let mut kind_by_api_version = BTreeMap::new();
     for line in list.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -1,7 +1,7 @@
-//! Tests the console in Chromium, with `console/console.mjs`.
+//! Tests Kybern's web console in Chromium, by running `console/console.mjs`.
 //!
-//! Needs a Kybern cluster, and Playwright's directory in KYBERN_PLAYWRIGHT. Screenshots are written to
-//! KYBERN_SCREENSHOTS.
+//! Needs a Kybern cluster, and KYBERN_PLAYWRIGHT must point to Playwright's directory. Screenshots are written to the
+//! directory KYBERN_SCREENSHOTS, if it is set.
 
 use kybern_e2e::{Namespace, TempDir, eventually, run, shell_pod, web_deployment};
 use std::process::Command;

@@ -1,6 +1,6 @@
-//! Tests the volumes of a CSI driver on a node, while the driver and the node's agent are killed.
+//! Tests that a CSI driver's volumes keep working on a node when the driver or the node agent is killed.
 //!
-//! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
+//! Needs a `kybern dev` cluster, and KYBERN_CSI_DRIVER must name an image built by `crates/csi-example/image.sh`.
 
 use anyhow::Result;
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
@@ -16,7 +16,7 @@ struct DriverPod<'a> {
 }
 
 impl<'a> DriverPod<'a> {
-    /// Installs the driver, and waits until node-1 uses it.
+    /// Installs the driver, and waits until node-1 has registered it.
     fn install(ns: &'a Namespace, image: &str) -> Self {
         ns.apply(&MANIFEST.replace("kybern.local/csi-example:1", image));
         ns.run(&["rollout", "status", "daemonset/csi-example", "--timeout=60s"]);
@@ -34,7 +34,7 @@ impl<'a> DriverPod<'a> {
         self.ns.kubectl(&words)
     }
 
-    /// Injects a fault into the next call of a method.
+    /// Injects a fault into the next call to the CSI method `method`.
     fn set_fault(&self, method: &str, fault: &str) {
         let script = format!("busybox mkdir -p /csi/data/faults; echo {fault} > /csi/data/faults/{method}");
         self.exec(&["busybox", "sh", "-c", &script]).unwrap();
@@ -54,7 +54,7 @@ impl<'a> DriverPod<'a> {
     }
 }
 
-/// Returns a pod on node-1 that runs a command with a volume at /data.
+/// Returns a pod on node-1 that runs `command` and mounts the volume source `source` at /data.
 fn pod(name: &str, command: &str, source: &str) -> String {
     let pod = shell_pod(name, command).replacen("spec:\n", "spec:\n  nodeName: node-1\n", 1);
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
@@ -93,8 +93,8 @@ fn kill_agent(program: &str) {
     assert!(status.success(), "kybern dev kill");
 }
 
-/// Kills the agent after each CSI call has taken effect, but before the driver responds. `source` is a volume that
-/// contains a file and that no pod uses.
+/// For each CSI call that mounts or unmounts a volume, kills the agent after the call has taken effect but before the
+/// driver responds. `source` must be a volume that contains `file` with the text `kept` and that no pod uses.
 fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, handle: &str) {
     let ns = driver.ns;
     for (name, method) in [

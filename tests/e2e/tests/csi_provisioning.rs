@@ -1,6 +1,6 @@
 //! Tests the lifecycle of a CSI driver's volume: it is provisioned, attached, expanded, copied, moved and deleted.
 //!
-//! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
+//! Needs a `kybern dev` cluster, and KYBERN_CSI_DRIVER must name an image built by `crates/csi-example/image.sh`.
 
 use anyhow::Result;
 use kybern_e2e::{CsiDriver, Namespace, TempDir, ensure, eventually, run, shell_pod};
@@ -21,7 +21,7 @@ spec:
     )
 }
 
-/// Returns a pod that runs a command with a claim at /data.
+/// Returns a pod that runs `command` with the claim mounted at /data.
 fn pod(name: &str, claim: &str, command: &str) -> String {
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
     let volume = format!("  volumes: [{{ name: data, persistentVolumeClaim: {{ claimName: {claim} }} }}]\n");
@@ -38,13 +38,13 @@ fn wait_for_log(ns: &Namespace, pod: &str, expected: &str) {
 
 fn wait_for_event(ns: &Namespace, pod: &str, reason: &str, text: &str) {
     let selector = format!("--field-selector=involvedObject.name={pod},reason={reason}");
-    eventually(&format!("the event {reason}"), || {
+    eventually(&format!("the pod has a {reason} event"), || {
         let messages = ns.jsonpath(&["events", &selector], "{.items[*].message}")?;
         ensure(messages.contains(text), || messages.clone())
     });
 }
 
-/// Returns the nodes of a volume's attachments, each with `true` if the volume is attached.
+/// Returns the volume's attachments as space-separated `NODE=ATTACHED` pairs, such as `node-1=true`.
 fn attachments(volume: &str) -> Result<String> {
     let select = format!("{{range .items[?(@.spec.source.persistentVolumeName==\"{volume}\")]}}");
     let path = format!("jsonpath={select}{{.spec.nodeName}}={{.status.attached}} {{end}}");

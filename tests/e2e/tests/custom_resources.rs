@@ -1,4 +1,4 @@
-//! Tests a custom resource definition and its objects with kubectl's commands.
+//! Tests kubectl's commands on a custom resource definition and its objects.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
@@ -32,7 +32,7 @@ spec:
           status: {type: object, properties: {copies: {type: integer}, phase: {type: string}}}
 "#;
 
-/// Deletes the definition when the test ends, even if it fails.
+/// Deletes the CRD when the test ends, even if it fails.
 struct Cleanup;
 
 impl Drop for Cleanup {
@@ -47,7 +47,7 @@ fn backup_manifest(copies: u32) -> String {
     )
 }
 
-/// Tests `kubectl diff` and a second `kubectl apply`. Changes the object to three copies.
+/// Tests `kubectl diff` and a second `kubectl apply`. Leaves the object with `spec.copies` set to 3.
 fn test_diff_and_apply(ns: &Namespace) {
     let diff = |copies| {
         let output = ns.client().output(&["diff", "-f", "-"], Some(&backup_manifest(copies))).expect("kubectl diff");
@@ -61,7 +61,7 @@ fn test_diff_and_apply(ns: &Namespace) {
     assert_eq!(ns.apply(&backup_manifest(3)), "backup.e2e.example.com/daily configured\n");
 }
 
-/// Tests `kubectl wait` for a field of the status.
+/// Tests `kubectl wait` on a status field.
 fn test_wait(ns: &Namespace) {
     let wait = ["wait", "backups/daily", "--for=jsonpath={.status.phase}=Done", "--timeout=60s"];
     let waiter = ns.background(&wait);

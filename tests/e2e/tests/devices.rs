@@ -1,6 +1,6 @@
 //! Tests devices from a device plugin and from a dynamic resource allocation (DRA) driver, both in `tests/devices`.
 //!
-//! Needs KYBERN_DEVICES, the image from `tests/devices/image.sh`.
+//! KYBERN_DEVICES must name the image built by `tests/devices/image.sh`.
 
 use kybern_e2e::{Namespace, ensure, eventually, run};
 use serde_json::Value;
@@ -31,7 +31,8 @@ impl Drop for Cleanup {
     }
 }
 
-/// Returns a pod with a device of each kind. `placement` contains additional fields for its spec.
+/// Returns a pod with one device from the plugin and one from the DRA driver. `placement` contains additional fields
+/// for its spec.
 fn pod(name: &str, placement: &str) -> String {
     format!(
         r#"
@@ -59,16 +60,16 @@ fn devices(ns: &Namespace, pod: &str) -> Vec<String> {
     ns.run(&["exec", pod, "--", "sh", "-c", script]).lines().map(str::to_owned).collect()
 }
 
-/// Returns the pod of a DaemonSet on a node.
+/// Returns the name of the pod that the DaemonSet `app` runs on `node`.
 fn pod_on(ns: &Namespace, app: &str, node: &str) -> String {
     let (label, field) = (format!("app={app}"), format!("spec.nodeName={node}"));
     let found = ns.jsonpath(&["pods", "--selector", &label, "--field-selector", &field], "{.items[0].metadata.name}");
     found.expect("a pod on the node")
 }
 
-/// Waits until the pod's status shows that both devices are broken.
+/// Waits until the pod's status shows that both devices are unhealthy.
 fn wait_until_unhealthy(ns: &Namespace, pod: &str) {
-    eventually("the pod's status shows the broken devices", || {
+    eventually("the pod's status shows the unhealthy devices", || {
         let pod = ns.object_json(&["pod", pod])?;
         let resources = &pod["status"]["containerStatuses"][0]["allocatedResourcesStatus"];
         let statuses = resources.as_array().cloned().unwrap_or_default();
@@ -81,14 +82,14 @@ fn wait_until_unhealthy(ns: &Namespace, pod: &str) {
 }
 
 fn wait_for_allocatable(ns: &Namespace, node: &str, expected: &str) {
-    eventually("the node has the healthy devices", || {
+    eventually("the node's allocatable count matches its healthy devices", || {
         let amount = ns.jsonpath(&["node", node], r"{.status.allocatable.example\.com/device}")?;
         ensure(amount == expected, || amount.clone())
     });
 }
 
-/// Kills the agent of a node, and waits until the plugin and the driver have registered with the new agent. Returns
-/// false if this is not a dev cluster.
+/// Kills a node's agent, and waits until the plugin and the driver, which run in `driver_pods`, have registered with
+/// the new agent. Returns false if this is not a `kybern dev` cluster.
 fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
     let (Ok(kybern), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else { return false };
     // The logs cannot be read while there is no agent.
@@ -99,7 +100,7 @@ fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
     let before = driver_pods.map(registrations);
     let killed = Command::new(kybern).args(["dev", "kill", node, "--name", &cluster]).status();
     assert!(killed.expect("kybern").success());
-    eventually("the programs register again", || {
+    eventually("the plugin and the driver register again", || {
         let now = driver_pods.map(registrations);
         ensure(now[0] > before[0] && now[1] > before[1], || format!("{before:?} {now:?}"))
     });
@@ -140,7 +141,8 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
         assert_eq!(container(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
         assert_eq!(devices(&ns, "first"), first_devices);
     }
-    // The scheduler counts the first pod's device even though it is broken, so the node needs two healthy devices.
+    // The scheduler counts the first pod's device as used even though it is unhealthy, so a second pod only fits once
+    // both devices are healthy.
     ns.run(&["exec", &driver_pods[0], "--", "device-plugin", "healthy", &first_devices[0]]);
     wait_for_allocatable(&ns, &node, "2");
     ns.apply(&pod("second", &format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}")));
@@ -150,6 +152,6 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
         second_devices.len() == 2 && second_devices.iter().all(|device| !first_devices.contains(device)),
         "{second_devices:?}"
     );
-    // A pod is only gone when the driver has released its claim.
+    // The deletion only completes once the driver has released the pods' claims.
     ns.run(&["delete", "pod", "first", "second", "--timeout=60s"]);
 }

@@ -1,4 +1,4 @@
-//! Tests of DNS names of Services, as programs and resolvers query them.
+//! Tests that programs and DNS tools can resolve Service names.
 
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod, web_deployment};
 use serde_json::json;
@@ -17,7 +17,8 @@ fn external_name_srv_and_ptr_lookups_resolve_to_the_service() {
     }
     ns.wait_for_rollout("web");
     ns.wait_until_ready("client");
-    // The C library uses the addresses in the response, and sends no further queries.
+    // The C library does not follow a CNAME with another query, so the response must already contain the target's
+    // addresses.
     eventually("a program follows the external name", || {
         let page = ns.kubectl(&["exec", "client", "--", "timeout", "3", "wget", "-q", "-O", "-", "http://out/"])?;
         ensure(page.contains("web-"), || page)

@@ -1,4 +1,4 @@
-//! Tests of IPv6 addresses of pods and services in dual-stack clusters.
+//! Tests IPv6 for pods and services in dual-stack clusters.
 
 use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web_deployment};
 
@@ -35,7 +35,7 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
         assert!(get(&format!("[{ip}]:8080")).unwrap().contains("web-"), "pod {ip}");
     }
     let service_ip = ns.jsonpath(&["service", "web"], "{.spec.clusterIPs[1]}").unwrap();
-    let page = eventually("the service has its endpoints everywhere", || get(&format!("[{service_ip}]")));
+    let page = eventually("the service is reachable over IPv6", || get(&format!("[{service_ip}]")));
     assert!(page.contains("web-"), "{page}");
     let owner = ns.jsonpath(&["ipaddresses", &service_ip], "{.spec.parentRef.name}").unwrap();
     assert_eq!(owner, "web");

@@ -1,5 +1,5 @@
-//! Moves the objects of the cluster into Debian's etcd, and from there into a new cluster. Needs KYBERN, and the
-//! directory of etcd and etcdctl in ETCD_PROGRAMS.
+//! Tests exporting the cluster's objects into a real etcd, and importing them from there into a new cluster. Needs
+//! KYBERN, and ETCD_PROGRAMS must point to the directory that contains etcd and etcdctl.
 
 use kybern_e2e::{Kubectl, LocalServer, Namespace, Process, TempDir, ensure, eventually, free_port, web_deployment};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A certificate for 127.0.0.1 and its CA, for both sides of the connections to etcd.
+/// A certificate for 127.0.0.1, and its CA. Both etcd and its clients use it.
 struct Certificate {
     ca: String,
     cert: String,
@@ -74,8 +74,7 @@ impl Etcd {
     }
 }
 
-/// A custom resource whose API group is named after the namespace. Its definition is deleted when this value is
-/// dropped.
+/// A custom resource whose API group is named after the namespace. Its CRD is deleted when this value is dropped.
 struct Widget {
     definition: String,
 }

@@ -1,12 +1,13 @@
-//! Tests that etcdctl gets the same responses from Kybern's servers as from etcd. Needs KYBERN, and the directory of
-//! etcd and etcdctl in ETCD_PROGRAMS.
+//! Tests that etcdctl gets the same responses from Kybern's servers as from etcd. Needs KYBERN, and ETCD_PROGRAMS must
+//! point to the directory that contains etcd and etcdctl.
 
 use kybern_e2e::{Kubectl, LocalServer, Process, TempDir, ensure, eventually, free_port, run_kybern};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Commands on the keys that [`transcript`] has put. FIRST to FOURTH are the revisions of these puts.
+/// Commands that use the keys that [`transcript`] puts first. The placeholders FIRST to FOURTH stand for the revisions
+/// of those four puts.
 const READS_AND_WRITES: &[&str] = &[
     "get key/a",
     "get key",
@@ -50,7 +51,7 @@ const LEASE_COMMANDS: &[&str] = &[
     "lease revoke LEASE",
 ];
 
-/// Commands after the revisions before SECOND were compacted.
+/// Commands to run after the revisions before SECOND have been compacted.
 const AFTER_COMPACTION: &[&str] = &[
     "get key/a --rev=FIRST",
     "get key/a --rev=SECOND",
@@ -59,7 +60,7 @@ const AFTER_COMPACTION: &[&str] = &[
     "watch key/a --rev=FIRST",
 ];
 
-/// Returns the directory with etcd and etcdctl.
+/// Returns the directory that contains etcd and etcdctl, or None if the test must be skipped.
 fn etcd_bin_dir() -> Option<String> {
     let bin_dir = std::env::var("ETCD_PROGRAMS").ok().filter(|_| std::env::var_os("KYBERN").is_some());
     if bin_dir.is_none() {
@@ -72,7 +73,7 @@ fn etcdctl(bin_dir: &str, flags: &[&str]) -> Kubectl {
     Kubectl::new().with_program(&format!("{bin_dir}/etcdctl")).with_args(flags).with_env("ETCDCTL_API", "3")
 }
 
-/// Returns etcdctl with the certificate of a kubeconfig.
+/// Returns an etcdctl that authenticates with the client certificate from `kubeconfig`.
 fn etcdctl_as(bin_dir: &str, kubeconfig: &str, url: &str) -> Kubectl {
     let fields = [
         ("ca", "(index .clusters 0).cluster", "certificate-authority-data"),
@@ -119,7 +120,7 @@ impl Etcd {
     }
 }
 
-/// Runs commands and records their output, normalised so that it is the same on all clusters.
+/// Runs etcdctl commands and records their output, normalized so that it can be compared between clusters.
 struct Session<'a> {
     client: &'a Kubectl,
     /// Placeholders in commands, and the revision or lease ID that each stands for in this cluster.
@@ -138,7 +139,7 @@ impl Session<'_> {
         let args: Vec<&str> = words.iter().map(String::as_str).collect();
         let output = self.client.output(&args, input).expect("etcdctl");
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
-        // Other lines are the client's own log.
+        // Keep only the server's errors. The other lines on stderr are etcdctl's own log.
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         let is_server_error = |line: &&str| line.starts_with("Error: ") || line.starts_with("watch was canceled");
         errors.lines().filter(is_server_error).for_each(|line| text.push_str(line));
@@ -156,15 +157,15 @@ impl Session<'_> {
         self.transcript.push(format!("{command} {}\n{output}", input.unwrap_or_default()));
     }
 
-    /// Puts a key, and records its revision under a name.
+    /// Puts a key, and makes `name` a placeholder for the revision of that put.
     fn put(&mut self, name: &'static str, key: &str, value: &str) {
         let response = self.execute(&format!("put {key} {value} -w json"), None);
         let response: Value = serde_json::from_str(&response).unwrap_or_else(|error| panic!("{error}: {response}"));
         self.placeholders.push((name, response["header"]["revision"].to_string()));
     }
 
-    /// Records all keys with the rank of their revisions. The revisions themselves differ in a cluster that has other
-    /// keys.
+    /// Records each key with the ranks of its create and mod revisions (0 for the oldest). The revision numbers
+    /// themselves cannot be compared, because Kybern also stores other keys.
     fn record_revision_order(&mut self) {
         let kvs = kvs(self.client);
         let revision = |kv: &Value, field: &str| kv[field].as_i64().unwrap_or_default();
@@ -176,7 +177,7 @@ impl Session<'_> {
         }
     }
 
-    /// Records the events since the first revision. `key/end` must have been put last.
+    /// Records the watch events since revision FIRST. `key/end` must be the last key that was put.
     fn watch(&mut self) {
         let (_, first) = self.placeholders.first().expect("a revision");
         let from = format!("--rev={first}");
@@ -189,14 +190,14 @@ impl Session<'_> {
     }
 }
 
-/// Returns the keys that begin with `key/`.
+/// Returns the key-value pairs whose key begins with `key/`.
 fn kvs(client: &Kubectl) -> Vec<Value> {
     let response = client.run(&["get", "key/", "--prefix", "-w", "json"], None).expect("keys");
     let mut response: Value = serde_json::from_str(&response).expect("JSON");
     serde_json::from_value(response["kvs"].take()).expect("a list of keys")
 }
 
-/// Runs a fixed series of commands on a cluster that has no client keys yet. Returns the output of etcdctl.
+/// Runs a fixed series of commands on a cluster to which no etcd client has written yet. Returns etcdctl's output.
 fn transcript(client: &Kubectl) -> Vec<String> {
     let mut session = Session { client, placeholders: Vec::new(), transcript: Vec::new() };
     for (name, key, value) in
@@ -279,7 +280,7 @@ fn roles_grant_access() {
     }
 }
 
-/// Runs a command for all members and returns one field of each response.
+/// Runs `etcdctl endpoint ARGS` against all three members, and returns `field` from each response.
 fn all_endpoints(client: &Kubectl, args: &[&str], field: &str) -> anyhow::Result<Vec<Value>> {
     let responses = client.run(&[&["endpoint"][..], args, &["--cluster", "-w", "json"]].concat(), None)?;
     let responses: Vec<Value> = serde_json::from_str(&responses)?;
@@ -327,7 +328,7 @@ fn members_agree_and_snapshots_have_all_keys() {
     let namespace = ["get", "/registry/namespaces/kube-system", "--print-value-only"];
     assert_eq!(etcd.client.run(&namespace, None).expect("etcd"), client.run(&namespace, None).expect("Kybern"));
 
-    // The cluster's own backups have the clients' keys, too.
+    // Backups from `kybern snapshot` also contain the keys that etcd clients have written.
     let (backup, passphrase) = (dir.path("cluster.snapshot"), dir.path("passphrase"));
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
     let passphrase_args = ["--passphrase-file", &passphrase];

@@ -50,7 +50,7 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
         start.elapsed()
     };
     wait_until_evicted("intolerant");
-    // The remaining time is counted in whole seconds.
+    // The remaining toleration time is counted in whole seconds, so the eviction may come up to a second early.
     assert!(wait_until_evicted("timed") > Duration::from_secs(4));
     assert_eq!(ns.jsonpath(&["pod", "unlimited"], "{.status.phase}{.metadata.deletionTimestamp}").unwrap(), "Running");
     eventually("an event reports the eviction", || {

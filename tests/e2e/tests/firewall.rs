@@ -1,10 +1,10 @@
-//! Tests of a firewall on a node. This test disconnects the node for a while. It has its own file, so that no
-//! other test runs at the same time.
+//! Tests `kybern net check` with a firewall on a node. The test disconnects the node for a while, so it has its own
+//! file to keep other tests from running at the same time.
 
 use kybern_e2e::{ensure, eventually, node_netns};
 use std::process::Command;
 
-/// The default rules of older Red Hat systems: the chains' policy is ACCEPT, and the last rule rejects.
+/// The default rules on older Red Hat systems: each chain's policy is ACCEPT, but its last rule rejects everything.
 const RULES: [&str; 5] = [
     "INPUT -m state --state RELATED,ESTABLISHED -j ACCEPT",
     "INPUT -i lo -j ACCEPT",
@@ -13,7 +13,7 @@ const RULES: [&str; 5] = [
     "FORWARD -j REJECT --reject-with icmp-host-prohibited",
 ];
 
-/// The firewall of the first node. Its rules are removed when this value is dropped.
+/// The firewall on the first node. Its rules are removed when this value is dropped.
 struct Firewall {
     netns: String,
 }

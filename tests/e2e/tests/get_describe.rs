@@ -1,4 +1,4 @@
-//! Tests of all formats of kubectl get, and of kubectl describe.
+//! Tests every output format of `kubectl get`, and `kubectl describe`.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod, table_cells, web_deployment};
 

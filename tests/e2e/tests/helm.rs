@@ -1,7 +1,7 @@
 //! Tests of Helm 3 and 4 with the chart `charts/greetings`: a `crds/` directory, pre-install and post-upgrade hooks,
 //! and webhooks that the release itself serves.
 //!
-//! Needs the chart's image in KYBERN_OPERATORS, and the Helm programs in HELM3 and HELM4.
+//! KYBERN_OPERATORS must name the chart's image, and HELM3 and HELM4 must point to the Helm binaries.
 
 use anyhow::{Result, bail};
 use kybern_e2e::{Greetings, Namespace, TempDir, ensure, eventually, operators_image, run};
@@ -50,7 +50,7 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
     let (release, directory, plural) = (Release { helm, ns: &ns }, TempDir::new(prefix), greetings.plural());
     let chart = copy_chart(&directory, greetings.group());
 
-    // The operator is not allowed to create its certificate, so it starts only if the hook has run.
+    // The operator is not allowed to create its certificate, so it starts only if the pre-install hook has created it.
     release.run("install", &[&chart]).unwrap();
     let accepted = eventually("the webhooks have their certificate", || greetings.try_create(" hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
@@ -62,20 +62,20 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
 
     release.run("upgrade", &[&chart, "--set", "forbidden=eggs,replicas=2"]).unwrap();
     greetings.wait_until_rejected("eggs", "the text must not contain \"eggs\"");
-    eventually("the old word is allowed", || greetings.try_create("spam"));
+    eventually("the previously forbidden word is allowed", || greetings.try_create("spam"));
     let revision = r"{.metadata.annotations.e2e\.example\.com/revision}";
     assert_eq!(ns.jsonpath(&[&plural, "first"], revision).unwrap(), "2", "the post-upgrade hook rewrites all objects");
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();
     greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
-    eventually("the new word is allowed again", || greetings.try_create("eggs"));
+    eventually("the word that the upgrade forbade is allowed again", || greetings.try_create("eggs"));
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.spec.replicas}").unwrap(), "1");
 
-    // The operator must remove the Greeting's finalizer before it is uninstalled.
+    // Delete the Greeting before uninstalling, while the operator is still there to remove its finalizer.
     ns.run(&["delete", &plural, "first", "--timeout=60s"]);
     release.run("uninstall", &[]).unwrap();
-    eventually("nothing of the release is left", || {
+    eventually("all of the release's objects are deleted", || {
         let namespaced = ns.kubectl(&["get", "deployments,pods,services,roles,rolebindings", "-o", "name"])?;
         let kinds = "mutatingwebhookconfigurations,validatingwebhookconfigurations,clusterroles,clusterrolebindings";
         let cluster_scoped = run(&["get", kinds, "-o", "name"], None)?;
@@ -86,7 +86,7 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
         ensure(remaining.is_empty(), || remaining.join(" "))
     });
     let definition = run(&["get", "crd", &plural, "-o", "name"], None).unwrap();
-    assert!(definition.contains(&plural), "Helm never deletes a definition in crds/");
+    assert!(definition.contains(&plural), "Helm never deletes a CRD from crds/");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests of authentication: from a key to a working kubeconfig, and requests without valid credentials.
+//! Tests of authentication: client certificates, service account tokens, and requests without valid credentials.
 
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, kubectl_program, run, shell_pod};
 use std::process::Command;
@@ -9,8 +9,8 @@ fn openssl(args: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Creates a kubeconfig like the administrator's with other credentials, given as flags of `kubectl config
-/// set-credentials`.
+/// Creates a kubeconfig for the same cluster as the administrator's, but with different credentials. `credentials` are
+/// flags for `kubectl config set-credentials`.
 fn kubeconfig(dir: &TempDir, credentials: &[&str]) -> String {
     let config = dir.path("config");
     let server = run(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"], None).unwrap();
@@ -33,7 +33,8 @@ fn kubeconfig(dir: &TempDir, credentials: &[&str]) -> String {
     config
 }
 
-/// Returns the administrator's kubeconfig with the names from Kubernetes' documentation.
+/// Writes a copy of the administrator's kubeconfig in which the cluster is called `kubernetes`, as the Kubernetes
+/// documentation assumes. Returns its path.
 fn documented_kubeconfig(dir: &TempDir, namespace: &str) -> String {
     let text = run(&["config", "view", "--raw", "--minify", "-o", "json"], None).unwrap();
     let mut config: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -45,7 +46,7 @@ fn documented_kubeconfig(dir: &TempDir, namespace: &str) -> String {
     path
 }
 
-/// Runs `script` in a shell that uses the tested `kubectl`. Returns its output.
+/// Runs `script` in a shell that uses the `kubectl` under test. Returns its output.
 fn run_script(dir: &TempDir, config: &str, script: &str) -> anyhow::Result<String> {
     let kubectl = dir.path("kubectl");
     if !std::path::Path::new(&kubectl).exists() {
@@ -64,7 +65,7 @@ fn run_script(dir: &TempDir, config: &str, script: &str) -> anyhow::Result<Strin
     Ok(output)
 }
 
-/// Follows the tutorial in Kubernetes' documentation.
+/// Follows the tutorial on CertificateSigningRequests in the Kubernetes documentation.
 #[test]
 fn the_documented_csr_tutorial_creates_a_working_user() {
     let (ns, dir) = (Namespace::new("csr"), TempDir::new("csr"));
@@ -194,7 +195,8 @@ spec:
     )
 }
 
-/// Sends a request from a pod to `https://kubernetes`, with these credentials as flags. Returns the response.
+/// Sends a request to the `kubernetes` Service from inside a pod. `credentials` are kubectl flags. Returns the
+/// response.
 fn request_from_pod(ns: &Namespace, credentials: &str, path: &str) -> anyhow::Result<String> {
     let token_dir = "/var/run/secrets/kubernetes.io/serviceaccount";
     // Uses an empty kubeconfig and hides the pod's environment, so that only the given flags have an effect.
@@ -222,8 +224,9 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     let text = error_of(with_token, &path("secrets"));
     let user = format!("system:serviceaccount:{}:web", ns.name());
     assert!(text.contains("(Forbidden)") && text.contains(&user), "{text}");
-    // There is no anonymous user, although older documentation shows "Forbidden" for system:anonymous. kubectl requires
-    // some credentials, so it gets a username and a password, which the API ignores.
+    // Kybern has no anonymous user, so the answer is "Unauthorized" rather than the "Forbidden" for system:anonymous
+    // that older documentation shows. kubectl insists on credentials, so it gets a username and a password, which the
+    // API ignores.
     let without_token = "--username nobody --password none";
     for request_path in [path("pods"), "/api".to_owned()] {
         let text = error_of(without_token, &request_path);
@@ -263,14 +266,15 @@ fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted
     assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
     // A token becomes invalid when the object to which it is bound is deleted.
     ns.run(&["delete", "pod", "client"]);
-    eventually("the token is invalid after the deletion of its pod", || {
+    eventually("the token is invalid once its pod is deleted", || {
         let is_rejected = get(&token, "pods")
             .is_err_and(|e| format!("{e:#}").contains("nauthorized") || format!("{e:#}").contains("logged in"));
         ensure(is_rejected, || "still accepted".into())
     });
 }
 
-/// The script from Kubernetes' documentation for a pod that only has curl, with and without the token.
+/// The script from the Kubernetes documentation that calls the API from a pod with curl, followed by the same request
+/// without the token.
 const CURL_SCRIPT: &str = r#"
 # Point to the internal API server hostname
 APISERVER=https://kubernetes.default.svc
@@ -295,7 +299,7 @@ fn curl_from_inside_a_pod_as_documented() {
         return;
     }
     let ns = Namespace::new("curl");
-    // Uses the host's curl with the host's libraries. The pod's own configuration resolves names.
+    // Runs the host's curl with the host's libraries. Names are still resolved with the pod's DNS configuration.
     let pod = shell_pod("client", "sleep 600")
         .replace("  containers:", "  volumes: [{ name: host, hostPath: { path: / } }]\n  containers:");
     let pod = pod
@@ -348,7 +352,7 @@ type: kubernetes.io/service-account-token
     };
     assert_eq!(whoami().unwrap(), format!("system:serviceaccount:{}:build-robot", ns.name()));
     ns.run(&["delete", "serviceaccount", "build-robot"]);
-    eventually("the token is invalid after the deletion of its account", || {
+    eventually("the token is invalid once its service account is deleted", || {
         ensure(whoami().is_err(), || "still accepted".into())
     });
     eventually("the Secret is deleted", || {

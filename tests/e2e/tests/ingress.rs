@@ -1,12 +1,12 @@
-//! Tests of Ingress with curl and a browser: hosts and paths on all nodes, certificates that change at runtime,
-//! and no lost requests.
+//! Tests Ingress with curl and a browser: every node routes by host and path, certificates can change at runtime, and
+//! no request fails during a rollout.
 
 use anyhow::{Result, bail};
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, eventually_within, run, table_cells, web_deployment};
 use std::process::Command;
 use std::time::Duration;
 
-/// Runs curl and returns its output. The error is its standard error.
+/// Runs curl and returns its output. If curl fails, the error contains its standard error output.
 fn curl(args: &[&str]) -> Result<String> {
     let out = Command::new("curl").args(["-sS", "--max-time", "10"]).args(args).output()?;
     if !out.status.success() {
@@ -15,7 +15,7 @@ fn curl(args: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Fetches a page of a host through a node. The status must be 200.
+/// Fetches `path` from `host`, connecting through the address `node`. Fails on an HTTP error status.
 fn fetch_page(node: &str, host: &str, path: &str, extra: &[&str]) -> Result<String> {
     let scheme = if extra.contains(&"--cacert") { "https" } else { "http" };
     let port = if scheme == "https" { 443 } else { 80 };
@@ -34,7 +34,7 @@ fn node_addresses() -> Vec<String> {
     let all = run(&["get", "nodes", path], None).unwrap();
     let mut all: Vec<String> = all.split(' ').map(str::to_owned).collect();
     all.sort();
-    // IPv6 addresses have brackets, as in a URL.
+    // Put IPv6 addresses in brackets, as in a URL.
     all.into_iter().map(|a| if a.contains(':') { format!("[{a}]") } else { a }).collect()
 }
 
@@ -157,7 +157,7 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
     ns.apply(&ingress("lost", &format!("lost.{}.test", ns.name()), "gone", ""));
     let node = &node_addresses()[0];
     eventually("the valid Ingress is served", || fetch_page(node, &host, "/", &[]));
-    // Creation times have a resolution of one second.
+    // Make the next Ingress clearly newer. Creation timestamps have a resolution of one second.
     std::thread::sleep(Duration::from_millis(1100));
     other_ns.apply(&ingress("web", &host, "web", ""));
     let wait_for_event = |ns: &Namespace, reason: &str, text: &str| {
@@ -174,8 +174,9 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
     assert!(format!("{error:#}").contains("must be a DNS name, not an IP address"), "{error:#}");
 }
 
-/// Returns the HTML of a page that Chromium has loaded through a node. Chromium trusts only these keys, contacts no
-/// other hosts, and starts with an empty cache, because a cached page would need no certificate.
+/// Returns the HTML of a page that Chromium has loaded through a node. Chromium trusts only certificates whose public
+/// key hash is in `key_hashes`, contacts no other hosts, and starts with an empty cache, because a cached page would
+/// load without a certificate check.
 fn browse(dir: &TempDir, node: &str, url: &str, key_hashes: &[&str]) -> Result<String> {
     let _ = std::fs::remove_dir_all(dir.path("profile"));
     let (profile, resolver_rules) =
@@ -189,7 +190,7 @@ fn browse(dir: &TempDir, node: &str, url: &str, key_hashes: &[&str]) -> Result<S
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Returns the hash of a certificate's public key, which chromium uses to identify it.
+/// Returns the hash of a certificate's public key, which Chromium uses to identify it.
 fn public_key_hash(certificate: &str) -> String {
     let line = format!(
         "openssl x509 -in {certificate} -noout -pubkey | openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64"
@@ -198,8 +199,8 @@ fn public_key_hash(certificate: &str) -> String {
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
-/// Deploys a page that loads scripts from its own host, another path and another host, and records in the DOM any
-/// script that fails to load.
+/// Deploys a page that loads three scripts: two from different paths on its own host, and one from `other_host`. The
+/// page records in the DOM any script that fails to load.
 fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
     let page = ["/own.js", "/shop/own.js", &format!("https://{other_host}/own.js")].map(script).concat();

@@ -58,7 +58,7 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
     let (node, name) = (first_node(), format!("{}.json", ns.name()));
     let profile =
         r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO"}]}"#;
-    // The profile is on the node while this pod runs.
+    // The installer pod puts the profile on the node, and removes it when it is terminated.
     let install_profile = format!(
         "echo '{profile}' > /p/{name}; touch /tmp/up; trap 'rm /p/{name}; exit' TERM; while :; do sleep 0.1; done"
     );
@@ -79,8 +79,8 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
 fn a_container_over_its_memory_limit_is_oom_killed() {
     let ns = Namespace::new("greedy");
     let limit = "    resources: { limits: { memory: 32Mi } }\n";
-    // containerd watches a container's memory only after the container has started, so it misses an OOM kill in the
-    // first milliseconds.
+    // Sleep first: containerd only starts watching a container's memory after the container has started, so it misses
+    // an OOM kill in the first few milliseconds.
     ns.apply(&(shell_pod("p", "sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1") + limit));
     eventually("the container is OOM-killed", || {
         let state = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
@@ -122,20 +122,21 @@ fn a_pod_uses_the_handler_of_its_runtime_class() {
     ns.apply(&unknown.pod("lost"));
     assert_eq!(logs_after_success(&ns, "p"), "ran");
     assert_eq!(ns.jsonpath(&["pod", "p"], "{.spec.overhead.cpu}").unwrap(), "10m");
-    eventually("an event of the other pod names the missing handler", || {
+    eventually("an event for the other pod names the missing handler", || {
         let events = ["get", "events", "--field-selector", "involvedObject.name=lost,reason=FailedCreatePodSandBox"];
         let events = ns.kubectl(&events)?;
         ensure(events.contains("nowhere"), || events.clone())
     });
 }
 
-/// Returns true if the first node reports a feature.
+/// Returns true if the feature at the JSONPath `path` in the first node's status is `true`.
 fn has_feature(path: &str) -> bool {
     let output = format!("jsonpath={{.items[0].status.{path}}}");
     run(&["get", "nodes", "-o", &output], None).expect("a node") == "true"
 }
 
-/// containerd has these features since 2.0. User namespaces also need runc 1.2.
+/// Covers user namespaces and `supplementalGroupsPolicy`, which need containerd 2.0. User namespaces also need runc
+/// 1.2.
 #[test]
 fn pods_can_use_the_features_that_their_node_reports() {
     let ns = Namespace::new("features");

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::Value;
 
-/// Returns a Job that runs a shell command in the web image. `spec` contains further lines of its spec.
+/// Returns a Job that runs a shell command in the web image. `spec` contains additional lines for its spec.
 fn job(name: &str, command: &str, spec: &str) -> String {
     let command = Value::from(command);
     format!(
@@ -133,7 +133,7 @@ fn a_cron_job_runs_on_schedule_and_on_demand() {
     ]);
     assert_eq!(output, "cronjob.batch/tick created");
     let stamp = "{.items[*].metadata.annotations.batch\\.kubernetes\\.io/cronjob-scheduled-timestamp}";
-    eventually("the first job is created, and the status has its time", || {
+    eventually("the first job is created, and lastScheduleTime is set", || {
         let stamps = ns.jsonpath(&["jobs"], stamp)?;
         let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastScheduleTime}")?;
         ensure(!last.is_empty() && !stamps.is_empty(), || format!("{stamps} {last}"))

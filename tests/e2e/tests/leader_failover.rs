@@ -1,5 +1,5 @@
-//! Kills the leader ten times while objects are created: no acknowledged object is lost, watches continue
-//! without gaps, and a rollout in progress continues.
+//! Kills the leader ten times while objects are being created. No acknowledged object may be lost, watches must
+//! continue without gaps, and a rollout in progress must finish.
 
 use kybern_e2e::{Namespace, ensure, eventually, eventually_within, kubectl_program, output, run, web_deployment};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const KILLS: usize = 10;
 const WRITERS: usize = 3;
 
-/// Runs `kybern dev VERB HOST` on the tested cluster.
+/// Runs `kybern dev VERB HOST` on the cluster under test.
 fn run_dev(verb: &str, host: &str) {
     let program = std::env::var("KYBERN").expect("KYBERN");
     let name = std::env::var("KYBERN_NAME").expect("KYBERN_NAME");
@@ -77,11 +77,12 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
 #[test]
 fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: faults need a dev cluster (KYBERN is not set)");
+        eprintln!("skipped: fault injection needs a dev cluster (KYBERN is not set)");
         return;
     }
     let ns = Namespace::new("survival");
-    // kube-root-ca.crt is created automatically, so the watch starts after it.
+    // The ConfigMap kube-root-ca.crt is created automatically. Start the watch after that, so that it sees only this
+    // test's objects.
     eventually("the root CA's ConfigMap exists", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let list = ns.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/{}/configmaps", ns.name())]).unwrap();
     let list: Value = serde_json::from_str(&list).unwrap();
@@ -127,12 +128,12 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let names = ns.kubectl(&["get", "configmaps", "-o", "jsonpath={.items[*].metadata.name}"]).unwrap();
     let stored: Vec<&str> = names.split(' ').collect();
     let lost: Vec<&String> = acked.iter().filter(|n| !stored.contains(&n.as_str())).collect();
-    assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
+    assert!(lost.is_empty(), "acknowledged but lost: {lost:?}");
 
     std::thread::sleep(Duration::from_secs(6)); // longer than one watch request
     end_watch.store(true, Ordering::Relaxed);
     let seen = watcher.join().unwrap();
     let missed: Vec<&&str> = stored.iter().filter(|n| n.starts_with('w') && !seen.contains_key(**n)).collect();
-    assert!(missed.is_empty(), "stored, but missing in the watch: {missed:?}");
-    eprintln!("{} objects acknowledged; writes resumed after (s) {outages:.2?}", acked.len());
+    assert!(missed.is_empty(), "stored, but missing from the watch: {missed:?}");
+    eprintln!("{} objects acknowledged; seconds until writes resumed: {outages:.2?}", acked.len());
 }

@@ -1,4 +1,4 @@
-//! Tests of the deletion of pods with grace periods and of namespaces with their contents, and of a pod's events.
+//! Tests of pod deletion and grace periods, namespace deletion, and pod events.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Tests of load balancers with addresses from a pool: one node answers for the address on the local network.
+//! Tests of LoadBalancer Services that get their address from a pool. One node announces each address on the local
+//! network.
 
 use anyhow::Result;
 use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, web_deployment};
@@ -45,7 +46,7 @@ fn load_balancer_service(name: &str, annotations: &serde_json::Value) -> String 
 #[test]
 fn a_service_gets_a_pool_address_that_a_node_announces() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: the nodes of another cluster are on another link (KYBERN is not set)");
+        eprintln!("skipped: the nodes must be on this machine's local network (KYBERN is not set)");
         return;
     }
     let ns = Namespace::new("lb-pool");
@@ -67,7 +68,7 @@ fn a_service_gets_a_pool_address_that_a_node_announces() {
     }
 
     ns.apply(&load_balancer_service("late", &json!({"kybern.io/load-balancer-pool": "e2e"})));
-    eventually("no address is left, and there is an event", || {
+    eventually("an event reports that the pool is exhausted", || {
         let output = ns.kubectl(&["describe", "service", "late"])?;
         ensure(output.contains("has a free address"), || output)
     });
@@ -79,7 +80,7 @@ fn a_service_gets_a_pool_address_that_a_node_announces() {
 #[test]
 fn the_api_is_served_on_a_virtual_ip_that_its_certificates_cover() {
     if std::env::var("KYBERN").is_err() {
-        eprintln!("skipped: only dev clusters are known to have such an address (KYBERN is not set)");
+        eprintln!("skipped: only dev clusters are known to have a virtual IP (KYBERN is not set)");
         return;
     }
     let server = format!("--server=https://{}:6443", node_network_address(10));

@@ -1,7 +1,7 @@
 //! Tests a StatefulSet whose node loses power and is declared out of service. The test is in a separate file, because
 //! no other test may use the node at the same time.
 //!
-//! Needs KYBERN_CSI_DRIVER, an image from `crates/csi-example/image.sh`, and a dev cluster.
+//! Needs a `kybern dev` cluster, and KYBERN_CSI_DRIVER must name an image built by `crates/csi-example/image.sh`.
 
 use kybern_e2e::{CsiDriver, Namespace, TempDir, ensure, eventually, eventually_within, run, run_kybern};
 use std::time::Duration;
@@ -60,12 +60,13 @@ impl Drop for LostNode {
     }
 }
 
-/// Runs `kybern dev VERB node-1` on the tested cluster.
+/// Runs `kybern dev VERB node-1` on the cluster under test.
 fn run_dev(verb: &str) -> anyhow::Result<String> {
     run_kybern(&["dev", verb, NODE, "--name", &std::env::var("KYBERN_NAME")?])
 }
 
-/// Returns the mounts of CSI volumes on the node. The host's mount table contains the mounts of all nodes.
+/// Returns the mount points of CSI volumes on the node. They are read from the host's mount table, which contains the
+/// mounts of all nodes.
 fn csi_mounts() -> Vec<String> {
     let cluster = std::env::var("KYBERN_NAME").expect("KYBERN_NAME");
     let table = std::fs::read_to_string("/proc/self/mountinfo").expect("the mounts");
@@ -74,7 +75,7 @@ fn csi_mounts() -> Vec<String> {
     points.filter(|point| point.contains(&format!("/{cluster}/{NODE}/"))).filter(is_csi).map(str::to_owned).collect()
 }
 
-/// Waits until the database has started on these nodes, one after the other.
+/// Waits until the database has recorded starts on exactly `nodes`, a space-separated list in the order of the starts.
 fn wait_for_starts(ns: &Namespace, nodes: &str) {
     eventually_within("the database runs with its data", NODE_TIMEOUT, || {
         let text = ns.kubectl(&["exec", "db-0", "--", "cat", "/data/nodes"])?;

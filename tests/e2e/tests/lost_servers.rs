@@ -1,5 +1,5 @@
-//! Tests that clusters survive the loss of servers: one of two servers with a witness, a majority with `kybern server
-//! recover`, and servers that are removed on purpose.
+//! Tests that clusters survive the loss of servers: two servers and a witness survive losing either server, `kybern
+//! server recover` restores a cluster that has lost its majority, and servers can be removed on purpose.
 
 use kybern_e2e::{LocalServer, TempDir, changed_program, ensure, eventually, run_kybern};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -107,8 +107,8 @@ fn recover_turns_the_surviving_server_into_a_new_cluster() {
     assert_config_maps(&third, &["settings", "later"]);
 }
 
-/// Grows a cluster from one server to five, then shrinks it to three. Waits for writes after each change. Returns the
-/// two servers that remain besides the first.
+/// Grows a cluster from one server to five, then shrinks it to three. After each change, waits until a few more writes
+/// have succeeded. Returns the two servers that remain besides `first`.
 fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) -> Vec<LocalServer> {
     let wait_for_load = |servers: usize| {
         wait_for_roles(first, &vec!["votes"; servers]);

@@ -1,10 +1,11 @@
-//! Tests the servers' `manifests` directories: the objects in files on any server are applied, updated and pruned.
+//! Tests the servers' `manifests` directories: objects defined in a file on any server are applied, updated and pruned.
 
 use kybern_e2e::{Namespace, ensure, eventually, run};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Returns the path of a file in a server's manifests directory. None if the servers are on other machines.
+/// Returns the path of a file in a server's manifests directory, or None if this is not a `kybern dev` cluster, whose
+/// servers run on this machine.
 fn manifest_path(server: &str, file: &str) -> Option<PathBuf> {
     let cluster = std::env::var("KYBERN_NAME").ok()?;
     let directory = format!("/var/lib/kybern/dev/{cluster}/{server}/server/manifests");
@@ -24,7 +25,7 @@ fn wait_for_value(ns: &Namespace, name: &str, value: &str) {
     });
 }
 
-/// Returns the output of `kybern status`, whose exit code depends on the whole cluster.
+/// Returns the output of `kybern status`. Ignores its exit code, which also reflects problems elsewhere in the cluster.
 fn status() -> String {
     let program = std::env::var("KYBERN").expect("KYBERN");
     let output = Command::new(program).arg("status").output().expect("kybern status");
@@ -51,7 +52,7 @@ fn files_on_any_server_are_applied_and_pruned() {
     std::fs::write(&first, both_config_maps("one")).expect("a manifest");
     wait_for_value(&ns, "a", "one");
     wait_for_value(&ns, "b", "one");
-    // The newest copy of the file takes precedence.
+    // If several servers have a file with the same name, the newest one wins.
     std::fs::write(&third, config_map(ns.name(), "a", "two")).expect("a manifest");
     wait_for_value(&ns, "a", "two");
     wait_until_deleted(&ns, "b");

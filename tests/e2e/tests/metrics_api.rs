@@ -1,14 +1,15 @@
 //! Tests an extension API server in a pod that replaces the built-in metrics API. The test is in a separate file,
-//! because this server provides all metrics of the cluster while the test runs.
+//! because this server provides the metrics for the whole cluster while the test runs.
 //!
-//! Needs KYBERN_OPERATORS, an image from `tests/clients/image.sh`.
+//! KYBERN_OPERATORS must name an image built by `tests/clients/image.sh`.
 
 use kybern_e2e::{Namespace, ensure, eventually, operators_image, run, table_cells};
 use serde_json::json;
 
 const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 
-/// Deletes the APIService and the server's RBAC objects outside its namespace when the test ends, even if it fails.
+/// When the test ends, even if it fails, deletes the APIService and those of the server's RBAC objects that are outside
+/// its namespace.
 struct Cleanup(String);
 
 impl Drop for Cleanup {
@@ -33,7 +34,8 @@ fn create_account(ns: &Namespace) {
     run(&["create", "rolebinding", name, "--namespace=kube-system", reader, &account], None).unwrap();
 }
 
-/// Returns the server's pod, Service and APIService. The server adds its certificate to the APIService itself.
+/// Returns the server's pod, Service and APIService. The APIService has no `caBundle`, because the server fills that
+/// in.
 fn manifest(ns: &Namespace, image: &str) -> String {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let labels = json!({"app": "metrics"});

@@ -1,4 +1,4 @@
-//! Tests of the pod network: by address, Service, name and node port, across nodes.
+//! Tests of the pod network: reaching pods across nodes by pod IP, Service IP, DNS name and node port.
 
 use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, shell_pod, web_deployment};
 use serde_json::json;
@@ -26,7 +26,7 @@ fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port()
         assert!(get(&format!("http://{ip}:8080/")).unwrap().contains("web-"), "pod {ip}");
     }
     let cluster_ip = ns.jsonpath(&["service", "web"], "{.spec.clusterIP}").unwrap();
-    eventually("the service has its endpoints everywhere", || get(&format!("http://{cluster_ip}/")));
+    eventually("the service is reachable by its cluster IP", || get(&format!("http://{cluster_ip}/")));
     for name in ["web", &format!("web.{}", ns.name()), &format!("web.{}.svc.cluster.local", ns.name())] {
         let page = eventually("the name resolves", || get(&format!("http://{name}/")));
         assert!(page.contains("web-"), "{name}: {page}");
@@ -38,7 +38,7 @@ fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port()
         let page = eventually("the node port answers", || http_get_ok(node, port));
         assert!(page.contains("web-"), "{node}: {page}");
     }
-    // Through the API server, as dashboards do: by Service and by pod.
+    // Reach the Service and the pod through the API server's proxy, as dashboards do.
     let pod = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].metadata.name}").unwrap();
     for target in ["services/web:80".to_owned(), format!("pods/{pod}:8080"), format!("pods/http:{pod}:")] {
         let path = format!("/api/v1/namespaces/{}/{target}/proxy/", ns.name());
@@ -54,7 +54,7 @@ fn pods_are_reachable_across_nodes_by_pod_ip_service_ip_dns_name_and_node_port()
     }
 }
 
-/// DNS entries in a config map take effect and are removed with it.
+/// DNS entries in the `coredns-custom` ConfigMap take effect, and disappear when it is deleted.
 #[test]
 fn dns_serves_names_from_the_custom_config_map() {
     let ns = Namespace::new("dns");
@@ -72,7 +72,7 @@ fn dns_serves_names_from_the_custom_config_map() {
     let nslookup = |name: &str| ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=a", name]);
     let output = eventually("the name resolves", || nslookup(&name));
     assert!(output.contains("192.0.2.7"), "{output}");
-    assert!(nslookup(&format!("stub.{name}")).is_err(), "the name server does not respond");
+    assert!(nslookup(&format!("stub.{name}")).is_err(), "the stub domain's name server does not respond");
     run(&["-n", "kube-system", "delete", "configmap", "coredns-custom"], None).unwrap();
     eventually("the name no longer resolves to the address", || {
         ensure(!nslookup(&name).is_ok_and(|output| output.contains("192.0.2.7")), || "still there".into())

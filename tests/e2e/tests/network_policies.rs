@@ -1,6 +1,7 @@
-//! Tests network policies with every kind of peer and port in both directions. After each change, `near` (on
-//! the same node as `subject`), `far` (on another node) and `foreign` (in another namespace) connect to `subject` over
-//! TCP and UDP, by address and by Service, or `subject` connects to them.
+//! Tests network policies with every kind of peer and port, in both directions. The policies select the pod `subject`.
+//! Its peers are the pods `near` (on the same node), `far` (on another node) and `foreign` (in another namespace).
+//! After each change, the peers connect to `subject` (for ingress) or `subject` connects to them (for egress), over TCP
+//! and UDP, by pod IP and through a Service.
 
 use anyhow::{Result, ensure};
 use kybern_e2e::{Namespace, eventually_within, run};
@@ -13,8 +14,8 @@ const PEERS: [&str; 3] = ["near", "far", "foreign"];
 const ALL_PORTS: &str = "alt dns http svc";
 const NO_PORTS: &str = "";
 
-/// Returns a server with two TCP ports, no UDP port, and a Service. The node's probe makes it ready regardless
-/// of policies.
+/// Returns a pod and its Service. The pod listens on two TCP ports, and declares a UDP port on which nothing listens.
+/// The kubelet's probes must reach it regardless of policies.
 fn server(name: &str, node: &str) -> String {
     let command = "hostname >/tmp/index.html; httpd -p 8080 -h /tmp; exec httpd -f -p 9090 -h /tmp";
     let container = json!({
@@ -55,7 +56,8 @@ impl Target {
         Self { address, service: ns.jsonpath(&["service", name], "{.spec.clusterIP}").unwrap() }
     }
 
-    /// Returns a probe of all its ports.
+    /// Returns a probe that tries all of this target's ports. For each reachable port, it prints `label` followed by
+    /// the port's name (`svc` for the Service).
     fn probe(&self, label: &str) -> Probe {
         let Self { address, service } = self;
         let get = |port: &str, to: &str| {
@@ -70,7 +72,8 @@ impl Target {
     }
 }
 
-/// Shell commands that print the reachable ports. `begin` starts the attempts, and `end` evaluates the UDP attempts.
+/// Shell commands that print the reachable ports. `begin` starts all connection attempts in the background, and `end`
+/// checks the results of the UDP attempts.
 #[derive(Default)]
 struct Probe {
     begin: String,
@@ -125,8 +128,8 @@ impl PolicyMatrix {
         if pod == "foreign" { &self.other } else { &self.ns }
     }
 
-    /// Returns the ports of `subject` that `near`, `far` and `foreign` can reach, or those that `subject` can reach on
-    /// them.
+    /// For each of `near`, `far` and `foreign`, returns the ports that it can reach on `subject` (ingress), or that
+    /// `subject` can reach on it (egress).
     fn probe(&self) -> Result<[String; 3]> {
         if !self.is_ingress() {
             let probes = PEERS.iter().zip(&self.others).map(|(name, t)| t.probe(&format!("{name}:")));
@@ -145,7 +148,7 @@ impl PolicyMatrix {
         Ok([near?.join(" "), far?.join(" "), foreign?.join(" ")])
     }
 
-    fn expect(&self, case: &str, expected: [&str; 3]) {
+    fn wait_for_ports(&self, case: &str, expected: [&str; 3]) {
         eventually_within(&format!("{}: {case}", self.direction), TIMEOUT, || {
             let actual = self.probe()?;
             ensure!(actual == expected, "near, far and foreign: {actual:?}, not {expected:?}");
@@ -153,7 +156,7 @@ impl PolicyMatrix {
         });
     }
 
-    /// Applies a policy for `subject` in this direction with these rules.
+    /// Applies a policy that selects `subject` and has `rules` for the direction under test.
     fn apply_policy(&self, name: &str, rules: Value) {
         let policy_type = if self.is_ingress() { "Ingress" } else { "Egress" };
         let mut spec = json!({"podSelector": {"matchLabels": {"app": "subject"}}, "policyTypes": [policy_type]});
@@ -182,9 +185,9 @@ impl PolicyMatrix {
             |op: &str, names: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": op, "values": names}]});
         let blue = json!({"namespaceSelector": {"matchLabels": {"team": "blue"}}});
         for (case, peers, expected) in [
-            ("everybody", json!([]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
+            ("all peers", json!([]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
             ("pods by label", json!([{"podSelector": app("near")}]), [ALL_PORTS, NO_PORTS, NO_PORTS]),
-            ("all pods of the namespace", json!([{"podSelector": {}}]), [ALL_PORTS, ALL_PORTS, NO_PORTS]),
+            ("all pods in the namespace", json!([{"podSelector": {}}]), [ALL_PORTS, ALL_PORTS, NO_PORTS]),
             (
                 "pods by expression",
                 json!([{"podSelector": app_expression("NotIn", &["far"])}]),
@@ -193,20 +196,20 @@ impl PolicyMatrix {
             ("a namespace", json!([blue]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
             ("all namespaces", json!([{"namespaceSelector": {}}]), [ALL_PORTS, ALL_PORTS, ALL_PORTS]),
             (
-                "pods of namespaces",
+                "pods by expression in all namespaces",
                 json!([{"namespaceSelector": {}, "podSelector": app_expression("In", &["far", "foreign"])}]),
                 [NO_PORTS, ALL_PORTS, ALL_PORTS],
             ),
-            ("either of two", json!([{"podSelector": app("near")}, blue]), [ALL_PORTS, NO_PORTS, ALL_PORTS]),
-            ("a block", json!([{"ipBlock": {"cidr": foreign}}]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
+            ("either of two peers", json!([{"podSelector": app("near")}, blue]), [ALL_PORTS, NO_PORTS, ALL_PORTS]),
+            ("an IP block", json!([{"ipBlock": {"cidr": foreign}}]), [NO_PORTS, NO_PORTS, ALL_PORTS]),
             (
-                "a block with an exception",
+                "an IP block with an exception",
                 json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": [far]}}]),
                 [ALL_PORTS, NO_PORTS, ALL_PORTS],
             ),
         ] {
             self.apply_policy("p", json!([self.rule(peers, json!([]))]));
-            self.expect(case, expected);
+            self.wait_for_ports(case, expected);
         }
     }
 
@@ -214,43 +217,43 @@ impl PolicyMatrix {
         for (case, ports, expected) in [
             ("a number", json!([{"port": 8080}]), "http svc"),
             ("names", json!([{"port": "http"}, {"port": "dns", "protocol": "UDP"}]), "dns http svc"),
-            ("a name of another protocol", json!([{"port": "http", "protocol": "UDP"}]), NO_PORTS),
+            ("a port name with the wrong protocol", json!([{"port": "http", "protocol": "UDP"}]), NO_PORTS),
             ("a range", json!([{"port": 9000, "endPort": 9090}]), "alt"),
             ("a protocol", json!([{"protocol": "UDP"}]), "dns"),
             ("another protocol", json!([{"protocol": "SCTP"}]), NO_PORTS),
         ] {
             self.apply_policy("p", json!([self.rule(json!([]), ports)]));
-            self.expect(case, [expected; 3]);
+            self.wait_for_ports(case, [expected; 3]);
         }
     }
 
-    /// Changes the selected pods and namespaces, and combines policies.
+    /// Changes the labels of pods and namespaces while policies exist, and combines policies.
     fn test_changes(&self) {
         let friends = json!([{"podSelector": {"matchLabels": {"role": "friend"}}}]);
         let blue = json!([{"namespaceSelector": {"matchLabels": {"team": "blue"}}}]);
         self.apply_policy("p", json!([self.rule(friends, json!([{"port": "alt"}]))]));
-        self.expect("no pod has the label", [NO_PORTS; 3]);
+        self.wait_for_ports("no pod has the label", [NO_PORTS; 3]);
         self.ns.run(&["label", "pod", "near", "role=friend"]);
-        self.expect("one pod has the label", ["alt", NO_PORTS, NO_PORTS]);
+        self.wait_for_ports("one pod has the label", ["alt", NO_PORTS, NO_PORTS]);
         self.apply_policy("q", json!([self.rule(blue, json!([]))]));
-        self.expect("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
+        self.wait_for_ports("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
         run(&["label", "namespace", self.other.name(), "team=red", "--overwrite"], None).expect("a label");
-        self.expect("the namespace's label changes", ["alt", NO_PORTS, NO_PORTS]);
+        self.wait_for_ports("the namespace's label changes", ["alt", NO_PORTS, NO_PORTS]);
         self.ns.run(&["label", "pod", "subject", "app=free", "--overwrite"]);
-        // Its Service no longer selects it.
+        // Without its label, `subject` is no longer selected by its Service either, so `svc` is unreachable.
         let all = if self.is_ingress() { "alt dns http" } else { ALL_PORTS };
-        self.expect("no policy selects the pod any more", [all; 3]);
+        self.wait_for_ports("no policy selects the pod any more", [all; 3]);
         self.ns.run(&["label", "pod", "subject", "app=subject", "--overwrite"]);
         self.ns.run(&["delete", "networkpolicy", "p"]);
-        self.expect("one policy is deleted", [NO_PORTS; 3]);
+        self.wait_for_ports("one policy is deleted", [NO_PORTS; 3]);
         self.ns.run(&["delete", "networkpolicy", "q"]);
-        self.expect("the last policy is deleted", [ALL_PORTS; 3]);
+        self.wait_for_ports("the last policy is deleted", [ALL_PORTS; 3]);
     }
 
     fn run(&self) {
-        self.expect("no policy", [ALL_PORTS; 3]);
+        self.wait_for_ports("no policy", [ALL_PORTS; 3]);
         self.apply_policy("p", json!([]));
-        self.expect("nobody", [NO_PORTS; 3]);
+        self.wait_for_ports("no rules", [NO_PORTS; 3]);
         self.test_peers();
         self.test_ports();
         self.test_changes();
@@ -273,8 +276,8 @@ fn egress_policies() {
     PolicyMatrix::new("egress").run();
 }
 
-/// The rules exist before the pod starts, so even its first connection is blocked. Policies do not apply to pods in the
-/// host network.
+/// The policy exists before the pod starts, so even the pod's first connection is blocked. Policies do not block
+/// connections from host-network pods on the same node.
 #[test]
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
@@ -301,7 +304,7 @@ fn policies_apply_from_a_new_pods_first_connection() {
         ns.apply(&pod.to_string());
     }
     let log = |pod: &str| {
-        eventually_within("its calls end", Duration::from_secs(30), || {
+        eventually_within("the pod has finished", Duration::from_secs(30), || {
             let phase = ns.jsonpath(&["pod", pod], "{.status.phase}")?;
             ensure!(["Succeeded", "Failed"].contains(&phase.as_str()), "{phase}");
             ns.kubectl(&["logs", pod])

@@ -1,9 +1,10 @@
-//! Tests of a pod's settings on the node: names, resources, security, start order and debugging.
+//! Tests how a node applies a pod's settings: host names, resources, security, container start order and debugging.
 
 use kybern_e2e::{DEFAULT_TIMEOUT, Namespace, ensure, eventually, eventually_within, run, shell_pod};
 use std::time::Duration;
 
-/// Returns a pod with these lines in its spec. Its main container sleeps.
+/// Returns a pod whose main container sleeps. `spec` and `container` are extra YAML lines for the pod's spec and for
+/// that container.
 fn pod(name: &str, spec: &str, container: &str) -> String {
     let indent = |text: &str, by: usize| text.lines().map(|l| format!("{}{l}\n", " ".repeat(by))).collect::<String>();
     format!(
@@ -155,7 +156,7 @@ fn security_contexts_and_default_confinement_are_applied() {
         let status = ns.jsonpath(&["pod", "sysctl"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed SysctlForbidden", || status.clone())
     });
-    // The runtime may support it later, so the pod waits.
+    // The runtime does not support user namespaces. The pod stays pending instead of failing, because that may change.
     eventually("a pod with a user namespace waits", || {
         let events = ns.kubectl(&["get", "events", "--field-selector=involvedObject.name=users"])?;
         ensure(events.contains("FailedCreatePodSandBox"), || events)
@@ -242,7 +243,7 @@ fn top_shows_resource_usage() {
     assert!(nodes.lines().all(|l| l.split_whitespace().count() == 5 && l.contains('%')), "{nodes}");
 }
 
-/// Dashboards and alerts for the kubelet query these names.
+/// Existing dashboards and alerts for the kubelet depend on these metric names.
 #[test]
 fn a_node_exports_the_kubelet_metrics() {
     let ns = Namespace::new("measures");

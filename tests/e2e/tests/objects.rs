@@ -1,4 +1,4 @@
-//! Tests of kubectl commands that create and change objects, with their output.
+//! Tests the kubectl commands that create and change objects, and checks what they print.
 
 use kybern_e2e::{Namespace, TempDir, run, shell_pod, web_deployment};
 
@@ -166,7 +166,8 @@ fn delete_accepts_files_selectors_and_all() {
     assert!(run(&["get", "namespace", "nowhere-at-all"], None).is_err());
 }
 
-/// The server's threads have their real stack size here. Unit tests use larger stacks.
+/// This needs an end-to-end test, because only here do the server's threads have their real stack size. Unit tests use
+/// larger stacks.
 #[test]
 fn deeply_nested_json_is_rejected_without_crashing_the_server() {
     let (ns, dir) = (Namespace::new("deep"), TempDir::new("deep"));

@@ -4,11 +4,11 @@ use kybern_e2e::{Kybern, LocalServer, TempDir};
 use serde_json::Value;
 use std::process::Command;
 
-/// The kubectl arguments that list the objects that the script has created.
+/// The kubectl arguments for listing the objects that tests/upgrade.sh created.
 const LIST_OBJECTS_ARGS: [&str; 6] =
     ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
 
-/// Returns the user-created objects of a list, without their resourceVersions.
+/// Returns the user-created objects in a JSON list, without their resourceVersions.
 fn objects(list: &str) -> Vec<Value> {
     let mut list: Value = serde_json::from_str(list).expect("JSON");
     let Value::Array(mut items) = list["items"].take() else { panic!("no list: {list}") };

@@ -1,7 +1,8 @@
-//! Tests of operators in pods, one written with kopf and one with the `kube` crate. Both do the same: watch Greetings,
-//! write their status, use a finalizer, elect a leader, and serve a mutating and a validating webhook.
+//! Tests two operators that run in pods, one written with kopf and one with the `kube` crate. They behave the same:
+//! each watches the Greeting custom resource, writes its status, uses a finalizer, elects a leader, and serves a
+//! mutating and a validating webhook.
 //!
-//! Needs KYBERN_OPERATORS, an image from `tests/clients/image.sh`.
+//! KYBERN_OPERATORS must name an image built by `tests/clients/image.sh`.
 
 use kybern_e2e::{Greetings, Namespace, TempDir, ensure, eventually, eventually_within, operators_image, run};
 use serde_json::{Value, json};
@@ -55,7 +56,7 @@ spec:
     schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
 "#;
 
-/// Deletes the KopfPeering definition when the test ends, even if it fails.
+/// Deletes the KopfPeering CRD when the test ends, even if it fails.
 struct PeeringCrdCleanup;
 
 impl Drop for PeeringCrdCleanup {
@@ -64,7 +65,7 @@ impl Drop for PeeringCrdCleanup {
     }
 }
 
-/// Returns the webhook configurations as an installation creates them: without a certificate.
+/// Returns the webhook configurations as they are when first installed, without a CA bundle.
 fn webhooks(greetings: &Greetings, ns: &Namespace) -> String {
     let configuration = |kind: &str, path: &str| {
         json!({
@@ -124,7 +125,7 @@ fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
 
-/// Returns the operator's Service and its Deployment of two replicas.
+/// Returns the operator's Service and its Deployment with two replicas.
 fn workload(framework: Framework, greetings: &Greetings, image: &str) -> String {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let mut container = json!({
@@ -229,7 +230,7 @@ fn test_operator(framework: Framework) {
     let next = greetings.wait_for_answer("first", "good evening");
     assert_ne!(next, leader, "a deleted pod has answered");
 
-    // The deletion waits for the operator.
+    // While the operator is down, its finalizer blocks the deletion.
     ns.run(&["scale", "deployment/operator", "--replicas=0"]);
     eventually("the operator has no pods", || {
         let pods = ns.kubectl(&["get", "pods", "--selector=app=operator", "-o", "name"])?;
@@ -243,7 +244,7 @@ fn test_operator(framework: Framework) {
         let remaining = ns.kubectl(&["get", &plural, "-o", "yaml", "--ignore-not-found", "first"])?;
         ensure(remaining.is_empty(), || remaining.clone())
     });
-    eventually("the operator has dismissed the Greeting", || {
+    eventually("the operator has recorded a Dismissed event", || {
         let events = ns.jsonpath(&["events", "--field-selector=reason=Dismissed"], "{.items[*].message}")?;
         ensure(events.contains("good evening"), || format!("events: {events:?}"))
     });

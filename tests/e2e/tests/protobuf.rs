@@ -1,5 +1,5 @@
-//! Tests a client that only uses protobuf. It encodes its messages itself, and reads lists, watches and
-//! responses as bytes.
+//! Tests a client that only uses protobuf. The test encodes requests and decodes responses by hand, including lists and
+//! watches.
 
 use kybern_e2e::{Namespace, TempDir, eventually, run};
 use std::io::Read;
@@ -74,13 +74,13 @@ fn string_at(bytes: &[u8], path: &[u64]) -> String {
     String::from_utf8(path.iter().fold(bytes, |message, number| first_field(message, *number)).to_vec()).expect("text")
 }
 
-/// Returns the kind and the message of a body.
+/// Unwraps the envelope of a response body. Returns the object's kind and its encoded message.
 fn decode_body(body: &[u8]) -> (String, &[u8]) {
     let rest = body.strip_prefix(b"k8s\0").unwrap_or_else(|| panic!("no prefix: {}", String::from_utf8_lossy(body)));
     (string_at(rest, &[1, 2]), first_field(rest, 2))
 }
 
-/// Sends requests over TLS with the credentials of the kubeconfig.
+/// Sends requests over TLS with the credentials from the kubeconfig.
 struct ProtobufClient {
     scratch: TempDir,
     arguments: Vec<String>,
@@ -140,8 +140,15 @@ fn decode_base64(encoded: &str) -> Vec<u8> {
     child.wait_with_output().expect("base64 exits").stdout
 }
 
-/// Field numbers: ConfigMap.metadata 1, .data 2; ObjectMeta.name 1, .resourceVersion 6; map entries key 1,
-/// value 2; lists metadata 1, items 2; ListMeta.resourceVersion 2; Status.reason 4.
+/// The field numbers used below:
+///
+/// - ConfigMap: `metadata` = 1, `data` = 2
+/// - ObjectMeta: `name` = 1
+/// - map entry: `key` = 1, `value` = 2
+/// - ConfigMapList: `metadata` = 1, `items` = 2
+/// - ListMeta: `resourceVersion` = 2
+/// - WatchEvent: `type` = 1, `object` = 2
+/// - Status: `reason` = 4
 #[test]
 fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let ns = Namespace::new("protobuf");

@@ -1,10 +1,10 @@
-//! Tests a power failure of a node. The test is in a separate file, because no other test may use the node at the same
+//! Tests a power failure on a node. The test is in a separate file, because no other test may use the node at the same
 //! time.
 
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use std::process::Command;
 
-/// Runs `kybern dev VERB node-1` on the tested cluster.
+/// Runs `kybern dev VERB node-1` on the cluster under test.
 fn run_dev(verb: &str) {
     let program = std::env::var("KYBERN").expect("KYBERN");
     let name = std::env::var("KYBERN_NAME").expect("KYBERN_NAME");
@@ -12,8 +12,8 @@ fn run_dev(verb: &str) {
     assert!(status.success(), "kybern dev {verb}");
 }
 
-/// Returns a database that writes its name once, counts its starts and has a memory volume; a pod that completes; and a
-/// pod in which one of two containers completes.
+/// Returns three workloads: `db`, a database that writes its name once, counts its starts and has an in-memory volume;
+/// `once`, a pod that completes; and `half`, a pod in which one of the two containers completes.
 fn workloads() -> String {
     let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \
                  echo start >> /cache/starts; cat /config/word > /cache/word; sleep 3600";
@@ -71,7 +71,7 @@ fn pin_to_node(pod: &str) -> String {
 #[test]
 fn a_database_keeps_its_data_when_its_node_loses_power() {
     if std::env::var("KYBERN").is_err() {
-        return eprintln!("skipped: faults need a dev cluster (KYBERN is not set)");
+        return eprintln!("skipped: fault injection needs a dev cluster (KYBERN is not set)");
     }
     let ns = Namespace::new("reboot");
     ns.apply(&workloads());
@@ -81,10 +81,10 @@ fn a_database_keeps_its_data_when_its_node_loses_power() {
         ensure(starts.trim() == "start" && read("/cache/word")?.trim() == "durable", || starts.clone())
     });
     let phase = || ns.jsonpath(&["pod", "once"], "{.status.phase}");
-    eventually("the other pod ends", || ensure(phase()? == "Succeeded", || "not yet".into()));
+    eventually("the pod `once` completes", || ensure(phase()? == "Succeeded", || "not yet".into()));
     let restart_counts =
         || ns.jsonpath(&["pod", "half"], "{range .status.containerStatuses[*]}{.name} {.restartCount},{end}");
-    eventually("one container of the third pod ends", || {
+    eventually("one container in the pod `half` completes", || {
         let exit_code = ns
             .jsonpath(&["pod", "half"], "{.status.containerStatuses[?(@.name==\"part\")].state.terminated.exitCode}")?;
         ensure(exit_code == "0", || exit_code.clone())

@@ -1,5 +1,5 @@
-//! Tests of a private registry: Debian's docker-registry with TLS and a password in each node's network
-//! namespace. Needs DOCKER_REGISTRY (the program) and a dev cluster.
+//! Tests pulling from a private registry. Debian's docker-registry runs in each node's network namespace, with TLS and
+//! a password. Needs a `kybern dev` cluster, and DOCKER_REGISTRY must point to the registry binary.
 
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, node_netns, shell_pod};
 use serde_json::json;
@@ -20,7 +20,8 @@ fn digest(path: &Path) -> String {
     run("sha256sum", &[path.to_str().expect("UTF-8")]).split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// Stores an image with one layer in the registry's format. Returns the path of the layer in `root`.
+/// Writes an image with one layer to `root`, in the registry's storage layout. Returns the layer's directory, relative
+/// to `root`.
 fn create_storage(scratch: &TempDir, root: &Path) -> PathBuf {
     let (layer, config) = (PathBuf::from(scratch.path("layer.tar")), PathBuf::from(scratch.path("config.json")));
     let tree = PathBuf::from(scratch.path("rootfs"));
@@ -74,7 +75,7 @@ impl Drop for Registry {
     }
 }
 
-/// Creates the CA and the password file of all registries.
+/// Creates the self-signed certificate and the password file that all registries share.
 fn create_credentials(scratch: &TempDir) {
     let (cert, key) = (scratch.path("ca.pem"), scratch.path("key.pem"));
     let subject = ["-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1"];
@@ -83,7 +84,7 @@ fn create_credentials(scratch: &TempDir) {
     std::fs::write(scratch.path("htpasswd"), HTPASSWD).expect("users");
 }
 
-/// Starts a registry with this storage on a node.
+/// Starts a registry in a node's network namespace, with its storage in `root`.
 fn start_registry(program: &str, scratch: &TempDir, root: &Path, node: &str, cluster: &str) -> Registry {
     let (cert, key, users) = (scratch.path("ca.pem"), scratch.path("key.pem"), scratch.path("htpasswd"));
     let config = format!(
@@ -101,7 +102,7 @@ fn start_registry(program: &str, scratch: &TempDir, root: &Path, node: &str, clu
     Registry(child.expect("nsenter"))
 }
 
-/// Makes a node trust the registries' CA.
+/// Makes a node trust the registries' certificate, and restarts its agent so that the setting takes effect.
 fn trust_registry(scratch: &TempDir, node: &str, cluster: &str, kybern: &str) {
     let host = PathBuf::from("/var/lib/kybern/dev").join(cluster).join(node);
     let settings = format!("configs:\n  \"{REGISTRY}\":\n    tls: {{ ca_file: {} }}\n", scratch.path("ca.pem"));
@@ -109,7 +110,7 @@ fn trust_registry(scratch: &TempDir, node: &str, cluster: &str, kybern: &str) {
     run(kybern, &["dev", "kill", node, "--name", cluster]);
 }
 
-/// Creates a pod on the node that pulls its image with this secret.
+/// Creates a pod on `node` that uses `secret` to pull its image.
 fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
     let image = format!("image: {REGISTRY}/private/tool:1\n    imagePullPolicy: Always");
     let manifest = shell_pod(name, "exec /bin/busybox echo it works").replace("image: kybern.local/web:1", &image);
@@ -173,6 +174,6 @@ fn a_private_registry_needs_the_password_and_nodes_share_layers() {
     });
     create_pulling_pod(&ns, "other", "right", "node-2");
     create_pulling_pod(&ns, "unauthorized", "wrong", "node-2");
-    wait_for_success("other", "node-2 gets the layer that its registry lacks from node-1");
+    wait_for_success("other", "node-2 fetches the missing layer from node-1");
     wait_for_pull_error("unauthorized");
 }

@@ -1,12 +1,12 @@
-//! Tests that a cluster whose servers have lost their disks continues from a snapshot. The test is in a separate file,
-//! because no other test may use the cluster at the same time.
+//! Tests that a cluster whose servers have lost their disks can be restored from a snapshot. The test is in a separate
+//! file, because no other test may use the cluster at the same time.
 
 use anyhow::{Result, anyhow};
 use kybern_e2e::{Kybern, Namespace, TempDir, ensure, eventually, under_load, web_deployment};
 
 const SERVERS: [&str; 3] = ["server-1", "server-2", "server-3"];
 
-/// The tested dev cluster.
+/// The `kybern dev` cluster under test.
 struct DevCluster {
     kybern: Kybern,
     name: String,
@@ -58,7 +58,7 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
         kybern
             .snapshot(&[&["save", &file, "--kubeconfig", &kybern.kubeconfig][..], passphrase_args, extra_args].concat())
     };
-    eventually("the error has a remedy", || match save(&[]) {
+    eventually("the error suggests --local", || match save(&[]) {
         Err(error) if error.contains("with --local") => Ok(()),
         other => Err(anyhow!("{other:?}")),
     });

@@ -15,7 +15,8 @@ fn run_dev(verb: &str, host: &str, cluster: &str) {
 /// Returns the URL of each server, in any order.
 fn servers() -> Vec<String> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
-    let addresses = run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice");
+    let addresses =
+        run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the kubernetes EndpointSlice");
     addresses.split_whitespace().map(|a| format!("https://{a}:6443")).collect()
 }
 
@@ -67,5 +68,5 @@ fn no_request_fails_while_the_servers_are_restarted() {
     assert!(requests > 100, "{requests} requests are too few");
     let remaining = eventually("the ConfigMaps can be listed", || ns.kubectl(&["get", "configmaps", "-o", "name"]));
     assert!(!remaining.contains("load-"), "{remaining}");
-    eprintln!("{requests} requests, none failed; restarts took (s) {restart_seconds:.2?}");
+    eprintln!("{requests} requests, none failed; seconds per restart: {restart_seconds:.2?}");
 }

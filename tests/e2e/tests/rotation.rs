@@ -1,4 +1,4 @@
-//! Tests the rotation of certificates and CAs in a running cluster: no request fails.
+//! Tests that no request fails while the certificates and CAs of a running cluster are rotated.
 //!
 //! The test is in a separate file, because it replaces credentials that other tests use.
 
@@ -45,7 +45,7 @@ impl Cluster {
         assert!(killed.expect("kybern dev").success());
     }
 
-    /// Returns a server's CA from its data directory.
+    /// Reads a CA certificate from a server's data directory. `ca_name` is `client`, `server` or `peer`.
     fn ca(&self, host: &str, ca_name: &str) -> String {
         std::fs::read_to_string(format!("{}/server/tls/{ca_name}-ca.crt", self.data_dir(host))).expect("a CA")
     }
@@ -55,7 +55,7 @@ impl Cluster {
     }
 }
 
-/// Repeats requests of every kind: reads, writes, and requests through a node.
+/// Repeats requests of every kind until `stop` is set: reads, writes, and an exec, which goes through a node.
 fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &AtomicU64, failed: &Mutex<Vec<String>>) {
     let config_map = format!("w{worker}");
     let calls: [&[&str]; 4] = [
@@ -74,7 +74,7 @@ fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &A
     }
 }
 
-/// Runs `work` under load and counts the requests.
+/// Runs `work` while requests are being sent, and asserts that none of them fails.
 fn under_load(ns: &Namespace, step: &str, work: impl FnOnce()) {
     let (stop, succeeded, failed) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|threads| {
@@ -131,11 +131,11 @@ fn all_certificates_and_cas_are_rotated_under_load() {
         // The bundle also contains the CA that signs the nodes' certificates.
         ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
     });
-    let rejection = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig of the old CAs"));
+    let rejection = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig with the old CAs"));
     assert!(rejection.contains("certificate"), "{rejection}");
     let rejection =
         output(&["--kubeconfig", &old_config, "--insecure-skip-tls-verify", "get", "ns"], None).expect("kubectl");
-    assert!(!rejection.status.success(), "certificates of the old client CA are rejected");
+    assert!(!rejection.status.success(), "certificates from the old client CA are rejected");
 
     ns.run(&["create", "secret", "generic", "kept", "--from-literal=word=xyzzy"]);
     under_load(&ns, "secrets-encrypt rotate-keys", || {
@@ -143,7 +143,8 @@ fn all_certificates_and_cas_are_rotated_under_load() {
         assert!(text.contains("done"), "{text}");
     });
 
-    // Restarted programs use their stored credentials, including tokens and CAs from before the rotation.
+    // After a restart, servers and agents must still work with the credentials on their disks, which include tokens and
+    // CAs from before the rotation.
     for host in ["server-1", "node-1"] {
         cluster.kill(host);
         eventually("the host is back", || {

@@ -1,4 +1,4 @@
-//! Tests of scheduling: reasons, gates, priorities and preemption.
+//! Tests of scheduling: the reasons reported for unschedulable pods, scheduling gates, priorities and preemption.
 
 use kybern_e2e::{Namespace, ensure, eventually, run};
 
@@ -22,7 +22,7 @@ impl Drop for PriorityClass {
     }
 }
 
-/// Returns a pod with further fields in its spec, given as YAML.
+/// Returns a pod whose spec also contains the YAML lines in `extra_spec`.
 fn pod(name: &str, extra_spec: &str) -> String {
     format!(
         r#"

@@ -1,4 +1,4 @@
-//! Tests that a write through one server is immediately visible through every other.
+//! Tests that a write through one server is immediately visible through every other server.
 
 use kybern_e2e::{Kubectl, run, shell_pod};
 
@@ -7,13 +7,15 @@ const ROUNDS: usize = 8;
 /// Returns one kubectl for each server, which connects directly to that server.
 fn servers() -> Vec<Kubectl> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
-    let addresses = run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice");
+    let addresses =
+        run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the kubernetes EndpointSlice");
     let port = run(&["get", "endpointslice", "kubernetes", "-o", "jsonpath={.ports[0].port}"], None).expect("port");
     let client_for = |address: &str| Kubectl::new().with_args(&["--server", &format!("https://{address}:{port}")]);
     addresses.split_whitespace().map(client_for).collect()
 }
 
-/// A namespace that is deleted when this value is dropped. The test chooses the server that creates it.
+/// A namespace that is deleted when this value is dropped. Unlike `Namespace`, it lets the test choose which server
+/// creates it.
 struct NamespaceGuard(String);
 
 impl Drop for NamespaceGuard {

@@ -1,4 +1,5 @@
-//! WebSocket framings: messages with channel numbers, and a byte stream in binary messages.
+//! Two ways to carry streams over a WebSocket: messages that start with a channel number, and a single byte stream
+//! split across binary messages.
 //!
 //! tokio-tungstenite parses the frames. This module limits their size and interprets the messages.
 
@@ -18,7 +19,7 @@ use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{self, CloseFrame, WebSocketConfig};
 
-/// Maximum size of a message in bytes. Clients send data from a terminal or a file in pieces of 32 KiB.
+/// Maximum size of a message in bytes. Clients send terminal input and file contents in 32 KiB chunks, far below this.
 const MAX_MESSAGE: usize = 4 << 20;
 
 /// Sends messages to the peer.
@@ -31,7 +32,7 @@ pub(crate) fn close_message() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: "".into() }))
 }
 
-/// Creates a WebSocket on an upgraded transport.
+/// Creates a WebSocket on a connection whose HTTP upgrade has already completed.
 pub async fn open<T: Io>(io: T, role: Role) -> WebSocketStream<T> {
     let role = match role {
         Role::Server => protocol::Role::Server,
@@ -48,7 +49,7 @@ pub async fn open<T: Io>(io: T, role: Role) -> WebSocketStream<T> {
 /// Splits a WebSocket into two halves that can be used concurrently.
 pub(crate) fn split<T: Io>(socket: WebSocketStream<T>) -> (MessageSink, MessageStream) {
     let (sink, stream) = socket.split();
-    (Box::pin(sink), stream.map(|message| message.map_err(error)).boxed())
+    (Box::pin(sink), stream.map(|message| message.map_err(convert_error)).boxed())
 }
 
 pub(crate) fn error(error: tungstenite::Error) -> Error {
@@ -59,19 +60,19 @@ pub(crate) fn error(error: tungstenite::Error) -> Error {
     }
 }
 
-/// Closes the WebSocket gracefully: writes the remaining data and the close message, and waits for the peer to
-/// close, within a time limit.
+/// Closes the WebSocket gracefully: writes the remaining data and the close message, then waits for the peer to close
+/// its side. Both steps have a timeout.
 pub(crate) async fn close(sink: &mut MessageSink, stream: &mut MessageStream, role: Role) {
     let timeouts = role.close_timeouts();
     let send_close = async {
         sink.send(close_message()).await.ok()?;
         sink.close().await.ok()
     };
-    // Keep reading while closing, because some peers only read after their own data has been read.
+    // Keep reading while closing, because some peers do not read until we have consumed everything they sent.
     let peer_closed = async { while let Some(Ok(_)) = stream.next().await {} };
     tokio::pin!(peer_closed);
     let flushed = tokio::select! {
-        // Polled first, because reading also sends the close reply if the peer closed first.
+        // Poll the read side first: if the peer has already closed, reading is what sends our close reply.
         biased;
         () = &mut peer_closed => return,
         result = tokio::time::timeout(timeouts.flush, send_close) => matches!(result, Ok(Some(()))),

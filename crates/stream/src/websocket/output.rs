@@ -14,9 +14,9 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 pub enum Format {
     /// Binary messages.
     Binary,
-    /// Text messages.
+    /// Text messages. A chunk that is not valid UTF-8 is sent as a binary message instead.
     Text,
-    /// Text messages with base64.
+    /// Text messages that contain the base64-encoded data.
     Base64,
 }
 
@@ -30,7 +30,7 @@ impl Format {
     }
 }
 
-/// Sends each chunk as one message until the stream ends or the client disconnects, and closes the connection
+/// Sends each chunk as one message until `chunks` ends or the client disconnects, then closes the connection
 /// gracefully. Ignores the client's messages.
 pub async fn send_all<T: Io>(io: T, format: Format, chunks: impl Stream<Item = Bytes>) {
     let (mut sink, mut stream) = split(open(io, Role::Server).await);

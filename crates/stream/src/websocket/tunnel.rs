@@ -1,4 +1,4 @@
-//! A byte stream in binary messages, whose boundaries have no meaning. It carries SPDY.
+//! A byte stream carried in binary WebSocket messages, used to tunnel SPDY. Message boundaries have no meaning.
 
 use crate::Io;
 use bytes::{Buf, Bytes};
@@ -10,15 +10,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-/// Maximum number of bytes in one message.
+/// Maximum number of bytes in one outgoing message.
 const MAX_WRITE_BYTES: usize = 32 * 1024;
 
 /// The byte stream inside a WebSocket. It ends when the WebSocket is closed.
 pub struct Tunnel<T> {
     socket: WebSocketStream<T>,
-    /// The unread rest of the current message.
+    /// The part of the current message that has not been read yet.
     unread: Bytes,
-    /// True once the close message was queued.
+    /// True once the close message has been queued.
     closing: bool,
 }
 

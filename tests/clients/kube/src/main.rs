@@ -49,7 +49,7 @@ impl Test {
         ensure!(first_page.items.len() == 2 && second_page.items.len() == 1);
         ensure!(first_page.metadata.resource_version == second_page.metadata.resource_version);
         let metadata = self.config_maps.list_metadata(&ListParams::default().labels("app=kube")).await?;
-        ensure!(metadata.items.len() == 3, "as PartialObjectMetadata");
+        ensure!(metadata.items.len() == 3, "a metadata-only list has all objects");
         ensure!(error_code(self.config_maps.get("missing").await) == 404);
         ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("a", "x")).await) == 409);
         ensure!(error_code(self.config_maps.create(&PostParams::default(), &config_map("A", "x")).await) == 422);
@@ -59,8 +59,13 @@ impl Test {
     }
 
     async fn watch(&self) -> Result<()> {
-        let resource_version =
-            self.config_maps.list(&ListParams::default()).await?.metadata.resource_version.context("a revision")?;
+        let resource_version = self
+            .config_maps
+            .list(&ListParams::default())
+            .await?
+            .metadata
+            .resource_version
+            .context("a resourceVersion")?;
         let mut events = self.config_maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
         self.config_maps.create(&PostParams::default(), &config_map("seen", "1")).await?;
         self.config_maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
@@ -74,7 +79,8 @@ impl Test {
             };
             ensure!(event == (expected, "seen".to_owned()), "{event:?}");
         }
-        // The runtime's watcher must receive all objects, both with a paged list and with a streaming list.
+        // The `watcher` from `kube::runtime` must receive all objects, both with a paged list and with a streaming
+        // list.
         for config in [watcher::Config::default(), watcher::Config::default().streaming_lists()] {
             let mut objects = watcher(self.config_maps.clone(), config.labels("app=kube")).applied_objects().boxed();
             let mut names = Vec::new();
@@ -112,7 +118,7 @@ impl Test {
         ensure!(images == ["x:1", "y:2"], "{images:?}");
         let mut scale = deployments.get_scale("kube").await?;
         scale.spec.get_or_insert_default().replicas = Some(0);
-        // The controller may write the Deployment's status in the meantime.
+        // Update unconditionally, because the controller may write the Deployment's status in the meantime.
         scale.metadata.resource_version = None;
         deployments.replace_scale("kube", &PostParams::default(), &scale).await?;
         Ok(())
@@ -158,7 +164,10 @@ impl Test {
 #[tokio::main]
 async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (namespace, pod) = (arguments.next().context("a namespace")?, arguments.next().context("a pod")?);
+    let (namespace, pod) = (
+        arguments.next().context("the namespace argument is missing")?,
+        arguments.next().context("the pod argument is missing")?,
+    );
     let client = Client::try_default().await?;
     let config_maps = Api::namespaced(client.clone(), &namespace);
     let test = Test { client, namespace, pod, config_maps };

@@ -1,4 +1,4 @@
-//! An example device plugin. Its devices are copies of the machine's `/dev/null`.
+//! An example device plugin. Each of its devices is the host's `/dev/null` under another name.
 
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -18,11 +18,11 @@ use tonic::{Request, Response, Status};
 
 /// The resource that pods request.
 const RESOURCE: &str = "example.com/device";
-/// The directory in which the node and its plugins listen.
+/// The directory that holds the sockets of the kubelet and of the device plugins.
 const PLUGINS_DIR: &str = "/var/lib/kubelet/device-plugins";
 /// The kubelet's registration socket.
 const KUBELET_SOCKET: &str = "kubelet.sock";
-/// The socket of this plugin.
+/// This plugin's socket.
 const PLUGIN_SOCKET: &str = "example.sock";
 /// The delay before registration is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -69,7 +69,7 @@ impl DevicePlugin for Plugin {
         &self,
         _: Request<pb::PreStartContainerRequest>,
     ) -> Result<Response<pb::PreStartContainerResponse>, Status> {
-        Err(Status::unimplemented("this plugin need not prepare its devices"))
+        Err(Status::unimplemented("this plugin does not need to prepare its devices"))
     }
 }
 
@@ -82,7 +82,7 @@ fn device_file(id: &str) -> pb::DeviceSpec {
     pb::DeviceSpec { container_path: format!("/dev/{id}"), host_path: "/dev/null".into(), permissions: "rw".into() }
 }
 
-/// Registers with the node, and retries until its socket accepts connections.
+/// Waits until the kubelet's socket accepts connections, then registers this plugin.
 async fn register() -> Result<()> {
     let kubelet = Endpoint::from_shared(format!("unix://{PLUGINS_DIR}/{KUBELET_SOCKET}"))?;
     let channel = loop {
@@ -102,8 +102,8 @@ async fn register() -> Result<()> {
     Ok(())
 }
 
-/// Serves the devices. Registers again whenever the node's socket is recreated, because a restarted agent has no
-/// registrations and has removed the plugins' sockets.
+/// Serves the devices. Registers again whenever the kubelet's socket is recreated, because a restarted kubelet has
+/// forgotten all registrations and removed the plugins' sockets.
 async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
     let dir = Path::new(PLUGINS_DIR);
     loop {

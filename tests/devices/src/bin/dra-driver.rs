@@ -1,4 +1,5 @@
-//! An example driver for dynamic resource allocation (DRA). Its devices are copies of the machine's `/dev/null`.
+//! An example driver for dynamic resource allocation (DRA). Each of its devices is the host's `/dev/null` under another
+//! name.
 
 use anyhow::{Context, Result, ensure};
 use futures::stream::{self, BoxStream, StreamExt};
@@ -27,13 +28,13 @@ const DRIVER: &str = "devices.example.com";
 const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 /// The driver's own directory.
 const DRIVER_DIR: &str = "/var/lib/kubelet/plugins/devices.example.com";
-/// The directory in which container runtimes look for devices.
+/// The directory in which container runtimes look for Container Device Interface (CDI) specifications.
 const CDI_DIR: &str = "/var/run/cdi";
 /// The directory with the token and CA of the pod's service account.
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The interval between health reports. On the node, a report expires after 30 seconds.
+/// The interval between health reports. The node treats a report as stale after 30 seconds.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay before publishing the devices is retried.
+/// The delay before retrying a failed attempt to publish the devices.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -52,7 +53,7 @@ fn connect() -> Result<HttpTransport> {
     let host = if host.contains(':') { format!("[{host}]") } else { host };
     let ca = std::fs::read(format!("{SERVICE_ACCOUNT_DIR}/ca.crt")).context("cannot read the cluster's CA")?;
     let mut config = HttpConfig::new(vec![format!("https://{host}:{port}")], tls_config(&ca, None)?);
-    // The token is replaced before it expires.
+    // Read the token file each time, because the token is rotated before it expires.
     config.token = Some(Arc::new(|| std::fs::read_to_string(format!("{SERVICE_ACCOUNT_DIR}/token")).ok()));
     Ok(HttpTransport::new(config)?)
 }
@@ -62,7 +63,8 @@ fn env_var(name: &str) -> Result<String> {
 }
 
 impl Driver {
-    /// Publishes the devices after each registration, because the node removes them while the driver is not registered.
+    /// Publishes the devices after each registration, because the node deletes the driver's ResourceSlices while the
+    /// driver is not registered.
     async fn keep_published(&self) {
         loop {
             self.registered.notified().await;
@@ -93,7 +95,7 @@ impl Driver {
         }
     }
 
-    /// Writes a CDI specification for the devices of a claim, which the container runtime reads.
+    /// Writes a CDI specification that describes the claim's devices to the container runtime.
     async fn prepare(&self, claim: &pb::Claim) -> Result<Vec<pb::Device>> {
         let claims = Resource::new("resource.k8s.io", "v1", "resourceclaims");
         let found = self.api.get(&claims, &claim.namespace, &claim.name).await?;
@@ -209,7 +211,7 @@ async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
         .add_service(DraPluginServer::new(driver.clone()))
         .add_service(DraResourceHealthServer::new(driver.clone()));
     let socket = Path::new(DRIVER_DIR).join("dra.sock");
-    // The node connects as soon as the driver registers.
+    // Listen before registering, because the node connects as soon as the driver registers.
     let services = services.serve_with_incoming(listen(&socket)?);
     let info = PluginInfo {
         r#type: "DRAPlugin".into(),

@@ -9,7 +9,8 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 
-/// Writes the certificate into a webhook configuration or an APIService whenever it is missing there. Runs forever.
+/// Watches the webhook configuration or APIService called `name`, and writes the certificate into its `caBundle`
+/// whenever it is missing there. Runs forever.
 pub async fn publish<K: Resource<DynamicType = ()>>(
     client: &Client,
     name: &str,
@@ -18,7 +19,7 @@ pub async fn publish<K: Resource<DynamicType = ()>>(
     let resource = ApiResource::erase::<K>(&());
     let registrations: Api<DynamicObject> = Api::all_with(client.clone(), &resource);
     let bundle = serde_json::to_value(ByteString(certificate.certificate.clone()))?;
-    // The operator may read only this object, so its list and watch requests must select it by name.
+    // The operator is only allowed to read this one object, so its list and watch requests must select it by name.
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let mut changes = watcher(registrations.clone(), config).default_backoff().applied_objects().boxed();
     while let Some(change) = changes.next().await {
@@ -32,14 +33,16 @@ pub async fn publish<K: Resource<DynamicType = ()>>(
         let Some(patch) = patch else { continue };
         match registrations.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             Ok(written) => println!("{} {} has the certificate", resource.kind, written.name_any()),
-            // Two replicas may write at the same time. The other replica's change arrives as a watch event.
+            // Two replicas may write at the same time. No retry is needed, because the other replica's write triggers a
+            // new watch event.
             Err(error) => eprintln!("cannot write the certificate into {} {name}: {error}", resource.kind),
         }
     }
     Ok(())
 }
 
-/// Returns a patch that adds the CA bundle wherever the registration lacks it, or None if nothing is missing.
+/// Returns a patch that adds the CA bundle wherever `registration` (a webhook configuration or an APIService) lacks it,
+/// or None if nothing is missing.
 fn ca_bundle_patch(registration: &DynamicObject, bundle: &Value) -> Option<Value> {
     let Some(webhooks) = registration.data["webhooks"].as_array() else {
         let is_missing = registration.data["spec"]["caBundle"] != *bundle;

@@ -1,4 +1,4 @@
-//! The certificate of the operator's Service. All replicas read it from one Secret.
+//! The TLS certificate for the operator's Service. All replicas read it from the same Secret.
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Secret;

@@ -1,5 +1,5 @@
-//! The controller for Greetings. It answers each Greeting by copying its text to its status, and uses a finalizer to
-//! record an event on deletion.
+//! The controller for the Greeting custom resource. It "answers" a Greeting by copying `spec.text` to `status.text`,
+//! and uses a finalizer to record an event when a Greeting is deleted.
 
 use anyhow::Result;
 use futures::StreamExt;
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 const FINALIZER: &str = "e2e.example.com/greetings";
 
-/// The custom resource. Its group is only known at run time, because several operators run at the same time.
+/// The custom resource. Its API group is only known at run time, because several operators run side by side, each with
+/// its own group.
 pub type Greeting = Object<GreetingSpec, GreetingStatus>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -27,9 +28,9 @@ pub struct GreetingSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GreetingStatus {
-    /// The text that was answered.
+    /// A copy of `spec.text`.
     text: String,
-    /// The pod that answered.
+    /// The name of the operator pod that wrote this status.
     operator: String,
 }
 
@@ -103,7 +104,7 @@ impl Context {
     }
 }
 
-/// Writes each Greeting once, and sets an annotation with the revision.
+/// Makes the API server store each Greeting again, by setting an annotation to `revision`.
 pub async fn rewrite(client: &Client, group: &str, revision: &str) -> Result<()> {
     let greetings: Api<Greeting> = Api::default_namespaced_with(client.clone(), &resource(group));
     for greeting in greetings.list(&ListParams::default()).await? {

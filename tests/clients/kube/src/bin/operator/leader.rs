@@ -17,7 +17,8 @@ pub struct Election {
     leases: Api<Lease>,
     lease: String,
     replica: String,
-    /// The Lease as last read, and when this replica saw it change. The timestamps in the Lease are not trusted.
+    /// The Lease as last read, and when this replica last saw it change. Expiry is measured from that instant, because
+    /// the timestamps in the Lease come from another replica's clock.
     observed: Option<(LeaseSpec, Instant)>,
 }
 
@@ -75,7 +76,8 @@ impl Election {
             spec.acquire_time = current.acquire_time;
         }
         lease.spec = Some(spec);
-        // The resourceVersion that was read makes this fail if another replica has written in the meantime.
+        // `lease` still has the resourceVersion that was read, so this fails if another replica has written in the
+        // meantime.
         self.leases.replace(&self.lease, &PostParams::default(), &lease).await.map(|_| true)
     }
 

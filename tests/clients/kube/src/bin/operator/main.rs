@@ -1,13 +1,14 @@
-//! An operator written with the `kube` crate. It answers Greetings: their status repeats their text.
+//! An operator written with the `kube` crate. It manages Greeting custom resources by copying each one's `spec.text` to
+//! its status.
 //!
 //! | argument | what it does |
 //! |---|---|
 //! | `run` | serves the webhooks; the replica that holds the Lease also runs the controller |
-//! | `certificate` | creates the Secret with the certificate of the webhooks |
-//! | `rewrite` | writes each Greeting once, as after a change of the storage version |
+//! | `certificate` | creates the Secret with the webhooks' TLS certificate |
+//! | `rewrite` | updates every Greeting, as a storage version migration does |
 //! | `metrics` | serves the metrics API with fixed values, as an extension API server |
 //!
-//! The operator is configured through environment variables; see [`variable`].
+//! The operator is configured through environment variables; see [`env_var`].
 
 mod authority;
 mod certificate;
@@ -23,14 +24,14 @@ use k8s_openapi::api::admissionregistration::v1::{MutatingWebhookConfiguration, 
 use kube::Client;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Port of the webhooks and of the metrics API.
+/// The port on which the webhooks or the metrics API are served.
 const PORT: u16 = 9443;
 
-/// Returns an environment variable:
+/// Returns the value of a required environment variable. The operator uses these:
 ///
 /// - `GROUP`: the API group of the Greetings
 /// - `SERVICE`: name of the Service in front of this pod
-/// - `REGISTRATION`: name of both webhook configurations
+/// - `REGISTRATION`: name shared by the mutating and the validating webhook configuration
 /// - `FORBIDDEN`: the word that no Greeting may contain
 /// - `REVISION`: the value of the annotation that `rewrite` sets on the Greetings
 /// - `POD_ID`, `NAMESPACE`: name and namespace of this pod

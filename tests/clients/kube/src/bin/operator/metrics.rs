@@ -19,7 +19,7 @@ pub async fn run(client: &Client) -> Result<()> {
     let certificate = Certificate::ensure(client, &variable("SERVICE")?).await?;
     let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let authentication = config_maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
-    let client_ca = authentication.get("requestheader-client-ca-file").context("the API servers have no CA")?;
+    let client_ca = authentication.get("requestheader-client-ca-file").context("the front-proxy CA is missing")?;
     tokio::try_join!(
         server::serve(PORT, certificate.server_config(Some(client_ca))?, handle_request),
         authority::publish::<APIService>(client, "v1beta1.metrics.k8s.io", &certificate),

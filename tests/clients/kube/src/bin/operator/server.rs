@@ -1,4 +1,4 @@
-//! An HTTPS server for JSON.
+//! An HTTPS server that responds with JSON.
 
 use anyhow::Result;
 use http_body_util::{BodyExt, Full};

@@ -1,4 +1,5 @@
-//! The webhooks: `/mutate` trims the text of Greetings, and `/validate` rejects those that contain a forbidden word.
+//! The admission webhooks: `/mutate` trims whitespace from a Greeting's text, and `/validate` rejects Greetings that
+//! contain a forbidden word.
 
 use crate::controller::Greeting;
 use crate::variable;
