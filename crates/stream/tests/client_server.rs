@@ -115,7 +115,7 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
 async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
         let (mut client, mut server) = session_pair(framing, ALL_STREAMS).await;
-        let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect_outputs();
+        let data: Vec<u8> = (0..3_000_000_u32).map(|i| (i % 251) as u8).collect();
         let payload = Bytes::from(data.clone());
         let server = tokio::spawn(async move {
             for chunk in payload.chunks(30_000) {

@@ -35,7 +35,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
     let (ns, other_ns) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
     let id = std::process::id();
     let (role, user) = (format!("rbac-{id}"), |prefix: &str| format!("{prefix}-{id}"));
-    let (role_user, namespaced_cluster_role_user, cluster_wide_user) = (user("local"), user("shared"), user("global"));
+    let (role_user, cluster_role_user, cluster_wide_user) = (user("local"), user("shared"), user("global"));
     let _cleanup = Cleanup(vec![format!("clusterrole/{role}"), format!("clusterrolebinding/{role}")]);
 
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
@@ -46,7 +46,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
         "rolebinding",
         "shared",
         &format!("--clusterrole={role}"),
-        &format!("--user={namespaced_cluster_role_user}"),
+        &format!("--user={cluster_role_user}"),
     ]);
     let role_flag = format!("--clusterrole={role}");
     run(&["create", "clusterrolebinding", &role, &role_flag, &format!("--user={cluster_wide_user}")], None).unwrap();
@@ -66,8 +66,7 @@ fn each_kind_of_role_binding_grants_only_its_scope() {
         ("a resource without a rule", &own_namespace, "secrets", [false, false, false]),
     ];
     for (case, scope, resource, expected) in cases {
-        let allowed =
-            [&role_user, &namespaced_cluster_role_user, &cluster_wide_user].map(|user| can_list(user, scope, resource));
+        let allowed = [&role_user, &cluster_role_user, &cluster_wide_user].map(|user| can_list(user, scope, resource));
         assert_eq!(allowed, expected, "{case}: Role, ClusterRole bound in a namespace, ClusterRole bound cluster-wide");
     }
 }

@@ -201,7 +201,8 @@ fn request_from_pod(ns: &Namespace, credentials: &str, path: &str) -> anyhow::Re
     let token_dir = "/var/run/secrets/kubernetes.io/serviceaccount";
     // Uses an empty kubeconfig and hides the pod's environment, so that only the given flags have an effect.
     let script = format!(
-        "unset KUBERNETES_SERVICE_HOST && cd {token_dir} && : > /tmp/none && kubectl --kubeconfig /tmp/none --server https://kubernetes.default.svc \
+        "unset KUBERNETES_SERVICE_HOST && cd {token_dir} && : > /tmp/none && \
+         kubectl --kubeconfig /tmp/none --server https://kubernetes.default.svc \
          --certificate-authority ca.crt {credentials} get --raw {path}"
     );
     ns.kubectl(&["exec", "client", "--", "sh", "-c", &script])
@@ -319,7 +320,7 @@ fn curl_from_inside_a_pod_as_documented() {
 
 /// The documented way to create a token that does not expire.
 #[test]
-fn a_token_secret_is_populated_and_is_deleted_when_its_service_account_is() {
+fn a_token_secret_is_populated_and_then_deleted_along_with_its_service_account() {
     let (ns, dir) = (Namespace::new("tokensecret"), TempDir::new("tokensecret"));
     ns.apply(
         "

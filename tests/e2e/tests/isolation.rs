@@ -43,9 +43,8 @@ fn a_pod_can_use_the_hosts_pid_and_ipc_namespaces() {
     // All pods must run at the same time, because the kernel reuses the inode number of a deleted namespace.
     ["one", "two", "isolated"].iter().for_each(|pod| ns.wait_until_ready(pod));
     let [one, two, isolated] = ["one", "two", "isolated"].map(|pod| ns.run(&["exec", pod, "--", "sh", "-c", script]));
-    let parse = |text: &str| {
-        text.split_once('\n').map(|(one_pid, one_ipc)| (one_pid.to_owned(), one_ipc.to_owned())).expect("two lines")
-    };
+    let parse =
+        |text: &str| text.split_once('\n').map(|(pid, ipc)| (pid.to_owned(), ipc.to_owned())).expect("two lines");
     let ((one_pid, one_ipc), (two_pid, two_ipc), (isolated_pid, isolated_ipc)) =
         (parse(&one), parse(&two), parse(&isolated));
     assert!(one_pid == two_pid && one_pid != isolated_pid, "{one} {two} {isolated}");

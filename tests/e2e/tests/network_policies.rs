@@ -299,7 +299,8 @@ fn policies_apply_from_a_new_pods_first_connection() {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": label}},
-            "spec": {"nodeName": node, "hostNetwork": host_network, "restartPolicy": "Never", "containers": [container]},
+            "spec": {"nodeName": node, "hostNetwork": host_network, "restartPolicy": "Never",
+                "containers": [container]},
         });
         ns.apply(&pod.to_string());
     }

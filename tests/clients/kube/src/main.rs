@@ -59,13 +59,8 @@ impl Test {
     }
 
     async fn watch(&self) -> Result<()> {
-        let resource_version = self
-            .config_maps
-            .list(&ListParams::default())
-            .await?
-            .metadata
-            .resource_version
-            .context("a resourceVersion")?;
+        let list = self.config_maps.list(&ListParams::default()).await?;
+        let resource_version = list.metadata.resource_version.context("a resourceVersion")?;
         let mut events = self.config_maps.watch(&WatchParams::default().timeout(30), &resource_version).await?.boxed();
         self.config_maps.create(&PostParams::default(), &config_map("seen", "1")).await?;
         self.config_maps.patch("seen", &PatchParams::default(), &Patch::Merge(json!({"data": {"key": "2"}}))).await?;
@@ -126,7 +121,9 @@ impl Test {
 
     async fn apply(&self) -> Result<()> {
         let body = |value: &str| {
-            let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": {"key": value}});
+            let manifest = json!({
+                "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "applied"}, "data": {"key": value},
+            });
             Patch::Apply(manifest)
         };
         self.config_maps.patch("applied", &PatchParams::apply("first"), &body("1")).await?;

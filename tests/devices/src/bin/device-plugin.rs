@@ -121,7 +121,7 @@ async fn serve(devices: watch::Receiver<Devices>) -> Result<()> {
         };
         tokio::select! {
             served = serving => served?,
-            kubelet_restarted = kubelet_restarted => kubelet_restarted?,
+            result = kubelet_restarted => result?,
         }
     }
 }
