@@ -233,9 +233,11 @@ fn archives_in_a_directory_are_imported() {
         let first = cri.image("test.local/first:1").await.expect("image").expect("the image exists");
         assert!(first.repo_digests.is_empty(), "only pulled images have digests: {first:?}");
 
-        // The archive is written elsewhere and then moved, which is atomic.
-        std::fs::write(paths.data_dir().join("second"), busybox_archive("test.local/second:1")).expect("file");
-        std::fs::rename(paths.data_dir().join("second"), dir.join("second.tar")).expect("move");
+        // The second archive is compressed. It is written elsewhere and then moved, which is atomic.
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut gzip, &busybox_archive("test.local/second:1")).expect("compress");
+        std::fs::write(paths.data_dir().join("second"), gzip.finish().expect("compress")).expect("file");
+        std::fs::rename(paths.data_dir().join("second"), dir.join("second.tar.gz")).expect("move");
         wait_for_import().await;
         assert!(cri.image("test.local/second:1").await.expect("image").is_some());
         cancel.cancel();

@@ -127,7 +127,7 @@ impl ArchiveDirectory {
 
     async fn import_with_scratch(&self, path: &Path, scratch: &Path) -> Result<Vec<String>> {
         let name = path.display().to_string();
-        let (path, scratch) = (path.to_owned(), scratch.to_owned());
+        let (path, scratch) = (path.to_owned(), scratch.join("plain.tar"));
         // Reading a large file blocks.
         let opened = tokio::task::spawn_blocking(move || archive::open(&path, &scratch)).await;
         let archive = opened.map_err(|e| Error::Archive { path: name, reason: e.to_string() })??;
