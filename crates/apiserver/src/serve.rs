@@ -99,7 +99,10 @@ async fn serve_connection(
     let Some((config, handshakes)) = tls else {
         return serve_http(stream, ConnectionState::new(server, PeerCertificates::default(), address)).await;
     };
-    match handshakes.accept(stream, config, server.config.handshake_timeout).await {
+    // The handshake and the TLS stream are large. Boxed, they don't take space in this future, which lives as long as
+    // the connection.
+    let handshake = async { handshakes.accept(stream, config, server.config.handshake_timeout).await.map(Box::new) };
+    match Box::pin(handshake).await {
         Ok(tls) => {
             let certificates = tls.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = PeerCertificates(Arc::new(certificates.iter().map(|c| c.as_ref().to_vec()).collect()));
