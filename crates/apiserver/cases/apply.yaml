@@ -1,5 +1,5 @@
-# Server-side apply to a Deployment by manager `me`, where a case names no other. `live` without managedFields
-# entries for a case that has none. Results are compared without managedFields; `entries` as in managed.yaml.
+# Server-side apply to a Deployment. The manager is `me` unless a case sets `manager`. `live` is the stored object,
+# if there is one. Results are compared without managedFields; `entries` has the same format as in managed.yaml.
 - name: the first apply creates
   config: {metadata: {name: a, labels: {x: "1"}}, spec: {replicas: 2, selector: {matchLabels: {x: "1"}}}}
   result: {metadata: {name: a, labels: {x: "1"}}, spec: {replicas: 2, selector: {matchLabels: {x: "1"}}}}
@@ -28,7 +28,7 @@
     - .spec.replicas
     conflicts with "b":
     - .spec.template.spec.containers[name="c"].image
-- name: force takes over
+- name: force takes ownership
   force: true
   live:
     metadata:
@@ -41,7 +41,7 @@
   entries:
     'me Apply ': '{"f:spec":{"f:replicas":{}}}'
     'other Update ': '{"f:spec":{"f:paused":{}}}'
-- name: the same value is shared
+- name: managers that apply the same value share the field
   live:
     metadata:
       name: a
@@ -53,7 +53,7 @@
   entries:
     'me Apply ': '{"f:spec":{"f:replicas":{}}}'
     'other Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: what is left out goes, with items and defaults, unless others own it
+- name: omitted fields are removed with their items and defaults, unless others own them
   live:
     metadata:
       name: a
@@ -74,7 +74,7 @@
   entries:
     'me Apply ': '{"f:metadata":{"f:labels":{"f:x":{}}},"f:spec":{"f:template":{"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:image":{},"f:name":{}}}}}}}'
     'scaler Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: an untracked object is attributed before it is first applied
+- name: the fields of an untracked object go to before-first-apply
   live: {metadata: {name: a}, spec: {replicas: 1, paused: true}}
   config: {metadata: {name: a}, spec: {replicas: 1}}
   result: {metadata: {name: a}, spec: {replicas: 1, paused: true}}
@@ -89,7 +89,7 @@
 - name: managedFields may not be sent
   config: {metadata: {name: a, managedFields: [{}]}}
   error: metadata.managedFields must be nil
-- name: a manager stays the same in another version
+- name: a manager's entry is replaced across API versions
   live:
     metadata:
       name: a
@@ -101,7 +101,7 @@
   result: {metadata: {name: a}, spec: {replicas: 2}}
   entries:
     'me Apply ': '{"f:spec":{"f:replicas":{}}}'
-- name: kubectl takes what it applied by itself and nobody changed since
+- name: kubectl takes over unchanged fields from client-side apply
   manager: kubectl
   live:
     metadata:
@@ -121,7 +121,7 @@
   entries:
     'kubectl Apply ': '{"f:spec":{"f:paused":{},"f:replicas":{}}}'
     'kubectl-client-side-apply Update ': '{"f:spec":{"f:paused":{}}}'
-- name: what somebody else changed since is a conflict for kubectl too, and nothing but that
+- name: kubectl conflicts only on fields that others changed after client-side apply
   manager: kubectl
   live:
     metadata:

@@ -1,4 +1,4 @@
-- name: the first rule that fits decides, and without one nothing is written down
+- name: the first matching rule applies, and nothing is logged without a match
   policy:
     apiVersion: audit.k8s.io/v1
     kind: Policy
@@ -26,7 +26,7 @@
   - ["jane get /metrics", "None"]
   - ["jane get apps/deployments default", "None"]
   - ["jane get core/secrets default", "Metadata"]
-- name: stars
+- name: wildcards
   policy:
     apiVersion: audit.k8s.io/v1
     kind: Policy
@@ -45,7 +45,7 @@
   - ["u get batch/jobs/status default j", "RequestResponse -RequestReceived -managedFields"]
   - ["u get core/nodes", "Metadata -RequestReceived -managedFields"]
   - ["u get core/services default", "None -RequestReceived"]
-- name: what a server does unless it is told otherwise
+- name: the default policy
   policy: standard
   requests:
   - ["jane create core/secrets default", "Metadata -RequestReceived"]
@@ -68,28 +68,28 @@
 - name: no rules
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [] }
   refused: "rules: Required value"
-- name: no version that is known
+- name: unknown apiVersion
   policy: { apiVersion: audit.k8s.io/v1beta1, kind: Policy, rules: [{ level: Metadata }] }
   refused: "must be apiVersion audit.k8s.io/v1, kind Policy"
-- name: a misspelt field is no rule for everything
+- name: a misspelt field is rejected instead of matching everything
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ level: None, resource: [{ group: "" }] }] }
   refused: "resource"
 - name: no level
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ verbs: [get] }] }
   refused: "rules[0].level: Required value"
-- name: a wrong level
+- name: invalid level
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ level: Everything }] }
   refused: 'rules[0].level: Unsupported value: "Everything": supported values: "None", "Metadata", "Request", "RequestResponse"'
-- name: a wrong stage
+- name: invalid stage
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [Later], rules: [{ level: None }] }
   refused: 'omitStages[0]: Unsupported value: "Later"'
 - name: resources and paths in one rule
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ level: None, resources: [{ group: "" }], nonResourceURLs: ["/x"] }] }
   refused: "rules cannot apply to both regular resources and non-resource URLs"
-- name: a path that is none
+- name: invalid path
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ level: None, nonResourceURLs: ["x"] }] }
   refused: "must begin with a '/' character"
-- name: a star within a path
+- name: a wildcard inside a path
   policy: { apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{ level: None, nonResourceURLs: ["/x/*/y"] }] }
   refused: "must be the final character"
 - name: names without resources

@@ -1,6 +1,6 @@
-# update_managers on a Deployment: old and new object, who writes, the entries afterwards as
+# Cases for update_managers on a Deployment: the old and new object, the writing manager, and the expected entries as
 # `manager operation subresource: fields` (fields as FieldsV1 JSON).
-- name: a create owns what it sets, and maps and items as such
+- name: a create owns the fields that it sets, and the maps and list items themselves
   new:
     metadata: {name: a, uid: u, creationTimestamp: "2026-01-01T00:00:00Z", labels: {app: x}}
     spec:
@@ -12,7 +12,7 @@
   entries:
     'kubectl Update ': >-
       {"f:metadata":{"f:labels":{".":{},"f:app":{}}},"f:spec":{"f:replicas":{},"f:selector":{},"f:template":{"f:spec":{"f:containers":{"k:{\"name\":\"c\"}":{".":{},"f:image":{},"f:name":{},"f:ports":{".":{},"k:{\"containerPort\":80,\"protocol\":\"TCP\"}":{".":{},"f:containerPort":{}}}}}}}}}
-- name: structures that are always there have no owner, optional ones have
+- name: structs that are always present have no owner, but optional ones do
   new:
     metadata: {name: a}
     spec:
@@ -36,7 +36,7 @@
   entries:
     'kubectl Update ': '{"f:spec":{"f:paused":{}}}'
     'scaler Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: what is removed belongs to nobody
+- name: removed fields have no owner
   old:
     metadata:
       name: a
@@ -47,7 +47,7 @@
   writer: other
   entries:
     'kubectl Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: a status write owns status alone
+- name: a status update owns only status fields
   old:
     metadata:
       name: a
@@ -71,7 +71,7 @@
   new: {metadata: {name: a, managedFields: [{}]}, spec: {replicas: 1}}
   writer: kubectl
   entries: {}
-- name: one empty entry in a write of the status means nothing
+- name: one empty entry in a status update is ignored
   old:
     metadata:
       name: a
@@ -83,12 +83,12 @@
   subresource: status
   entries:
     'kubectl Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: a new object is tracked in any case
+- name: a new object is tracked even with an empty entry
   new: {metadata: {name: a, managedFields: [{}]}, spec: {replicas: 1}}
   writer: kubectl
   entries:
     'kubectl Update ': '{"f:spec":{"f:replicas":{}}}'
-- name: an object that is not tracked stays so
+- name: an untracked object stays untracked
   old: {metadata: {name: a}, spec: {replicas: 1}}
   new: {metadata: {name: a}, spec: {replicas: 2}}
   writer: kubectl

@@ -1,5 +1,5 @@
-# Objects of every case: two namespaces; `web` and `db` run on n1, `far` on n2, `other` in another
-# namespace on n2, `host` in the host network.
+# Objects that all cases share: two namespaces and five pods. `web` and `db` run on n1, `far` on n2, `other` in the
+# second namespace on n2, and `host` in the host network.
 objects:
 - {kind: Namespace, metadata: {name: a, labels: {team: red}}}
 - {kind: Namespace, metadata: {name: b, labels: {team: blue}}}
@@ -24,10 +24,10 @@ objects:
   spec: {nodeName: n1, hostNetwork: true, containers: []}
   status: {podIPs: [{ip: 172.16.0.2}]}
 cases:
-- name: without policies all pods of the node are open
+- name: without policies, no pod of the node is isolated
   want: {a/db: [], a/web: []}
 
-- name: another namespace's policies are none of this node's
+- name: policies that select no pod of the node are not sent to it
   objects:
   - {kind: NetworkPolicy, metadata: {name: p, namespace: b}, spec: {podSelector: {}, policyTypes: [Ingress]}}
   want: {a/db: [], a/web: []}
@@ -42,7 +42,7 @@ cases:
     policy a/i: {in: [], out: null}
     policy a/e: {in: null, out: []}
 
-- name: an empty rule allows everything; rules of a direction that is not listed say nothing
+- name: an empty rule allows everything; rules for a direction that is not in policyTypes are ignored
   objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
@@ -76,7 +76,7 @@ cases:
       - "[10.42.0.2 10.42.0.3 10.42.1.2], 10.0.0.0/8 but 10.1.0.0/16: all"
       out: null
 
-- name: a port's name is the selected pods' on the way in and the peers' on the way out
+- name: named ports resolve to the selected pods for ingress and to the peers for egress
   objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
@@ -100,7 +100,7 @@ cases:
       - "[10.42.0.3]: UDP/53"
       - "anybody: UDP [10.42.1.3:80]"
 
-- name: changes reach the nodes that they concern
+- name: only the affected nodes are notified of changes
   objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
@@ -124,7 +124,7 @@ cases:
       a/web: []
       policy a/p: {in: ["[10.42.1.3 10.42.1.9]: all"], out: null}
   - set:
-    # over: its address may soon be another pod's
+    # The pod has terminated, so its address may soon belong to another pod.
     - kind: Pod
       metadata: {name: new, namespace: b}
       spec: {nodeName: n2, containers: []}
@@ -154,7 +154,7 @@ cases:
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.0.3]: all"], out: null}
   - set:
-    # a label takes a pod under the policy
+    # A new label makes the policy select the pod.
     - kind: Pod
       metadata: {name: web, namespace: a, labels: {app: db}}
       spec: {nodeName: n1, containers: []}
@@ -169,12 +169,12 @@ cases:
     notified: [n1]
     want: {a/db: [], a/web: []}
   - set:
-    # seen before it has an address
+    # The pod appears before it has an address.
     - {kind: Pod, metadata: {name: late, namespace: a}, spec: {nodeName: n1}}
     notified: [n1]
     want: {a/db: [], a/late: [], a/web: []}
 
-- name: an address that one pod still has and another has already
+- name: two pods briefly have the same address
   objects:
   - kind: NetworkPolicy
     metadata: {name: p, namespace: a}
@@ -205,7 +205,7 @@ cases:
       a/web: []
       policy a/p: {in: ["[10.42.0.2 10.42.1.2]: all"], out: null}
 
-- name: a pod counts with both its addresses
+- name: both addresses of a dual-stack pod are included
   objects:
   - kind: Pod
     metadata: {name: both, namespace: a, labels: {app: both}}

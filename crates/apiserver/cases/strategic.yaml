@@ -1,5 +1,5 @@
-# Strategic merge patches of a Deployment's pod spec (schema: the definition named by each case).
-- name: containers merge by name, others stay
+# Strategic merge patches. `schema` names the OpenAPI definition of the patched value.
+- name: containers merge by name, and the others are kept
   schema: io.k8s.api.core.v1.PodSpec
   current: {containers: [{name: a, image: "1"}, {name: b, image: "1"}]}
   patch: {containers: [{name: b, image: "2"}]}
@@ -9,17 +9,17 @@
   current: {containers: [{name: a}]}
   patch: {containers: [{name: b, env: [{name: X, value: "1"}]}]}
   result: {containers: [{name: b, env: [{name: X, value: "1"}]}, {name: a}]}
-- name: changed containers come in the order of the patch, the others keep their place
+- name: patched containers follow the order of the patch, and the others keep their position
   schema: io.k8s.api.core.v1.PodSpec
   current: {containers: [{name: a}, {name: b}, {name: c}]}
   patch: {containers: [{name: new}, {name: c, image: x}, {name: b, image: x}]}
   result: {containers: [{name: new}, {name: a}, {name: c, image: x}, {name: b, image: x}]}
-- name: an item that is deleted and named again is made anew
+- name: an item that is deleted and listed again is recreated
   schema: io.k8s.api.core.v1.PodSpec
   current: {containers: [{name: a, image: "1"}]}
   patch: {containers: [{name: a, workingDir: /}, {name: a, $patch: delete}]}
   result: {containers: [{name: a, workingDir: /}]}
-- name: $patch delete removes an item and null a field
+- name: $patch delete removes an item, and null removes a field
   schema: io.k8s.api.core.v1.PodSpec
   current: {nodeName: n, containers: [{name: a}, {name: b}]}
   patch: {nodeName: null, containers: [{name: a, $patch: delete}]}
@@ -44,7 +44,7 @@
   current: {containers: [{name: a}, {name: b}, {name: server-side}]}
   patch: {$setElementOrder/containers: [{name: c}, {name: b}, {name: a}], containers: [{name: c}]}
   result: {containers: [{name: c}, {name: b}, {name: a}, {name: server-side}]}
-- name: $setElementOrder alone orders too
+- name: $setElementOrder also works without other changes
   schema: io.k8s.api.core.v1.PodSpec
   current: {containers: [{name: a}, {name: b}]}
   patch: {$setElementOrder/containers: [{name: b}, {name: a}]}
@@ -54,7 +54,7 @@
   current: {strategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1}}}
   patch: {strategy: {$retainKeys: [type], type: Recreate}}
   result: {strategy: {type: Recreate}}
-- name: sets of scalars unite and shrink
+- name: lists of scalars are merged, and items can be deleted
   schema: io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta
   current: {finalizers: [a, b]}
   patch: {$deleteFromPrimitiveList/finalizers: [a], finalizers: [c, b]}
@@ -69,7 +69,7 @@
   current: {strategy: {type: RollingUpdate}}
   patch: {strategy: {$retainKeys: [rollingUpdate], type: Recreate}}
   error: invalid patch format of retainKeys
-- name: free maps merge key by key
+- name: maps merge key by key
   schema: io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta
   current: {labels: {a: "1", b: "2"}}
   patch: {labels: {a: null, c: "3"}}
@@ -84,7 +84,7 @@
   current: {}
   patch: {$patch: explode}
   error: 'unknown patch type: explode'
-- name: the type in a patch does not count
+- name: apiVersion and kind in a patch are ignored
   schema: io.k8s.api.autoscaling.v1.Scale
   current: {apiVersion: autoscaling/v1, kind: Scale, spec: {replicas: 1}}
   patch: {apiVersion: apps/v1, kind: Deployment, spec: {replicas: 2}}

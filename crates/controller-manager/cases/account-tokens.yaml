@@ -4,30 +4,30 @@ objects:
   - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: CA}}
   - {kind: Secret, type: kubernetes.io/service-account-token, metadata: {name: key, namespace: shop, uid: s, resourceVersion: "3", annotations: {kubernetes.io/service-account.name: robot}}}
 cases:
-  - name: it is filled
+  - name: an empty token secret is populated
     key: shop/key
     want:
     - patch: secrets shop key
       with:
         metadata: {resourceVersion: "3", annotations: {kubernetes.io/service-account.uid: r}}
         data: {token: c2hvcC9yb2JvdCBpbiBrZXk=, ca.crt: Q0E=, namespace: c2hvcA==}
-  - name: what is there stays, and another CA is told
+  - name: existing data is kept, and an outdated CA is updated
     key: shop/key
     with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: r}}, data: {token: bWluZQ==, ca.crt: b2xk, namespace: c2hvcA==}}}
     want: [{patch: secrets shop key, with: {data: {ca.crt: Q0E=}, metadata: {resourceVersion: "3"}}}]
-  - name: a complete one is left alone
+  - name: a complete secret is left alone
     key: shop/key
     with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: r}}, data: {token: bWluZQ==, ca.crt: Q0E=, namespace: c2hvcA==}}}
     want: []
-  - name: without its account it goes, once the server says that there is none
+  - name: the secret is deleted once the server confirms that its account is gone
     key: shop/key
     without: [ServiceAccount robot]
     want: [{require-absent: serviceaccounts shop robot}, {delete: secrets shop key, uid: s}]
-  - name: an account of the same name is another
+  - name: a recreated account with the same name does not keep the secret
     key: shop/key
     with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: former}}}}
     want: [{require-absent: serviceaccounts shop robot former}, {delete: secrets shop key, uid: s}]
-  - name: other secrets are somebody else's
+  - name: other secrets are ignored
     key: shop/key
     with: {Secret key: {type: Opaque}}
     want: []

@@ -41,12 +41,12 @@ cases:
     key: n1
     with: {PersistentVolume v: {spec: {claimRef: {uid: older}}}}
     want: []
-  - name: a driver has two minutes to answer
+  - name: a driver has two minutes to attach a volume
     key: n1
     at: 30
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
     want: [{requeue: 90}]
-  - name: then its silence is reported
+  - name: an attach timeout is reported
     key: n1
     at: 120
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, creationTimestamp: "2030-01-01T00:00:00Z"}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
@@ -57,7 +57,7 @@ cases:
     key: n1
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false, attachError: {time: "2030-01-01T00:00:00Z", message: no such disk}}}]
     want: [{event: "Warning FailedAttachVolume: AttachVolume.Attach failed for volume \"v\" : no such disk"}]
-  - name: and reported once
+  - name: a driver's error is reported only once
     key: n1
     before: [0]
     at: 1
@@ -70,7 +70,7 @@ cases:
       - patch: nodes n1 /status
         with: {metadata: {resourceVersion: "7"}, status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
       - {event: "Normal SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"v\" "}
-  - name: and nothing more happens
+  - name: an attached volume needs no further action
     key: n1
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
@@ -92,7 +92,7 @@ cases:
       - patch: nodes n1 /status
         with: {metadata: {resourceVersion: "7"}, status: {volumesAttached: null}}
       - batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}]
-  - name: a pod that has ended needs no volume
+  - name: a terminated pod needs no volume
     key: n1
     with: {Pod p: {status: {phase: Succeeded}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: false}}]
@@ -112,7 +112,7 @@ cases:
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{requeue: 1}]
-  - name: then its volumes are detached by force
+  - name: an unresponsive node's volumes are force-detached after six minutes
     key: n1
     before: [0]
     at: 360
@@ -120,7 +120,7 @@ cases:
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
-  - name: if that fails they are detached by force soon
+  - name: a failed forced detach is retried soon
     key: n1
     before: [0, 360]
     at: 361
@@ -128,7 +128,7 @@ cases:
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{patch: nodes n1 /status}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
-  - name: the volumes of a node that is out of service are detached at once
+  - name: the volumes of an out-of-service node are detached immediately
     key: n1
     without: [Pod p]
     with: {Node n1: {spec: {taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}, status: {conditions: [{type: Ready, status: Unknown}], volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
@@ -139,20 +139,20 @@ cases:
     without: [Pod p, Node n1]
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{requeue: 360}]
-  - name: then it is deleted, after a look at the server
+  - name: an attachment without a Node is deleted once the server confirms that the Node is gone
     key: n1
     before: [0]
     at: 400
     without: [Pod p, Node n1]
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{require-absent: nodes n1}, {batch: [{delete: volumeattachments.storage.k8s.io csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7}]}]
-  - name: an attachment without its volume is found in the Node's status
+  - name: an attachment whose PersistentVolume is gone is matched through the Node's status
     key: n1
     without: [Pod p, PersistentVolume v]
     with: {Node n1: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}], volumesInUse: ["kubernetes.io/csi/d.io^h"]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
-  - name: attachments that others have named are theirs
+  - name: attachments created by others are left alone
     key: n1
     without: [Pod p]
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: by-hand, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
@@ -163,11 +163,11 @@ cases:
       - {kind: Pod, metadata: {name: q, namespace: shop, uid: q}, spec: {nodeName: n2, volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
     want: [{event: "Warning FailedAttachVolume: Multi-Attach error for volume \"v\" Volume is already used by pod(s) q"}]
-  - name: nor while its pod there is gone, but the node still has it
+  - name: an exclusive volume is not attached while another node still has it without a pod
     key: n1
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{event: "Warning FailedAttachVolume: Multi-Attach error for volume \"v\" Volume is already exclusively attached to one node and can't be attached to another"}]
-  - name: while it is being detached there the pod waits silently
+  - name: no event is recorded while the volume is being detached from the other node
     key: n1
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []
@@ -181,14 +181,14 @@ cases:
       - patch: nodes n1 /status
         with: {status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
       - {event: "Normal SuccessfulAttachVolume: AttachVolume.Attach succeeded for volume \"v\" "}
-  - name: and the second may not
+  - name: if an exclusive volume is attached to two nodes, the second may not mount it
     key: n1
     objects:
       - {kind: Node, metadata: {name: n2, uid: n2}, status: {volumesAttached: [{name: "kubernetes.io/csi/d.io^h", devicePath: ""}]}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}
       - {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: b}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}
     want: [{event: "Warning FailedAttachVolume: Multi-Attach error for volume \"v\" Volume is already exclusively attached to one node and can't be attached to another"}]
-  - name: unless the volume is shared
+  - name: a second node may mount a shared volume
     key: n1
     with: {PersistentVolume v: {spec: {accessModes: [ReadWriteMany]}}}
     objects:
@@ -204,7 +204,7 @@ cases:
     with: {PersistentVolume v: {spec: {accessModes: [ReadWriteOnce, ReadWriteMany]}}}
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-898c6aec1419c2fda29b8e4d311647ca5225ff5661507cb898296231389f8157, uid: a}, spec: {attacher: d.io, nodeName: n2, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: [{batch: [{create: volumeattachments.storage.k8s.io}]}]
-  - name: a volume that is needed again is attached again when it is detached
+  - name: a volume that is needed again is not reattached until it is detached
     key: n1
     objects: [{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: csi-202c2f4c47134aaed0758f8535f7b9fb0e1cb22d855172b2a00ba063f1c3d2b7, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [x]}, spec: {attacher: d.io, nodeName: n1, source: {persistentVolumeName: v}}, status: {attached: true}}]
     want: []

@@ -47,7 +47,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {conditions: [{type: AbleToScale, status: "True"}, {type: ScalingActive, status: "False", reason: InvalidSelector}]}}}
       - {event: "Warning SelectorRequired: selector is required"}
       - requeue: 15
-  - name: without a wanted size there is no scale
+  - name: a resource without its replicas field cannot be scaled
     key: shop/web
     with: {Rollout web: {spec: {size: null}}}
     want:

@@ -12,7 +12,7 @@ objects:
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {app: web}}, spec: {containers: [{name: c, resources: {requests: {cpu: 1000m}}}]}, status: {phase: Running, startTime: "2029-01-01T00:00:00Z", conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-01-01T00:00:10Z"}]}}
   - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, labels: {app: web}}, spec: {containers: [{name: c, resources: {requests: {cpu: 1000m}}}]}, status: {phase: Running, startTime: "2029-01-01T00:00:00Z", conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-01-01T00:00:10Z"}]}}
 cases:
-  - name: without metrics it says so as Kubernetes does
+  - name: missing metrics are reported as in Kubernetes
     key: shop/web
     want:
       - patch: horizontalpodautoscalers.autoscaling shop web /status
@@ -27,7 +27,7 @@ cases:
       - {event: "Warning FailedGetResourceMetric: failed to get cpu utilization: unable to get metrics for resource cpu: unable to fetch metrics from resource metrics API: the server could not find the requested resource (get pods.metrics.k8s.io)"}
       - {event: "Warning FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: failed to get cpu utilization: unable to get metrics for resource cpu: unable to fetch metrics from resource metrics API: the server could not find the requested resource (get pods.metrics.k8s.io)"}
       - requeue: 15
-  - name: twice the use asks for twice the pods
+  - name: twice the usage doubles the replicas
     key: shop/web
     metrics: {resource: {cpu: {a: 1000, b: 900}}}
     want:
@@ -46,14 +46,14 @@ cases:
               - {type: ScalingLimited, status: "False", reason: DesiredWithinRange, message: the desired count is within the acceptable range}
       - {event: "Normal SuccessfulRescale: New size: 4; reason: cpu resource utilization (percentage of request) above target"}
       - requeue: 15
-  - name: a little off is close enough
+  - name: usage within the tolerance does not scale
     key: shop/web
     metrics: {resource: {cpu: {a: 540, b: 540}}}
     want:
       - patch: horizontalpodautoscalers.autoscaling shop web /status
         with: {status: {desiredReplicas: 2, conditions: [{type: AbleToScale, reason: ReadyForNewScale}, {type: ScalingActive, status: "True"}, {type: ScalingLimited, status: "False"}]}}
       - requeue: 15
-  - name: what is right is not written
+  - name: an up-to-date status is not written
     key: shop/web
     metrics: {resource: {cpu: {a: 500, b: 500}}}
     with:
@@ -67,7 +67,7 @@ cases:
             - {type: ScalingActive, status: "True", reason: ValidMetricFound, message: the HPA was able to successfully calculate a replica count from cpu resource utilization (percentage of request), lastTransitionTime: "2029-01-01T00:00:00Z"}
             - {type: ScalingLimited, status: "False", reason: DesiredWithinRange, message: the desired count is within the acceptable range, lastTransitionTime: "2029-01-01T00:00:00Z"}
     want: [{requeue: 15}]
-  - name: no more than the maximum
+  - name: replicas are capped at the maximum
     key: shop/web
     metrics: {resource: {cpu: {a: 2000, b: 2000}}}
     with: {HorizontalPodAutoscaler web: {spec: {maxReplicas: 3}}}
@@ -77,7 +77,7 @@ cases:
         with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: TooManyReplicas, message: the desired replica count is more than the maximum replica count}]}}
       - {}
       - requeue: 15
-  - name: nor more than twice or four at once
+  - name: one step scales up to at most twice the replicas or four
     key: shop/web
     metrics: {resource: {cpu: {a: 9000, b: 9000}}}
     with: {HorizontalPodAutoscaler web: {spec: {maxReplicas: 100}}}
@@ -87,7 +87,7 @@ cases:
         with: {status: {conditions: [{}, {}, {type: ScalingLimited, status: "True", reason: ScaleUpLimit, message: the desired replica count is increasing faster than the maximum scale rate}]}}
       - {}
       - requeue: 15
-  - name: a target above the maximum is cut without metrics
+  - name: a target above the maximum is scaled down without metrics
     key: shop/web
     with: {Deployment web: {spec: {replicas: 9}}}
     want:
@@ -95,7 +95,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
       - {event: "Normal SuccessfulRescale: New size: 5; reason: Current number of replicas above Spec.MaxReplicas"}
       - requeue: 15
-  - name: a target below the minimum is raised
+  - name: a target below the minimum is scaled up
     key: shop/web
     with: {HorizontalPodAutoscaler web: {spec: {minReplicas: 3}}}
     want:
@@ -103,7 +103,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
       - {event: "Normal SuccessfulRescale: New size: 3; reason: Current number of replicas below Spec.MinReplicas"}
       - requeue: 15
-  - name: a target at nothing is left alone
+  - name: a target with zero replicas is left alone
     key: shop/web
     with: {Deployment web: {spec: {replicas: 0}}}
     want:
@@ -125,7 +125,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
       - {event: "Warning FailedGetScale: no matches for kind \"Thing\" in group \"example.com\""}
       - requeue: 15
-  - name: a resize that was refused is told of and tried again
+  - name: a rejected scale request is reported and retried
     key: shop/web
     failure: "no"
     metrics: {resource: {cpu: {a: 1000, b: 1000}}}
@@ -135,7 +135,7 @@ cases:
       - {event: "Warning FailedRescale: New size: 4; reason: cpu resource utilization (percentage of request) above target; error: no"}
       - {patch: deployments.apps shop web /scale}
       - requeue: 15
-  - name: a pod that says nothing counts as idle when growing
+  - name: a pod without metrics counts as idle when scaling up
     key: shop/web
     metrics: {resource: {cpu: {a: 1500}}}
     want:
@@ -143,7 +143,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
       - {}
       - requeue: 15
-  - name: and as busy when shrinking
+  - name: a pod without metrics counts as busy when scaling down
     key: shop/web
     metrics: {resource: {cpu: {a: 100}}}
     want:
@@ -158,7 +158,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
       - {}
       - requeue: 15
-  - name: no request, no percentage
+  - name: utilization cannot be computed without requests
     key: shop/web
     metrics: {resource: {cpu: {a: 1, b: 1}}}
     with: {Pod b: {spec: {containers: [{name: c}]}}}
@@ -167,7 +167,7 @@ cases:
       - {}
       - {}
       - requeue: 15
-  - name: pods, objects and what is outside; the largest proposal counts
+  - name: pods, object and external metrics; the largest proposal wins
     key: shop/web
     metrics: {pods: {qps: {a: 3000, b: 3000}}, object: {hits: 9000}, external: {queue: [4000, 6000]}}
     with:
@@ -189,7 +189,7 @@ cases:
             conditions: [{}, {message: "the HPA was able to successfully calculate a replica count from external metric queue(nil)"}, {}]
       - {}
       - requeue: 15
-  - name: some metrics are enough to grow
+  - name: partial metrics are enough to scale up
     key: shop/web
     metrics: {pods: {qps: {a: 4000, b: 4000}}}
     with:
@@ -204,7 +204,7 @@ cases:
       - {event: "Warning FailedGetExternalMetric: failed to get external metric queue: unable to get external metric shop/queue/nil: unable to fetch metrics from external metrics API: no external metrics API (external.metrics.k8s.io) registered"}
       - {event: "Normal SuccessfulRescale: New size: 4; reason: pods metric qps above target"}
       - requeue: 15
-  - name: but not to shrink
+  - name: partial metrics are not enough to scale down
     key: shop/web
     metrics: {pods: {qps: {a: 100, b: 100}}}
     with:
@@ -218,7 +218,7 @@ cases:
       - {}
       - {}
       - requeue: 15
-  - name: two autoscalers of the same pods do nothing
+  - name: two autoscalers for the same pods do nothing
     key: shop/web
     metrics: {resource: {cpu: {a: 1000, b: 1000}}}
     objects:
@@ -227,7 +227,7 @@ cases:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {conditions: [{}, {reason: AmbiguousSelector, message: "pods by selector app=web are controlled by multiple HPAs: [shop/second shop/web]"}]}}}
       - {event: "Warning AmbiguousSelector: pods by selector app=web are controlled by multiple HPAs: [shop/second shop/web]"}
       - requeue: 15
-  - name: a first look at a busy target does not shrink it at once
+  - name: the first sync does not scale down, because of stabilization
     key: shop/web
     metrics: {resource: {cpu: {a: 100, b: 100}}}
     want:

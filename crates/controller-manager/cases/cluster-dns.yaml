@@ -12,16 +12,16 @@ objects:
         notReadyAddresses: [{ip: 10.42.1.1, nodeName: b}]
         ports: [{name: dns, port: 53, protocol: UDP}, {name: dns-tcp, port: 53, protocol: TCP}]
 cases:
-  - name: what is there stays
+  - name: existing objects are left alone
     key: kube-system/kube-dns
     want: []
-  - name: the service has the tenth addresses
+  - name: the service gets the tenth address of each range
     key: kube-system/kube-dns
     without: [Service kube-dns]
     want:
       - create: services kube-system
         object: {spec: {clusterIP: 10.43.0.10, clusterIPs: [10.43.0.10, "fd43::a"], internalTrafficPolicy: Local}}
-  - name: a node that is gone is no endpoint
+  - name: a deleted node is removed from the endpoints
     key: kube-system/kube-dns
     without: [Node b]
     want:

@@ -4,10 +4,10 @@ objects:
   - {kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-a, namespace: kube-system, uid: a}, data: {token-id: YQ==, token-secret: cw==, usage-bootstrap-signing: dHJ1ZQ==}}
   - {kind: Secret, type: bootstrap.kubernetes.io/token, metadata: {name: bootstrap-token-old, namespace: kube-system, uid: old}, data: {token-id: b2xk, token-secret: cw==, usage-bootstrap-signing: dHJ1ZQ==, expiration: MjAyOS0wMS0wMVQwMDowMDowMFo=}}
 cases:
-  - name: every token that is for it signs, and those that are gone do not
+  - name: each signing token adds a signature, and signatures of deleted tokens are removed
     key: kube-public/cluster-info
     want: [{patch: configmaps kube-public cluster-info, with: {data: {jws-kubeconfig-a: K by a.s, jws-kubeconfig-gone: null}, metadata: {resourceVersion: "3"}}}]
-  - name: what is signed is left alone
+  - name: a signed ConfigMap is left alone
     key: kube-public/cluster-info
     with: {ConfigMap cluster-info: {data: {jws-kubeconfig-a: K by a.s, jws-kubeconfig-gone: null}}}
     want: []
@@ -15,7 +15,7 @@ cases:
     key: kube-public/cluster-info
     with: {Secret bootstrap-token-a: {data: {usage-bootstrap-signing: null}}}
     want: [{patch: configmaps kube-public cluster-info, with: {data: {jws-kubeconfig-gone: null}}}]
-  - name: nobody makes the map
+  - name: a missing ConfigMap is not created
     key: kube-public/cluster-info
     without: [ConfigMap cluster-info]
     want: []

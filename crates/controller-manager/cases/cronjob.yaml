@@ -14,11 +14,11 @@ objects:
         spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: work}]}}}
     status: {}
 cases:
-  - name: before its time nothing happens
+  - name: nothing happens before the scheduled time
     key: shop/tick
     at: 10
     want: [{requeue: 290.1}]
-  - name: at its time a job of a name of its own is made, and told
+  - name: a job is created at the scheduled time and recorded in the status
     key: shop/tick
     at: 300
     want:
@@ -33,7 +33,7 @@ cases:
       - patch: cronjobs.batch shop tick /status
         with: {metadata: {resourceVersion: "10"}, status: {lastScheduleTime: "2030-01-01T00:05:00Z"}}
       - {requeue: 300.1}
-  - name: a job that cannot be made does not hold the status up
+  - name: a failed job creation does not block the status update
     key: shop/tick
     at: 300
     failure: exceeded quota
@@ -44,7 +44,7 @@ cases:
       - {create: jobs.batch shop}
       - {event: "Normal MissingJob: Active job went missing: gone"}
       - {requeue: 300.1}
-  - name: the job that was made is active, and not made again
+  - name: a created job is listed as active and not created again
     key: shop/tick
     at: 301
     objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11", annotations: {batch.kubernetes.io/cronjob-scheduled-timestamp: "2030-01-01T00:05:00Z"}, ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
@@ -52,14 +52,14 @@ cases:
       - patch: cronjobs.batch shop tick /status
         with: {status: {active: [{name: tick-31557605, uid: j, kind: Job, apiVersion: batch/v1, namespace: shop}], lastScheduleTime: "2030-01-01T00:05:00Z"}}
       - {requeue: 299.1}
-  - name: a job by hand is noticed, and changes nothing
+  - name: a manually created job only causes a warning
     key: shop/tick
     at: 10
     objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: hand, namespace: shop, uid: j, resourceVersion: "11", ownerReferences: [{apiVersion: batch/v1, kind: CronJob, name: tick, uid: c, controller: true}]}}]
     want:
       - {event: "Warning UnexpectedJob: Saw a job that the controller did not create or forgot: hand"}
       - {requeue: 290.1}
-  - name: a finished job is active no more, and its success is told
+  - name: a finished job is no longer active, and its success is recorded
     key: shop/tick
     at: 310
     with: {CronJob tick: {status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
@@ -69,7 +69,7 @@ cases:
         with: {status: {active: null, lastSuccessfulTime: "2030-01-01T00:05:09Z"}}
       - {event: "Normal SawCompletedJob: Saw completed job: tick-31557605, condition: Complete"}
       - {requeue: 290.1}
-  - name: with Forbid no job starts beside another
+  - name: with Forbid, no job starts while another is running
     key: shop/tick
     at: 600
     with: {CronJob tick: {spec: {concurrencyPolicy: Forbid}, status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
@@ -77,7 +77,7 @@ cases:
     want:
       - {event: "Normal JobAlreadyActive: Not starting job because prior execution is running and concurrency policy is Forbid"}
       - {requeue: 300.1}
-  - name: with Replace the other goes first
+  - name: with Replace, the running job is deleted first
     key: shop/tick
     at: 600
     with: {CronJob tick: {spec: {concurrencyPolicy: Replace}, status: {active: [{name: tick-31557605, uid: j}], lastScheduleTime: "2030-01-01T00:05:00Z"}}}
@@ -88,14 +88,14 @@ cases:
       - patch: cronjobs.batch shop tick /status
         with: {status: {active: null, lastScheduleTime: "2030-01-01T00:10:00Z"}}
       - {requeue: 300.1}
-  - name: of several missed times only the last is made up for
+  - name: only the last of several missed runs is started
     key: shop/tick
     at: 1530
     want:
       - {create: jobs.batch shop, object: {metadata: {name: tick-31557625, annotations: {batch.kubernetes.io/cronjob-scheduled-timestamp: "2030-01-01T00:25:00Z"}}}}
       - patch: cronjobs.batch shop tick /status
       - {requeue: 270.1}
-  - name: very many missed times are worth a warning, and one job
+  - name: too many missed runs cause a warning and one job
     key: shop/tick
     at: 86400
     want:
@@ -103,12 +103,12 @@ cases:
       - patch: cronjobs.batch shop tick /status
       - {event: "Warning TooManyMissedTimes: too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew"}
       - {requeue: 300.1}
-  - name: times at varying distances are waited for, although none that was missed is found
+  - name: an irregular schedule without missed runs waits for the next run
     key: shop/tick
-    at: 460800 # Sunday, eight o'clock
+    at: 460800 # Sunday, 08:00
     with: {CronJob tick: {spec: {schedule: "0 9 * * 1-5"}}}
     want: [{requeue: 90000.1}]
-  - name: with a deadline, times before it are not missed
+  - name: runs older than the starting deadline do not count as missed
     key: shop/tick
     at: 86430
     with: {CronJob tick: {spec: {startingDeadlineSeconds: 60}}}
@@ -116,12 +116,12 @@ cases:
       - {create: jobs.batch shop}
       - patch: cronjobs.batch shop tick /status
       - {requeue: 270.1}
-  - name: past the deadline it is too late
+  - name: no job starts after the starting deadline
     key: shop/tick
     at: 86450
     with: {CronJob tick: {spec: {startingDeadlineSeconds: 20}}}
     want: [{requeue: 250.1}]
-  - name: a zone decides what nine o'clock is
+  - name: the schedule uses the time zone
     key: shop/tick
     at: 50400
     with: {CronJob tick: {spec: {schedule: "0 9 * * *", timeZone: America/New_York}}}
@@ -129,34 +129,34 @@ cases:
       - {create: jobs.batch shop, object: {metadata: {annotations: {batch.kubernetes.io/cronjob-scheduled-timestamp: "2030-01-01T09:00:00-05:00"}}}}
       - patch: cronjobs.batch shop tick /status
       - {requeue: 86400.1}
-  - name: a suspended cron job rests
+  - name: a suspended cron job does nothing
     key: shop/tick
     at: 900
     with: {CronJob tick: {spec: {suspend: true}}}
     want: []
-  - name: a cron job on its way out makes nothing
+  - name: a cron job that is being deleted creates no jobs
     key: shop/tick
     at: 900
     with: {CronJob tick: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: []
-  - name: a schedule that never comes is told
+  - name: a schedule that never fires is reported
     key: shop/tick
     with: {CronJob tick: {spec: {schedule: "59 23 31 2 *"}}}
     want: [{event: "Warning InvalidSchedule: invalid schedule: 59 23 31 2 * : time difference between two schedules is less than 1 second"}]
-  - name: a schedule that got past the server is told
+  - name: an invalid stored schedule is reported
     key: shop/tick
     with: {CronJob tick: {spec: {schedule: "soon"}}}
     want: [{event: "Warning UnparseableSchedule: unparseable schedule: \"soon\" : expected exactly 5 fields, found 1: [soon]"}]
-  - name: an unknown zone is told
+  - name: an unknown time zone is reported
     key: shop/tick
     with: {CronJob tick: {spec: {timeZone: Mars/Olympus}}}
     want: [{event: "Warning UnknownTimeZone: invalid timeZone: \"Mars/Olympus\": unknown time zone Mars/Olympus"}]
-  - name: another's job of the same name stands in the way for good
+  - name: an unrelated job with the same name blocks that run
     key: shop/tick
     at: 300
     objects: [{apiVersion: batch/v1, kind: Job, metadata: {name: tick-31557605, namespace: shop, uid: j, resourceVersion: "11"}}]
     want: [{requeue: 300.1}]
-  - name: old jobs go, the oldest first, by how they ended
+  - name: the oldest successful and failed jobs beyond the history limits are deleted
     key: shop/tick
     at: 10
     with: {CronJob tick: {spec: {successfulJobsHistoryLimit: 1, failedJobsHistoryLimit: 0}, status: {lastSuccessfulTime: "2030-01-01T00:00:00Z"}}}

@@ -30,25 +30,25 @@ objects:
     spec: {signerName: kubernetes.io/kube-apiserver-client, username: jane, groups: [devs], usages: [client auth], request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIWk1JR0FBZ0VBTUI0eERUQUxCZ05WQkFvTUJHUmxkbk14RFRBTEJnTlZCQU1NQkdwaGJtVXdXVEFUQmdjcQpoa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVI4dmxET01HR1lYNUNVS0x3U05JbFNTNXZVTzdMSXFnR1BaRkpCCjRGMzJKVzJ0TWZpVnQ0QkRWRnNWUTJTaTAySThHZ0ljTkV5aFRTbDU1d0tEazMxb29BQXdDZ1lJS29aSXpqMEUKQXdJRFNBQXdSUUlnWTQ1WFdDaWw5dXNYc2d2VisxYzR4a1FiR3EzdVBrT20wQ3BkWkF4TXBxUUNJUUN1eG56bApKMEtYL1hqY1dRdVJjVHBXVFZra01wNVFHRVBUR201SjA0ZTNPZz09Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=}
   - {kind: Node, metadata: {name: n1, uid: n1}, status: {addresses: [{type: InternalIP, address: 10.0.0.1}, {type: Hostname, address: n1}]}}
 cases:
-  - {name: a first certificate by bootstrap token, key: first, without: [Node n1], want: [{patch: certificatesigningrequests.certificates.k8s.io first /approval, with: {metadata: {resourceVersion: "3"}, status: {conditions: [{type: Approved, status: "True", reason: AutoApproved}]}}}]}
-  - name: a join token replaces no node, also while it is lost
+  - {name: a node's first request with a bootstrap token is approved, key: first, without: [Node n1], want: [{patch: certificatesigningrequests.certificates.k8s.io first /approval, with: {metadata: {resourceVersion: "3"}, status: {conditions: [{type: Approved, status: "True", reason: AutoApproved}]}}}]}
+  - name: a join token cannot replace an existing node even if that node is unreachable
     key: first
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}]}}}
     want: [{event: "Warning NodeExists: Node n1 already exists, and a join token cannot replace it: delete the Node, or approve this request if the new machine replaces the node"}]
-  - {name: a node renews its own, key: renewed, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
-  - {name: a node whose certificate expired while nobody was there renews its own, key: renewed, with: {CertificateSigningRequest renewed: {spec: {groups: ["kybern:expired-nodes"]}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
-  - {name: "but not another's", key: renewed, with: {CertificateSigningRequest renewed: {spec: {username: "system:node:n2", groups: ["kybern:expired-nodes"]}}}, want: []}
-  - {name: and no serving certificate, key: serving, with: {CertificateSigningRequest serving: {spec: {groups: ["kybern:expired-nodes"]}}}, want: []}
-  - {name: a stranger is left to a person, key: stranger, want: []}
+  - {name: a node renews its own certificate, key: renewed, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
+  - {name: a node renews its own expired certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {groups: ["kybern:expired-nodes"]}}}, want: [{patch: certificatesigningrequests.certificates.k8s.io renewed /approval}]}
+  - {name: an expired node cannot renew another node's certificate, key: renewed, with: {CertificateSigningRequest renewed: {spec: {username: "system:node:n2", groups: ["kybern:expired-nodes"]}}}, want: []}
+  - {name: an expired node gets no serving certificate, key: serving, with: {CertificateSigningRequest serving: {spec: {groups: ["kybern:expired-nodes"]}}}, want: []}
+  - {name: a request from an unknown user needs manual approval, key: stranger, want: []}
   - {name: more usages than a node needs, key: greedy, want: []}
-  - {name: a client certificate with names of servers, key: named, want: []}
+  - {name: a client certificate with subject alternative names, key: named, want: []}
   - {name: a serving certificate for the node's own names, key: serving, want: [{patch: certificatesigningrequests.certificates.k8s.io serving /approval}]}
-  - {name: not for another node's address, key: serving, with: {Node n1: {status: {addresses: [{type: InternalIP, address: 10.0.0.2}]}}}, want: []}
-  - name: not for an address that another node has too
+  - {name: no serving certificate for another node's address, key: serving, with: {Node n1: {status: {addresses: [{type: InternalIP, address: 10.0.0.2}]}}}, want: []}
+  - name: no serving certificate for an address that another node also has
     key: serving
     objects: [{kind: Node, metadata: {name: n2, uid: n2}, status: {addresses: [{type: InternalIP, address: 10.0.0.1}]}}]
     want: [{event: "Warning AddressInUse: Node n2 has the address 10.0.0.1 too: delete this Node if its machine is gone"}]
-  - name: unless the other node has not been seen since this one joined
+  - name: a shared address is approved if the other node has not been seen since this one joined
     key: serving
     with: {Node n1: {metadata: {creationTimestamp: "2030-01-01T01:00:00Z"}}}
     objects:
@@ -64,10 +64,10 @@ cases:
         metadata: {name: n2, uid: n2}
         status: {addresses: [{type: InternalIP, address: 10.0.0.1}], conditions: [{type: Ready, status: Unknown, lastTransitionTime: "2030-01-01T01:01:00Z"}]}
     want: [{event: "Warning AddressInUse: Node n2 has the address 10.0.0.1 too: delete this Node if its machine is gone"}]
-  - name: not for the address of a server on another machine
+  - name: no serving certificate for the address of a server on another machine
     key: serving
     servers: {10.0.0.1: a}
     want: [{event: "Warning AddressInUse: A server has the address 10.0.0.1, but not the name n1: approve this request only if the node runs on that server's machine"}]
-  - {name: but for that of the server on its own machine, key: serving, servers: {10.0.0.1: n1}, want: [{patch: certificatesigningrequests.certificates.k8s.io serving /approval}]}
-  - {name: people are approved by people, key: person, want: []}
-  - {name: what is decided stays, key: first, with: {CertificateSigningRequest first: {status: {conditions: [{type: Denied, status: "True"}]}}}, want: []}
+  - {name: a serving certificate for the address of a server on the same machine, key: serving, servers: {10.0.0.1: n1}, want: [{patch: certificatesigningrequests.certificates.k8s.io serving /approval}]}
+  - {name: requests for user certificates need manual approval, key: person, want: []}
+  - {name: a denied request is left alone, key: first, with: {CertificateSigningRequest first: {status: {conditions: [{type: Denied, status: "True"}]}}}, want: []}

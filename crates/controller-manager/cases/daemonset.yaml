@@ -62,15 +62,15 @@ cases:
   - name: a converged set is left alone
     key: shop/log
     want: []
-  - name: first the template is kept
+  - name: the template is first saved as a revision
     key: shop/log
     without: [ControllerRevision log-old, ControllerRevision log-new]
     want: [{create: controllerrevisions.apps shop, object: {revision: 1, data: {spec: {template: {$patch: replace}}}}}, {requeue: 0}]
-  - name: an undone change is numbered anew
+  - name: a rollback gives the old revision a new number
     key: shop/log
     with: {DaemonSet log: {spec: {template: {spec: {containers: [{name: c, image: "log:1"}]}}}}}
     want: [{patch: controllerrevisions.apps shop log-old, with: {revision: 3}}, {requeue: 0}]
-  - name: a node without a pod gets one that is for it alone and lives with what befalls nodes
+  - name: a node without a pod gets one with node affinity and the default tolerations
     key: shop/log
     without: [Pod log-2]
     with: {DaemonSet log: {spec: {template: {spec: {tolerations: null}}}}}
@@ -93,13 +93,13 @@ cases:
                   - {key: node.kubernetes.io/memory-pressure, operator: Exists, effect: NoSchedule}
                   - {key: node.kubernetes.io/pid-pressure, operator: Exists, effect: NoSchedule}
                   - {key: node.kubernetes.io/unschedulable, operator: Exists, effect: NoSchedule}
-  - name: a pod that is not bound yet counts for the node it is for
+  - name: an unscheduled pod counts for its target node
     key: shop/log
     without: [Pod log-2]
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-x, namespace: shop, uid: x, creationTimestamp: "2029-12-30T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n2]}]}]}}}}, status: {phase: Pending, conditions: []}}
     want: [{patch: daemonsets.apps shop log /status, with: {status: {numberReady: 2, numberAvailable: 2, numberUnavailable: 1}}}]
-  - name: one that waits for a node that is gone goes
+  - name: an unscheduled pod for a deleted node is deleted
     key: shop/log
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-x, namespace: shop, uid: x, creationTimestamp: "2029-12-30T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n9]}]}]}}}}, status: {phase: Pending, conditions: []}}
@@ -113,14 +113,14 @@ cases:
       - patch: daemonsets.apps shop log /status
         with: {status: {desiredNumberScheduled: 1, currentNumberScheduled: 1, numberMisscheduled: 2}}
       - batch: [{delete: pods shop log-2}, {delete: pods shop log-3}]
-  - name: a NoSchedule taint keeps new pods away and old ones on
+  - name: a NoSchedule taint prevents new pods but keeps existing ones
     key: shop/log
     without: [Pod log-3]
     with:
       Node n2: {spec: {taints: [{key: own, effect: NoSchedule}]}}
       Node n3: {spec: {taints: [{key: own, effect: NoSchedule}]}}
     want: [{patch: daemonsets.apps shop log /status, with: {status: {desiredNumberScheduled: 1, currentNumberScheduled: 1, numberMisscheduled: 1}}}]
-  - name: a NoExecute taint takes the pod away, one that all daemons tolerate does not
+  - name: a NoExecute taint removes the pod, unless daemon pods tolerate it by default
     key: shop/log
     with:
       Node n1: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoExecute}, {key: node.kubernetes.io/unschedulable, effect: NoSchedule}]}}
@@ -128,7 +128,7 @@ cases:
     want:
       - patch: daemonsets.apps shop log /status
       - batch: [{delete: pods shop log-2}]
-  - name: a node without network is for pods in the host's network
+  - name: a node without a pod network only gets hostNetwork pods
     key: shop/log
     without: [Pod log-1]
     with:
@@ -138,7 +138,7 @@ cases:
     want:
       - patch: daemonsets.apps shop log /status
       - batch: [{create: pods shop}]
-  - name: a failed pod is deleted and replaced at once, the first time
+  - name: the first failed pod is deleted and replaced immediately
     key: shop/log
     with: {Pod log-1: {status: {phase: Failed, conditions: []}}}
     want:
@@ -147,12 +147,12 @@ cases:
           - - event: "Warning FailedDaemonPod: Found failed daemon pod shop/log-1 on node n1, will try to kill it"
             - {delete: pods shop log-1}
             - {create: pods shop, object: {metadata: {annotations: {kybern.io/failed-before: "1"}}}}
-  - name: a node that goes on refusing is asked more and more slowly
+  - name: pods that keep failing on a node are replaced with backoff
     key: shop/log
     at: 1
     with: {Pod log-1: {metadata: {creationTimestamp: "2030-01-01T00:00:00Z", annotations: {kybern.io/failed-before: "4"}}, status: {phase: Failed, conditions: []}}}
     want: [{patch: daemonsets.apps shop log /status}, {requeue: 7}]
-  - name: when the wait is over the next attempt remembers one failure more
+  - name: after the backoff, the replacement records one more failure
     key: shop/log
     at: 8
     with: {Pod log-1: {metadata: {creationTimestamp: "2030-01-01T00:00:00Z", annotations: {kybern.io/failed-before: "4"}}, status: {phase: Failed, conditions: []}}}
@@ -162,25 +162,25 @@ cases:
           - - event: "Warning FailedDaemonPod: Found failed daemon pod shop/log-1 on node n1, will try to kill it"
             - {delete: pods shop log-1}
             - {create: pods shop, object: {metadata: {annotations: {kybern.io/failed-before: "5"}}}}
-  - name: a pod that ended well is deleted
+  - name: a succeeded pod is deleted
     key: shop/log
     with: {Pod log-1: {status: {phase: Succeeded, conditions: []}}}
     want:
       - patch: daemonsets.apps shop log /status
       - event: "Normal SucceededDaemonPod: Found succeeded daemon pod shop/log-1 on node n1, will try to delete it"
       - batch: [{delete: pods shop log-1}]
-  - name: an ended pod that is on its way out is no reason to wait
+  - name: a failed pod that is being deleted does not delay its replacement
     key: shop/log
     with: {Pod log-1: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}, status: {phase: Failed, conditions: []}}}
     want:
       - patch: daemonsets.apps shop log /status
       - batch: [{create: pods shop}]
-  - name: of two pods on a node the older stays
+  - name: of two pods on a node, the older one is kept
     key: shop/log
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
     want: [{batch: [{delete: pods shop log-z}]}]
-  - name: an update takes as many old pods down as may be missing
+  - name: an update deletes up to maxUnavailable old pods
     key: shop/log
     with:
       DaemonSet log: {status: {updatedNumberScheduled: null}}
@@ -188,7 +188,7 @@ cases:
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}}
     want: [{batch: [{delete: pods shop log-1}]}]
-  - name: shares round up
+  - name: percentages round up
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 34%}}}, status: {updatedNumberScheduled: null}}
@@ -196,7 +196,7 @@ cases:
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}}
     want: [{batch: [{delete: pods shop log-1}, {delete: pods shop log-2}]}]
-  - name: a new pod that is not available yet holds the update up, an old one that is not is replaced
+  - name: an unavailable new pod blocks the update, and an unavailable old pod is replaced
     key: shop/log
     with:
       DaemonSet log: {status: {updatedNumberScheduled: 1, numberReady: 1, numberAvailable: 1, numberUnavailable: 2}}
@@ -204,13 +204,13 @@ cases:
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}, status: {conditions: []}}
     want: [{batch: [{delete: pods shop log-3}]}]
-  - name: OnDelete replaces nothing by itself
+  - name: OnDelete replaces no pods automatically
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: null}}, status: {updatedNumberScheduled: 2}}
       Pod log-1: {metadata: {labels: {controller-revision-hash: old}}}
     want: []
-  - name: with a surge the new pod comes first
+  - name: with maxSurge, the new pod is created first
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: null}}
@@ -218,7 +218,7 @@ cases:
       Pod log-2: {metadata: {labels: {controller-revision-hash: old}}}
       Pod log-3: {metadata: {labels: {controller-revision-hash: old}}}
     want: [{batch: [{create: pods shop, object: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n1]}]}]}}}}}}]}]
-  - name: the old one stays until the new one is available
+  - name: with maxSurge, the old pod is kept until the new one is available
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: null}}
@@ -228,7 +228,7 @@ cases:
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: []}}
     want: []
-  - name: then it goes
+  - name: with maxSurge, the old pod is deleted once the new one is available
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: null}}
@@ -238,7 +238,7 @@ cases:
     objects:
       - {apiVersion: v1, kind: Pod, metadata: {name: log-z, namespace: shop, uid: z, creationTimestamp: "2029-12-31T00:00:00Z", labels: {app: log, controller-revision-hash: new}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: log, uid: d, controller: true}]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
     want: [{batch: [{delete: pods shop log-1}]}]
-  - name: a node whose old pod is down gets its new one beyond the surge
+  - name: a node whose old pod is unavailable gets a new pod regardless of maxSurge
     key: shop/log
     with:
       DaemonSet log: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}}, status: {updatedNumberScheduled: null}}
@@ -248,14 +248,14 @@ cases:
     want:
       - patch: daemonsets.apps shop log /status
       - batch: [{create: pods shop, object: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n1]}]}]}}}}}}, {create: pods shop, object: {spec: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchFields: [{key: metadata.name, operator: In, values: [n2]}]}]}}}}}}]
-  - name: pods become available by time alone
+  - name: pods become available after minReadySeconds without another change
     key: shop/log
     at: 5
     with:
       DaemonSet log: {spec: {minReadySeconds: 30}, status: {numberAvailable: 2, numberUnavailable: 1}}
       Pod log-1: {status: {conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want: [{requeue: 25}]
-  - name: revisions of the same template become one
+  - name: duplicate revisions of a template are merged
     key: shop/log
     with:
       ControllerRevision log-old: {data: {spec: {template: {spec: {containers: [{name: c, image: "log:2"}]}}}}}
@@ -264,15 +264,15 @@ cases:
     want:
       - batch: [{patch: pods shop log-1, with: {metadata: {labels: {controller-revision-hash: new}}}}]
       - {delete: controllerrevisions.apps shop log-old}
-  - name: a revision made by hand gets its label before pods are told by it
+  - name: a manually created revision first gets its hash label
     key: shop/log
     with: {ControllerRevision log-new: {metadata: {labels: {controller-revision-hash: null}}}}
     want: [{patch: controllerrevisions.apps shop log-new, with: {metadata: {labels: {controller-revision-hash: log-new}, resourceVersion: "12"}}}]
-  - name: history beyond the limit goes, unless a pod has it
+  - name: revisions beyond the history limit are deleted unless a pod uses them
     key: shop/log
     with: {DaemonSet log: {spec: {revisionHistoryLimit: 0}}}
     want: [{delete: controllerrevisions.apps shop log-old}]
-  - name: a selector that matches everything is told about
+  - name: a selector that matches everything is reported
     key: shop/log
     with: {DaemonSet log: {spec: {selector: {matchLabels: null}}}}
     want: [{event: "Warning SelectingAll: This daemon set is selecting all pods. A non-empty selector is required."}]

@@ -51,7 +51,7 @@ cases:
   - name: a converged deployment is left alone
     key: shop/web
     want: []
-  - name: a new template makes a set with room for the surge, and numbers it
+  - name: a new template creates a ReplicaSet with the next revision, sized within maxSurge
     key: shop/web
     with: {Deployment web: {spec: {template: {spec: {containers: [{name: c, image: "web:3"}]}}}}}
     want:
@@ -67,7 +67,7 @@ cases:
       - patch: deployments.apps shop web /status
         with: {metadata: {annotations: {deployment.kubernetes.io/revision: "3"}}}
       - requeue: 600
-  - name: a template that comes back reuses its set under a new number and remembers the old one
+  - name: a rollback reuses the old ReplicaSet with a new revision and records the previous one
     key: shop/web
     with: {Deployment web: {spec: {template: {spec: {containers: [{name: c, image: "web:1"}]}}}}}
     want:
@@ -76,7 +76,7 @@ cases:
       - patch: deployments.apps shop web /status
       - patch: deployments.apps shop web /status
         with: {metadata: {annotations: {deployment.kubernetes.io/revision: "3"}}}
-  - name: old sets shrink by what is available beyond the minimum, the broken pods first
+  - name: old ReplicaSets scale down as far as availability allows, unhealthy pods first
     key: shop/web
     with:
       ReplicaSet web-new: {spec: {replicas: 2}, status: {replicas: 2, readyReplicas: 1, availableReplicas: 1}}
@@ -96,7 +96,7 @@ cases:
     want:
       - patch: deployments.apps shop web /status
         with: {status: {conditions: [{type: Available}, {type: Progressing, status: "False", reason: ProgressDeadlineExceeded, message: 'ReplicaSet "web-new" has timed out progressing.'}]}}
-  - name: a resize in the middle of a rollout keeps the shares
+  - name: scaling during a rollout is proportional
     key: shop/web
     with:
       Deployment web: {spec: {replicas: 8}}
@@ -110,7 +110,7 @@ cases:
         with: {spec: {replicas: 4}}
       - event: "Normal ScalingReplicaSet: Scaled up replica set web-new from 2 to 4"
       - patch: deployments.apps shop web /status
-  - name: a paused deployment takes a new size but no new template
+  - name: a paused deployment is scaled but does not roll out a new template
     key: shop/web
     with: {Deployment web: {spec: {paused: true, replicas: 5, template: {spec: {containers: [{name: c, image: "web:3"}]}}}}}
     want:
@@ -119,9 +119,9 @@ cases:
       - event: "Normal ScalingReplicaSet: Scaled up replica set web-new from 4 to 5"
       - patch: deployments.apps shop web /status
         with: {status: {conditions: [{type: Available}, {type: Progressing, status: Unknown, reason: DeploymentPaused}]}}
-      # Three templates are one more than the history holds.
+      # Three ReplicaSets are one more than the history limit allows.
       - delete: replicasets.apps shop web-old
-  - name: Recreate first empties the old set
+  - name: Recreate first scales the old ReplicaSet to zero
     key: shop/web
     with:
       Deployment web: {spec: {strategy: {type: Recreate, rollingUpdate: null}}}
@@ -140,7 +140,7 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z", labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-old, uid: old, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running}}
     want: []
-  - name: history beyond the limit goes once the rollout is complete
+  - name: ReplicaSets beyond the history limit are deleted once the rollout is complete
     key: shop/web
     objects:
       - apiVersion: apps/v1
@@ -149,13 +149,13 @@ cases:
         spec: {replicas: 0, selector: {matchLabels: {app: web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: c, image: "web:0"}]}}}
         status: {replicas: 0, observedGeneration: 1}
     want: [{delete: replicasets.apps shop web-older, uid: older}]
-  - name: a set of the same name that is not ours is counted as a collision
+  - name: an unrelated ReplicaSet with the same name counts as a collision
     key: other/api
     objects:
       - {apiVersion: apps/v1, kind: Deployment, metadata: {name: api, namespace: other, uid: o, resourceVersion: "3"}, spec: {replicas: 1, selector: {matchLabels: {app: api}}, template: {metadata: {labels: {app: api}}, spec: {containers: [{name: c, image: a}]}}}}
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: api-7966b64447, namespace: other, uid: x, labels: {app: else}}, spec: {selector: {matchLabels: {app: else}}}}
     want: [{patch: deployments.apps other api /status, with: {status: {collisionCount: 1}}}]
-  - name: a surge is rounded up and unavailability down
+  - name: maxSurge rounds up and maxUnavailable rounds down
     key: shop/web
     with:
       Deployment web: {spec: {replicas: 3, strategy: {rollingUpdate: {maxSurge: 34%, maxUnavailable: 34%}}, template: {spec: {containers: [{name: c, image: "web:3"}]}}}}
@@ -167,7 +167,7 @@ cases:
       - patch: deployments.apps shop web /status
       - patch: deployments.apps shop web /status
       - requeue: 600
-  - name: pods that a set is about to lose are not counted as available
+  - name: pods that a ReplicaSet is about to delete do not count as available
     key: shop/web
     with:
       ReplicaSet web-new: {spec: {replicas: 2}, status: {replicas: 2, readyReplicas: 2, availableReplicas: 2}}
@@ -178,7 +178,7 @@ cases:
         with: {spec: {replicas: 1}}
       - event: "Normal ScalingReplicaSet: Scaled down replica set web-old from 3 to 1"
       - requeue: 600
-  - name: Recreate makes the new set only when the old pods are gone
+  - name: Recreate creates the new ReplicaSet only when the old pods are gone
     key: shop/web
     with:
       Deployment web: {spec: {strategy: {type: Recreate, rollingUpdate: null}, template: {spec: {containers: [{name: c, image: "web:3"}]}}}}
@@ -188,7 +188,7 @@ cases:
       - event: "Normal ScalingReplicaSet: Scaled down replica set web-new from 4 to 0"
       - patch: deployments.apps shop web /status
         with: {status: {updatedReplicas: null}}
-  - name: then with all its pods
+  - name: Recreate creates the new ReplicaSet at full size
     key: shop/web
     with:
       Deployment web: {spec: {strategy: {type: Recreate, rollingUpdate: null}, template: {spec: {containers: [{name: c, image: "web:3"}]}}}}
@@ -199,7 +199,7 @@ cases:
       - patch: deployments.apps shop web /status
       - patch: deployments.apps shop web /status
       - requeue: 600
-  - name: a set that cannot be created shows as a condition while it is tried again
+  - name: a failed ReplicaSet creation sets a condition and is retried
     key: shop/web
     failure: "exceeded quota"
     with: {Deployment web: {spec: {template: {spec: {containers: [{name: c, image: "web:3"}]}}}}}
@@ -211,7 +211,7 @@ cases:
       - patch: deployments.apps shop web /status
         with: {metadata: {annotations: {deployment.kubernetes.io/revision: "3"}}}
       - requeue: 600
-  - name: without a deadline there is no condition about progress
+  - name: without a progress deadline there is no Progressing condition
     key: shop/web
     with: {Deployment web: {spec: {progressDeadlineSeconds: 2147483647}}}
     want: [{patch: deployments.apps shop web /status, with: {status: {conditions: [{type: Available}]}}}]
@@ -222,14 +222,14 @@ cases:
       ReplicaSet web-new: {spec: {replicas: 4}, status: {replicas: 4, readyReplicas: 3, availableReplicas: 3}}
       Deployment web: {status: {readyReplicas: 3, availableReplicas: 3, unavailableReplicas: 1, conditions: [{type: Available, status: "True", reason: MinimumReplicasAvailable}, {type: Progressing, status: Unknown, reason: DeploymentResumed, lastUpdateTime: "2030-01-01T00:00:00Z"}]}}
     want: [{requeue: 590}]
-  - name: numbers without bounds do not overflow
+  - name: very large numbers do not overflow
     key: shop/web
     with: {Deployment web: {spec: {replicas: 2147483647, strategy: {rollingUpdate: {maxSurge: 100%, maxUnavailable: 2147483647}}}}}
     want:
       - patch: replicasets.apps shop web-new
         with: {spec: {replicas: 2147483647}, metadata: {annotations: {deployment.kubernetes.io/max-replicas: "2147483647"}}}
       - event: "Normal ScalingReplicaSet: Scaled up replica set web-new from 4 to 2147483647"
-  - name: ending pods are counted where every set counts them
+  - name: terminating pods are summed if every ReplicaSet reports them
     key: shop/web
     with:
       ReplicaSet web-new: {status: {terminatingReplicas: 1}}

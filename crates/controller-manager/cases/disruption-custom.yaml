@@ -24,14 +24,14 @@ objects:
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: example.com/v1, kind: Rollout, name: web, uid: r, controller: true}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
   - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, labels: {app: web}, ownerReferences: [{apiVersion: example.com/v1, kind: Rollout, name: web, uid: r, controller: true}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
 cases:
-  - name: what may be missing counts against the scale of the pods' controller
+  - name: maxUnavailable is relative to the scale of the pods' controller
     key: shop/web
     want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {currentHealthy: 2, desiredHealthy: 3, expectedPods: 4, disruptionsAllowed: 0}}}]
-  - name: so does a percentage
+  - name: a minAvailable percentage is relative to the scale of the pods' controller
     key: shop/web
     with: {PodDisruptionBudget web: {spec: {maxUnavailable: null, minAvailable: "25%"}}}
     want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {desiredHealthy: 1, expectedPods: 4, disruptionsAllowed: 1}}}]
-  - name: a ReplicaSet of a custom resource counts by itself
+  - name: a ReplicaSet owned by a custom resource uses its own scale
     key: shop/web
     with:
       Pod a: {metadata: {ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web-1, uid: s, controller: true}]}}
@@ -39,7 +39,7 @@ cases:
     objects:
       - {apiVersion: apps/v1, kind: ReplicaSet, metadata: {name: web-1, namespace: shop, uid: s, ownerReferences: [{apiVersion: example.com/v1, kind: Rollout, name: web, uid: r, controller: true}]}, spec: {replicas: 2}}
     want: [{patch: poddisruptionbudgets.policy shop web /status, with: {status: {desiredHealthy: 1, expectedPods: 2, disruptionsAllowed: 1}}}]
-  - name: a kind without the scale subresource stops all evictions
+  - name: a kind without the scale subresource blocks all evictions
     key: shop/web
     with:
       Pod a: {metadata: {ownerReferences: [{apiVersion: example.com/v1, kind: Note, name: web, uid: note-uid, controller: true}]}}

@@ -4,7 +4,7 @@ objects:
   - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, labels: {app: web}}, spec: {nodeName: n1, containers: [{name: c, ports: [{name: web, containerPort: 8080, protocol: TCP}]}]}, status: {phase: Running, podIPs: [{ip: 10.42.0.5}], conditions: [{type: Ready, status: "True"}]}}
   - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, labels: {app: web}}, spec: {nodeName: n2, containers: [{name: c, ports: [{name: web, containerPort: 8080, protocol: TCP}]}]}, status: {phase: Running, podIPs: [{ip: 10.42.1.5}]}}
 cases:
-  - name: ready and not ready addresses under the pods' own port
+  - name: ready and not-ready addresses are listed with the pods' target port
     key: shop/web
     want:
       - create: endpoints shop
@@ -20,21 +20,21 @@ cases:
       Service web: {spec: {clusterIP: "fd00:43::9", ipFamilies: [IPv6, IPv4]}}
       Pod a: {status: {podIPs: [{ip: 10.42.0.5}, {ip: "fd00:42::5"}]}}
     want: [{create: endpoints shop, object: {subsets: [{addresses: [{ip: "fd00:42::5"}]}]}}]
-  - name: terminating and ended pods are left out
+  - name: terminating and terminated pods are omitted
     key: shop/web
     with:
       Pod a: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}
       Pod b: {status: {phase: Succeeded}}
     want: [{create: endpoints shop, object: {metadata: {name: web}}}]
-  - name: a service without a selector is somebody else's
+  - name: a service without a selector is ignored
     key: shop/web
     with: {Service web: {spec: {selector: null}}}
     want: []
-  - name: endpoints go with their service
+  - name: endpoints are deleted with their service
     key: shop/gone
     objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e, labels: {endpoints.kubernetes.io/managed-by: endpoint-controller}}}]
     want: [{delete: endpoints shop gone, uid: e}]
-  - name: endpoints made by hand stay
+  - name: manually created endpoints are kept
     key: shop/gone
     objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e}}]
     want: []

@@ -23,19 +23,19 @@ cases:
           ports: [{name: sql, port: 5432, protocol: TCP}]
       - create: endpointslices.discovery.k8s.io shop
         object: {addressType: IPv6, endpoints: [{addresses: ["2001:db8::1"], conditions: {ready: false}}]}
-  - name: not for a service that selects
+  - name: endpoints of a service with a selector are not mirrored
     key: shop/db
     with: {Service db: {spec: {selector: {app: db}}}}
     want: []
-  - name: not when told so, nor for a lock
+  - name: endpoints with the skip-mirror label are not mirrored
     key: shop/db
     with: {Endpoints db: {metadata: {labels: {endpointslice.kubernetes.io/skip-mirror: "true"}}}}
     want: []
-  - name: nor for a lock
+  - name: endpoints that are a leader election lock are not mirrored
     key: shop/db
     with: {Endpoints db: {metadata: {annotations: {control-plane.alpha.kubernetes.io/leader: "{}"}}}}
     want: []
-  - name: what is right is left alone, what is too much goes
+  - name: up-to-date slices are kept, and surplus ones are deleted
     key: shop/db
     with: {Endpoints db: {subsets: [{addresses: [{ip: 192.0.2.7}], ports: [{name: sql, port: 5432, protocol: TCP}]}]}}
     objects:
@@ -52,7 +52,7 @@ cases:
         endpoints: [{addresses: ["2001:db8::1"], conditions: {ready: false}}]
         ports: [{name: sql, port: 5432, protocol: TCP}]
     want: [{delete: endpointslices.discovery.k8s.io shop db-2, uid: e2}]
-  - name: slices of endpoints that are gone go
+  - name: slices of deleted endpoints are deleted
     key: shop/lost
     objects:
       - apiVersion: discovery.k8s.io/v1

@@ -20,7 +20,7 @@ cases:
     key: shop/web
     with: {Pod a: {metadata: {labels: {app: else}}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: []}}]
-  - name: only what changed is written, in place
+  - name: only a changed slice is updated, in place
     key: shop/web
     with: {Pod a: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     objects:
@@ -43,7 +43,7 @@ cases:
         endpoints: [{addresses: [10.42.0.5], conditions: {ready: true, serving: true, terminating: false}, nodeName: n1, zone: z1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
         ports: [{name: "", port: 8080, protocol: TCP}]
     want: []
-  - name: slices of other ports go
+  - name: slices with outdated ports are deleted
     key: shop/web
     objects:
       - apiVersion: discovery.k8s.io/v1
@@ -55,19 +55,19 @@ cases:
     want:
       - create: endpointslices.discovery.k8s.io shop
       - {delete: endpointslices.discovery.k8s.io shop web-1, uid: e1}
-  - name: an endpoint says whom it is for
+  - name: PreferClose adds zone hints
     key: shop/web
     with: {Service web: {spec: {trafficDistribution: PreferClose}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{zone: z1, hints: {forZones: [{name: z1}]}}]}}]
-  - name: and on which node
+  - name: PreferSameNode adds zone and node hints
     key: shop/web
     with: {Service web: {spec: {trafficDistribution: PreferSameNode}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{hints: {forZones: [{name: z1}], forNodes: [{name: n1}]}}]}}]
-  - name: one that gets no traffic is for nobody
+  - name: an endpoint that is not ready has no hints
     key: shop/web
     with: {Service web: {spec: {trafficDistribution: PreferClose}}, Pod a: {status: {conditions: null}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{conditions: {ready: false}}]}}]
-  - name: what is not ready is published where the service says so
+  - name: publishNotReadyAddresses marks endpoints as ready
     key: shop/web
     with: {Service web: {spec: {publishNotReadyAddresses: true}}, Pod a: {status: {conditions: null}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{conditions: {ready: true, serving: false}}]}}]

@@ -23,28 +23,28 @@ objects:
       ingressClassName: kybern
       rules: [{host: a.com, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]
 cases:
-  - name: addresses are those of the ready nodes that serve
+  - name: the status lists the addresses of the ready nodes that serve the class
     key: "addresses "
     want:
       - {patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.1}, {ip: 192.0.2.2}]}}}}
-  - name: a class of chosen nodes
+  - name: a class with a node selector
     key: "addresses "
     with: {Ingress i: {spec: {ingressClassName: edge}}}
     want: [{patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.2}]}}}}]
-  - name: another controller's class is its own business
+  - name: another controller's class is ignored
     key: "addresses "
     with: {Ingress i: {spec: {ingressClassName: nginx}}}
     want: []
-  - name: once
+  - name: an up-to-date status is left alone
     key: "addresses "
     with: {Ingress i: {status: {loadBalancer: {ingress: [{ip: 10.0.0.1}, {ip: 192.0.2.2}]}}}}
     want: []
-  - name: no node serves any more
+  - name: the addresses are removed when no node serves the class
     key: "addresses "
     without: [Node a, Node b]
     with: {Ingress i: {status: {loadBalancer: {ingress: [{ip: 10.0.0.1}]}}}}
     want: [{patch: ingresses.networking.k8s.io ns i /status, with: {status: {loadBalancer: {ingress: null}}}}]
-  - name: nothing is wrong
+  - name: a valid Ingress gets no events
     key: ns/i
     want: []
   - name: an unknown service
@@ -59,7 +59,7 @@ cases:
     key: ns/i
     with: {Service web: {spec: {type: ExternalName}}}
     want: [{event: 'Warning UnsupportedBackend: service "web" has no endpoints: it is an ExternalName'}]
-  - name: an older Ingress of another namespace has the host
+  - name: an older Ingress in another namespace owns the host
     key: ns/i
     objects:
       - kind: Ingress
@@ -67,7 +67,7 @@ cases:
         metadata: {name: first, namespace: m, uid: f, creationTimestamp: "2030-01-01T00:00:00Z"}
         spec: {ingressClassName: kybern, rules: [{host: a.com}]}
     want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/first, which is older'}]
-  - name: a younger one has not, nor one of another controller
+  - name: newer Ingresses and other controllers' Ingresses do not own the host
     key: ns/i
     objects:
       - kind: Ingress
@@ -86,7 +86,7 @@ cases:
     want:
       - {event: 'Warning SecretNotFound: secret "none" not found'}
       - {event: 'Warning InvalidCertificate: secret "bad" has no valid certificate: its tls.crt is not PEM'}
-  - name: annotations and expressions
+  - name: invalid annotations, paths and backends are reported
     key: ns/i
     with:
       Ingress i:

@@ -16,7 +16,7 @@ objects:
         spec: {restartPolicy: Never, containers: [{name: c, image: work}]}
     status: {startTime: "2030-01-01T00:00:00Z", ready: 0, terminating: 0, uncountedTerminatedPods: {}}
 cases:
-  - name: a new job starts as many pods as may run at a time
+  - name: a new job creates as many pods as its parallelism allows
     key: shop/work
     at: 5
     with: {Job work: {status: null}}
@@ -33,7 +33,7 @@ cases:
                 ownerReferences: [{kind: Job, name: work, uid: j, controller: true, blockOwnerDeletion: true}]
               spec: {restartPolicy: Never, containers: [{name: c, image: work}]}
           - create: pods shop
-  - name: pods that cannot be made are not reported
+  - name: pods that cannot be created are not counted as active
     key: shop/work
     failure: exceeded quota
     with: {Job work: {status: {ready: null, terminating: null}}}
@@ -48,7 +48,7 @@ cases:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want: []
-  - name: a pod that succeeded is entered, released and replaced
+  - name: a succeeded pod is recorded as uncounted, loses its finalizer and is replaced
     key: shop/work
     with: {Job work: {status: {active: 2}}}
     objects:
@@ -59,7 +59,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {uncountedTerminatedPods: {succeeded: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - batch: [{create: pods shop}]
-  - name: what is entered is not entered again
+  - name: an uncounted pod is not recorded twice
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {succeeded: [a]}}}}
     objects:
@@ -68,7 +68,7 @@ cases:
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: a pod entered as failed stays so whatever is said of it later
+  - name: a pod recorded as failed stays failed, whatever its later status
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {failed: [a]}}}}
     objects:
@@ -77,7 +77,7 @@ cases:
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: a released pod is counted
+  - name: a pod is counted once its finalizer is removed
     key: shop/work
     with: {Job work: {status: {active: 2, uncountedTerminatedPods: {succeeded: [a]}}}}
     objects:
@@ -104,14 +104,14 @@ cases:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: []
-  - name: more pods do not run than are needed
+  - name: no more pods run than completions remain
     key: shop/work
     with: {Job work: {status: {active: 1, succeeded: 2}}}
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
       - {kind: Pod, metadata: {name: x, namespace: shop, uid: x, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want: []
-  - name: the last success announces the end
+  - name: the last success sets SuccessCriteriaMet
     key: shop/work
     with: {Job work: {status: {active: 1, succeeded: 2}}}
     objects:
@@ -120,7 +120,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: the end is sealed with the last count
+  - name: the job is Complete once the last pod is counted
     key: shop/work
     at: 60
     with: {Job work: {status: {succeeded: 2, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}}
@@ -130,19 +130,19 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {succeeded: 3, completionTime: "2030-01-01T00:01:00Z", uncountedTerminatedPods: {succeeded: null}, conditions: [{type: SuccessCriteriaMet}, {type: Complete, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods, lastTransitionTime: "2030-01-01T00:01:00Z"}]}}
       - event: "Normal Completed: Job completed"
-  - name: a complete job rests
+  - name: a complete job needs no action
     key: shop/work
     with: {Job work: {status: {succeeded: 3, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}, {type: Complete, status: "True"}]}}}
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}]}, spec: {nodeName: n1}, status: {phase: Succeeded}}
     want: []
-  - name: no completions are reached at once
+  - name: a job with zero completions succeeds immediately
     key: shop/work
     with: {Job work: {spec: {completions: 0}, status: {ready: null}}}
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {ready: 0, conditions: [{type: SuccessCriteriaMet}]}}
-  - name: the end waits for pods that are going
+  - name: completion waits for terminating pods
     key: shop/work
     with: {Job work: {status: {succeeded: 2, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}}
     objects:
@@ -151,7 +151,7 @@ cases:
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {succeeded: 3, terminating: 1}}
-  - name: too many successes are worth a warning
+  - name: too many successes cause a warning
     key: shop/work
     with: {Job work: {status: {succeeded: 3, uncountedTerminatedPods: {succeeded: [a]}, conditions: [{type: SuccessCriteriaMet, status: "True", reason: CompletionsReached, message: Reached expected number of succeeded pods}]}}}
     want:
@@ -159,7 +159,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {succeeded: 4, completionTime: "2030-01-01T00:00:00Z", conditions: [{}, {type: Complete}]}}
       - event: "Warning TooManySucceededPods: Too many succeeded pods running after completion count reached"
       - event: "Normal Completed: Job completed"
-  - name: without completions one success ends the making of pods
+  - name: without completions, no pods are created after the first success
     key: shop/work
     with: {Job work: {spec: {completions: null}, status: {active: 2}}}
     objects:
@@ -169,7 +169,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: 1, uncountedTerminatedPods: {succeeded: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: without completions the job waits for those that run
+  - name: without completions, the job waits for running pods
     key: shop/work
     with: {Job work: {spec: {completions: null}, status: {active: 1, succeeded: 1}}}
     objects:
@@ -190,7 +190,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: 1, uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - {requeue: 6}
-  - name: and forty after the third
+  - name: after the third failure the next pod waits forty seconds
     key: shop/work
     at: 10
     with: {Job work: {status: {failed: 3, terminating: null}}}
@@ -203,7 +203,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: 1, terminating: 0}}
       - {requeue: 30}
-  - name: a success since makes the failures forgotten
+  - name: a later success resets the backoff
     key: shop/work
     at: 2
     with: {Job work: {status: {active: 2, failed: 1, succeeded: 1}}}
@@ -213,7 +213,7 @@ cases:
       - {kind: Pod, metadata: {name: d, namespace: shop, uid: d, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - {batch: [{create: pods shop}]}
-  - name: one failure too many fails the job and ends the rest
+  - name: exceeding the backoff limit fails the job and deletes its other pods
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 0}, status: {active: 2}}}
     objects:
@@ -224,7 +224,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
       - batch: [{delete: pods shop b, uid: b}]
-  - name: the failure is sealed when all is counted and gone
+  - name: the job is Failed once all pods are counted and terminated
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 0}, status: {terminating: 1, uncountedTerminatedPods: {failed: [a, b]}, conditions: [{type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}]}}}
     objects:
@@ -233,7 +233,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {failed: 2, terminating: 0, conditions: [{type: FailureTarget}, {type: Failed, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}], uncountedTerminatedPods: {failed: null}}}
       - event: "Warning BackoffLimitExceeded: Job has reached the specified backoff limit"
-  - name: restarts inside pods count against the limit
+  - name: container restarts count against the backoff limit
     key: shop/work
     with: {Job work: {spec: {backoffLimit: 2, parallelism: 1, template: {spec: {restartPolicy: OnFailure}}}, status: {active: 1}}}
     objects:
@@ -243,7 +243,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, reason: BackoffLimitExceeded}], uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - batch: [{delete: pods shop a}]
-  - name: a pod that is being deleted has failed, and its successor waits
+  - name: a terminating pod counts as failed, and its replacement backs off
     key: shop/work
     with: {Job work: {status: {active: 1}}}
     objects:
@@ -254,7 +254,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {terminating: 1, uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - {requeue: 10}
-  - name: unless only failed pods are replaced
+  - name: a terminating pod does not count as failed with podReplacementPolicy Failed
     key: shop/work
     with: {Job work: {spec: {podReplacementPolicy: Failed}, status: {active: 1}}}
     objects:
@@ -263,7 +263,7 @@ cases:
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {terminating: 1}}
-  - name: the deadline is waited for
+  - name: the job is requeued for its deadline
     key: shop/work
     at: 10
     with: {Job work: {spec: {activeDeadlineSeconds: 30}, status: {active: 2}}}
@@ -272,7 +272,7 @@ cases:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - {requeue: 20}
-  - name: the deadline ends it
+  - name: exceeding the deadline fails the job
     key: shop/work
     at: 30
     with: {Job work: {spec: {activeDeadlineSeconds: 30}, status: {active: 2}}}
@@ -284,7 +284,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 2, conditions: [{type: FailureTarget, reason: DeadlineExceeded, message: Job was active longer than specified deadline}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
       - batch: [{delete: pods shop a}, {delete: pods shop b}]
-  - name: a suspended job gives its pods up uncounted
+  - name: a suspended job deletes its pods without counting them
     key: shop/work
     with: {Job work: {spec: {suspend: true}, status: {active: 2, ready: 1}}}
     objects:
@@ -296,19 +296,19 @@ cases:
       - event: "Normal Suspended: Job suspended"
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
       - batch: [{delete: pods shop a}, {delete: pods shop b}]
-  - name: a job created suspended has no start
+  - name: a job created suspended has no start time
     key: shop/work
     with: {Job work: {spec: {suspend: true}, status: {startTime: null}}}
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {conditions: [{type: Suspended, status: "True"}]}}
       - event: "Normal Suspended: Job suspended"
-  - name: a suspended job rests, and its deadline with it
+  - name: a suspended job needs no action, and its deadline does not apply
     key: shop/work
     at: 50
     with: {Job work: {spec: {suspend: true, activeDeadlineSeconds: 5}, status: {conditions: [{type: Suspended, status: "True", reason: JobSuspended, message: Job suspended}]}}}
     want: []
-  - name: a resumed job starts anew
+  - name: a resumed job gets a new start time
     key: shop/work
     at: 50
     with: {Job work: {spec: {activeDeadlineSeconds: 5}, status: {startTime: null, conditions: [{type: Suspended, status: "True", reason: JobSuspended, message: Job suspended}]}}}
@@ -318,7 +318,7 @@ cases:
       - event: "Normal Resumed: Job resumed"
       - batch: [{create: pods shop}, {create: pods shop}]
       - {requeue: 5}
-  - name: time spent suspended does not bring the deadline nearer, whatever the start says
+  - name: time spent suspended does not count towards the deadline, even with an old start time
     key: shop/work
     at: 50
     with: {Job work: {spec: {activeDeadlineSeconds: 5}, status: {conditions: [{type: Suspended, status: "True", reason: JobSuspended, message: Job suspended}]}}}
@@ -328,7 +328,7 @@ cases:
       - event: "Normal Resumed: Job resumed"
       - batch: [{create: pods shop}, {create: pods shop}]
       - {requeue: 5}
-  - name: a job that fails while it is suspended has a start, as every job that has ended
+  - name: a job that fails while suspended gets a start time, like every finished job
     key: shop/work
     at: 50
     with: {Job work: {spec: {suspend: true}, status: {startTime: null, conditions: [{type: Suspended, status: "True", reason: JobSuspended, message: Job suspended}, {type: FailureTarget, status: "True", reason: BackoffLimitExceeded, message: Job has reached the specified backoff limit}]}}}
@@ -336,7 +336,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {startTime: "2030-01-01T00:00:50Z", conditions: [{type: Suspended}, {type: FailureTarget}, {type: Failed, status: "True", reason: BackoffLimitExceeded}]}}
       - event: "Warning BackoffLimitExceeded: Job has reached the specified backoff limit"
-  - name: less parallelism gives up the pods that are the least far
+  - name: reducing parallelism deletes the least advanced pods
     key: shop/work
     with: {Job work: {spec: {parallelism: 1}, status: {active: 2, ready: 1}}}
     objects:
@@ -351,7 +351,7 @@ cases:
     key: shop/work
     with: {Job work: {spec: {managedBy: example.com/mine}, status: null}}
     want: []
-  - name: a job that is being deleted makes no pods and lets the others go
+  - name: a job that is being deleted creates no pods and removes its pods' finalizers
     key: shop/work
     with: {Job work: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}, status: {active: 2}}}
     objects:
@@ -375,7 +375,7 @@ cases:
     want:
       - patch: pods shop a
         with: {metadata: {ownerReferences: [], finalizers: [], resourceVersion: "11"}}
-  - name: a pod whose job is gone is let go, after a look at the server
+  - name: a pod's finalizer is removed once the server confirms that its job is gone
     key: pod shop/a
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: gone, uid: x, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
@@ -383,12 +383,12 @@ cases:
       - require-absent: jobs.batch shop gone x
       - patch: pods shop a
         with: {metadata: {finalizers: []}}
-  - name: a pod whose job runs is not let go that way
+  - name: a pod of a running job keeps its finalizer
     key: pod shop/a
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: []
-  - name: a pod whose job has ended is let go
+  - name: a pod of a finished job loses its finalizer
     key: pod shop/a
     with: {Job work: {status: {conditions: [{type: Complete, status: "True"}]}}}
     objects:
@@ -396,12 +396,12 @@ cases:
     want:
       - patch: pods shop a
         with: {metadata: {finalizers: []}}
-  - name: the pod of another kind of owner is not ours
+  - name: a pod owned by another kind is not treated as a job's pod
     key: pod shop/a
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Batch, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
     want: []
-  - name: an exit code fails the job at once
+  - name: a matching exit code fails the job immediately
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onExitCodes: {operator: In, values: [42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}, {action: Count, onExitCodes: {containerName: c, operator: NotIn, values: [5]}}]}, podReplacementPolicy: Failed}, status: {active: 2}}}
     objects:
@@ -412,7 +412,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, conditions: [{type: FailureTarget, reason: PodFailurePolicy, message: "Container c for pod shop/a failed with exit code 42 matching FailJob rule at index 0"}], uncountedTerminatedPods: {failed: [a, b]}}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
       - batch: [{delete: pods shop b}]
-  - name: a condition fails the job too
+  - name: a matching pod condition fails the job
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onPodConditions: [{type: DisruptionTarget}]}]}}, status: {active: 1}}}
     objects:
@@ -421,7 +421,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, conditions: [{type: FailureTarget, message: "Pod shop/a has condition DisruptionTarget matching FailJob rule at index 0"}]}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: an ignored failure is released uncounted, and its successor waits
+  - name: an ignored failure is not counted, and its replacement backs off
     key: shop/work
     with: {Job work: {spec: {podFailurePolicy: {rules: [{action: FailJob, onExitCodes: {operator: In, values: [42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}, {action: Count, onExitCodes: {containerName: c, operator: NotIn, values: [5]}}]}, podReplacementPolicy: Failed}, status: {active: 2}}}
     objects:
@@ -443,7 +443,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: 1, uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - {requeue: 10}
-  - name: an indexed job makes a pod for each of the first indexes
+  - name: an indexed job creates pods for the lowest indexes
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {}}}
     want:
@@ -473,7 +473,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {succeeded: 1, completedIndexes: "1"}}
       - batch: [{patch: pods shop b, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - batch: [{create: pods shop, object: {metadata: {generateName: work-3-}}}]
-  - name: a second success of an index counts for nothing
+  - name: a second success of an index is not counted
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {active: 3, succeeded: 1, completedIndexes: "1"}}}
     objects:
@@ -483,7 +483,7 @@ cases:
     want:
       - batch: [{patch: pods shop b, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
       - batch: [{create: pods shop, object: {metadata: {generateName: work-3-}}}]
-  - name: doubles of an index are given up, and pods of none
+  - name: pods with a duplicate or invalid index are deleted
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 4}, status: {active: 4, ready: 1}}}
     objects:
@@ -496,13 +496,13 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: 2, terminating: 2}}
       - batch: [{patch: pods shop z}, {patch: pods shop b}]
       - batch: [{delete: pods shop z}, {delete: pods shop b}]
-  - name: fewer completions forget higher indexes
+  - name: reducing completions drops the higher completed indexes
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2}, status: {active: 1, succeeded: 4, completedIndexes: "0,1,3,4"}}}
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: null, succeeded: 2, completedIndexes: "0,1", conditions: [{type: SuccessCriteriaMet}]}}
-  - name: an index that failed waits for its own time, with its last pod kept
+  - name: a failed index has its own backoff, and its last pod is kept
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
     objects:
@@ -510,7 +510,7 @@ cases:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, resourceVersion: "11", labels: {job: work}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: work, uid: j, controller: true}], finalizers: ["batch.kubernetes.io/job-tracking"], annotations: {batch.kubernetes.io/job-completion-index: "1"}}, spec: {nodeName: n1}, status: {phase: Running}}
     want:
       - {requeue: 20}
-  - name: other indexes do not wait for it
+  - name: other indexes do not wait for a failed index
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 3, completions: 3, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
     objects:
@@ -521,7 +521,7 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: 2}}
       - batch: [{create: pods shop, object: {metadata: {generateName: work-2-, annotations: {batch.kubernetes.io/job-index-failure-count: "0"}}}}]
       - {requeue: 20}
-  - name: its successor knows of its failures
+  - name: a replacement pod records the failure count of its index
     key: shop/work
     at: 20
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 1, failedIndexes: ""}}}
@@ -532,7 +532,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {active: 2}}
       - batch: [{create: pods shop, object: {metadata: {generateName: work-0-, annotations: {batch.kubernetes.io/job-index-failure-count: "2"}}}}]
-  - name: with the successor there its predecessor is counted
+  - name: a failed pod is counted once its replacement exists
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 2}, status: {active: 2, failedIndexes: ""}}}
     objects:
@@ -543,7 +543,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: an index that failed too often is given up
+  - name: an index that exceeds its backoff limit is marked as failed
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 1}, status: {active: 1, failedIndexes: ""}}}
     objects:
@@ -568,7 +568,7 @@ cases:
     want:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {conditions: [{type: FailureTarget, reason: MaxFailedIndexesExceeded, message: Job has exceeded the specified maximal number of failed indexes}]}}
-  - name: a rule gives an index up at its first failure
+  - name: a FailIndex rule fails an index at its first failure
     key: shop/work
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 5, podFailurePolicy: {rules: [{action: FailIndex, onExitCodes: {operator: In, values: [42]}}]}}, status: {active: 1, failedIndexes: ""}}}
     objects:
@@ -578,7 +578,7 @@ cases:
       - patch: jobs.batch shop work /status
         with: {metadata: {resourceVersion: "10"}, status: {failedIndexes: "0", uncountedTerminatedPods: {failed: [a]}}}
       - batch: [{patch: pods shop a, with: {metadata: {finalizers: [], resourceVersion: "11"}}}]
-  - name: an ignored failure of an index is told apart
+  - name: ignored failures of an index are counted separately
     key: shop/work
     at: 10
     with: {Job work: {spec: {completionMode: Indexed, parallelism: 2, completions: 2, backoffLimit: 2147483647, backoffLimitPerIndex: 1, podFailurePolicy: {rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget}]}]}}, status: {active: 2, failedIndexes: ""}}}

@@ -5,7 +5,7 @@ objects:
   - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}, conditions: [{type: kybern.io/Announced, status: "True", reason: R, message: "", lastTransitionTime: "2030-01-01T00:00:01Z"}]}}
   - {kind: Service, metadata: {name: web, namespace: shop, uid: w, resourceVersion: "7", creationTimestamp: "2030-01-01T00:00:05Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}}
 cases:
-  - name: the first free address, which is no node's, and the mark for the nodes
+  - name: a Service gets the first free address that no node has, and the Announced condition
     key: shop/web
     want:
       - patch: services shop web /status
@@ -17,51 +17,51 @@ cases:
   - name: a Service keeps its address
     key: shop/first
     want: []
-  - name: also when a lower one has become free
+  - name: a Service keeps its address when a lower one becomes free
     key: shop/first
     with: {Node a: {status: {addresses: [{type: InternalIP, address: 203.0.113.1}]}}}
     want: []
-  - name: exhaustion leaves a Service pending, with an event
+  - name: an exhausted pool leaves a Service pending, with an event
     key: shop/web
     with: {ConfigMap kybern-load-balancer: {data: {default: 192.0.2.10-192.0.2.11}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: no pool of the config map kube-system/kybern-load-balancer for this Service has a free address"}]
-  - name: the pool that it names
+  - name: a requested pool
     key: shop/web
     with: {Service web: {metadata: {annotations: {metallb.io/address-pool: dmz}}}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 198.51.100.1}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: a pool that is not there
+  - name: a requested pool that does not exist
     key: shop/web
     with: {Service web: {metadata: {annotations: {kybern.io/load-balancer-pool: lan}}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: there is no pool lan in the config map kube-system/kybern-load-balancer"}]
-  - name: the address that it names, of any pool
+  - name: a requested address from any pool
     key: shop/web
     with: {Service web: {spec: {loadBalancerIP: 198.51.100.2}}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 198.51.100.2}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: the address of another Service
+  - name: a requested address that belongs to another Service
     key: shop/web
     with: {Service web: {metadata: {annotations: {kybern.io/load-balancer-ips: 192.0.2.11}}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 192.0.2.11 belongs to Service shop/first"}]
-  - name: an address of no pool
+  - name: a requested address that is in no pool
     key: shop/web
     with: {Service web: {spec: {loadBalancerIP: 203.0.113.9}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 203.0.113.9 is not in a pool of the config map kube-system/kybern-load-balancer"}]
-  - name: two that ask for the same address share it if their ports differ
+  - name: two Services that request the same address share it if their ports differ
     key: shop/web
     with:
       Service first: {spec: {loadBalancerIP: 192.0.2.11}}
       Service web: {spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 80, protocol: UDP}]}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: but not if one's traffic stays where its pods are
+  - name: an address is not shared with externalTrafficPolicy Local
     key: shop/web
     with:
       Service first: {spec: {loadBalancerIP: 192.0.2.11, externalTrafficPolicy: Local}}
       Service web: {spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 80, protocol: UDP}]}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 192.0.2.11 belongs to Service shop/first"}]
-  - name: of two with the same address the older one keeps it
+  - name: if two Services have the same address, the older one keeps it
     key: shop/web
     with: {Service web: {status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}}}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.12}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: an address that another one asks for is not given away
+  - name: an address that another Service requests is not assigned
     key: shop/web
     with: {Service first: {spec: {loadBalancerIP: 192.0.2.12}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: no pool of the config map kube-system/kybern-load-balancer for this Service has a free address"}]
@@ -71,24 +71,24 @@ cases:
       ConfigMap kybern-load-balancer: {data: {default: "192.0.2.12, 2001:db8::10/127"}}
       Service web: {spec: {ipFamilies: [IPv4, IPv6]}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.12}, {ip: "2001:db8::10"}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: the class of the nodes' addresses
+  - name: the class kybern.io/node gets the nodes' addresses
     key: shop/web
     with: {Service web: {spec: {loadBalancerClass: kybern.io/node}}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.10}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: the class of pools without one
+  - name: the class kybern.io/pool without a pool
     key: shop/web
     without: [ConfigMap kybern-load-balancer]
     with: {Service web: {spec: {loadBalancerClass: kybern.io/pool}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: no pool of the config map kube-system/kybern-load-balancer for this Service has a free address"}]
-  - name: without pools the nodes' addresses, and no mark
+  - name: without pools, a Service gets the nodes' addresses and no Announced condition
     key: shop/first
     without: [ConfigMap kybern-load-balancer]
     want: [{patch: services shop first /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.10}]}, conditions: []}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: a mistake in the config map takes nobody's address away
+  - name: an invalid ConfigMap does not remove assigned addresses
     key: shop/first
     with: {ConfigMap kybern-load-balancer: {data: {default: 192.0.2.10-192.0.2}}}
     want: []
-  - name: but is told
+  - name: an invalid ConfigMap is reported
     key: config /
     with: {ConfigMap kybern-load-balancer: {data: {default: "192.0.2.10-192.0.2"}}}
     want: [{event: "Warning InvalidPool: pool default: 192.0.2.10-192.0.2: must be like 192.168.1.240-192.168.1.250 or 192.168.1.240/28"}]

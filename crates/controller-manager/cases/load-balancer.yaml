@@ -6,42 +6,42 @@ objects:
   - {kind: IngressClass, apiVersion: networking.k8s.io/v1, metadata: {name: kybern}, spec: {controller: kybern.io/ingress}}
   - {kind: Ingress, apiVersion: networking.k8s.io/v1, metadata: {name: site, namespace: other}, spec: {ingressClassName: nginx}}
 cases:
-  - name: the addresses of the nodes
+  - name: a Service gets the addresses of the nodes
     key: shop/web
     want:
       - patch: services shop web /status
         with: {metadata: {resourceVersion: "7"}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9, ipMode: VIP}, {ip: 10.0.0.10, ipMode: VIP}]}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
-  - name: once
+  - name: an up-to-date status is left alone
     key: shop/web
     with: {Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}}
     want: []
-  - name: a node that is not ready is left out, and one that is excluded
+  - name: not-ready and excluded nodes are omitted
     key: shop/web
     with:
       Node a: {status: {conditions: [{type: Ready, status: "Unknown"}]}}
       Node b: {metadata: {labels: {node.kubernetes.io/exclude-from-external-load-balancers: ""}}}
       Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}
     want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}}}}]
-  - name: addresses outside go before those inside
+  - name: an external address takes precedence over an internal one
     key: shop/web
     with: {Node a: {status: {addresses: [{type: InternalIP, address: 10.0.0.10}, {type: ExternalIP, address: 192.0.2.1}]}}}
     want:
       - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 192.0.2.1}]}}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
-  - name: another class is another's
+  - name: another load balancer class is ignored
     key: shop/web
     with: {Service web: {spec: {loadBalancerClass: example.com/lb}}}
     want: []
-  - name: our class by name
+  - name: Kybern's own class is served
     key: shop/web
     with: {Service web: {spec: {loadBalancerClass: kybern.io/node}}}
     want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: another type is no load balancer
+  - name: other Service types get no addresses
     key: shop/web
     with: {Service web: {spec: {type: NodePort}}}
     want: []
-  - name: local traffic comes to nodes with endpoints
+  - name: externalTrafficPolicy Local uses only nodes with endpoints
     key: shop/web
     with: {Service web: {spec: {externalTrafficPolicy: Local}}}
     objects:
@@ -58,21 +58,21 @@ cases:
     objects:
       - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: TCP}]}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 80/TCP of the nodes belongs to Service shop/first"}]
-  - name: who has it keeps it
+  - name: a Service that already has a port keeps it
     key: shop/web
     objects:
       - {kind: Service, metadata: {name: later, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:09Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 80/TCP of the nodes belongs to Service shop/later"}]
-  - name: other ports are no rivals
+  - name: different ports do not conflict
     key: shop/web
     objects:
       - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z"}, spec: {type: LoadBalancer, ports: [{port: 80, protocol: UDP}, {port: 81, protocol: TCP}]}}
     want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: where the Ingress proxy serves it keeps its ports
+  - name: the Ingress proxy keeps its ports on the nodes where it serves
     key: shop/web
     with: {Ingress site: {spec: {ingressClassName: kybern}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy"}]
-  - name: and takes them back
+  - name: the Ingress proxy takes its ports back from a Service
     key: shop/web
     with:
       Ingress site: {spec: {ingressClassName: kybern}}
@@ -80,7 +80,7 @@ cases:
     want:
       - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy"}
       - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}}}}
-  - name: a node without the proxy has them to give
+  - name: ports 80 and 443 are available on a node without the proxy
     key: shop/web
     with:
       Ingress site: {spec: {ingressClassName: kybern}}
@@ -88,17 +88,17 @@ cases:
     want:
       - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
-  - name: the proxy has no other ports
+  - name: the proxy reserves no other ports
     key: shop/web
     with:
       Ingress site: {spec: {ingressClassName: kybern}}
       Service web: {spec: {ports: [{port: 8080, protocol: TCP}, {port: 443, protocol: UDP}]}}
     want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
-  - name: ssh to the nodes is nobody's to take
+  - name: the SSH port is reserved
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 81, protocol: TCP}, {port: 22, protocol: TCP}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 22/TCP is reserved for the nodes"}]
-  - name: nor is the pods' network
+  - name: the VXLAN port is reserved
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 8472, protocol: UDP}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 8472/UDP is reserved for the nodes"}]
@@ -108,7 +108,7 @@ cases:
       Node b: {status: {daemonEndpoints: {kubeletEndpoint: {Port: 10250}}}}
       Service web: {spec: {ports: [{port: 10250, protocol: TCP}]}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 10250/TCP is reserved for the nodes"}]
-  - name: nor the API, wherever it listens
+  - name: the API port is reserved, even if it is not the default
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 7443, protocol: TCP}]}}}
     objects:

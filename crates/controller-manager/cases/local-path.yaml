@@ -6,7 +6,7 @@ objects:
     metadata: {name: data, namespace: shop, uid: c, resourceVersion: "10", annotations: {volume.kubernetes.io/selected-node: n1}}
     spec: {accessModes: [ReadWriteOnce], storageClassName: local-path, resources: {requests: {storage: 5Gi}}}
 cases:
-  - name: a volume is made where the pod will run
+  - name: a volume is created on the pod's node
     key: shop/data
     want:
       - create: persistentvolumes
@@ -21,83 +21,83 @@ cases:
             persistentVolumeReclaimPolicy: Delete
             storageClassName: local-path
             volumeMode: Filesystem
-  - name: before the scheduler has chosen nothing is made
+  - name: no volume is created before the scheduler has selected a node
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: null}}}}
     want: []
-  - name: what is made is not made again
+  - name: an existing volume is not created again
     key: shop/data
     objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11"}, spec: {}}]
     want: []
-  - name: another provisioner's claims are its own
+  - name: another provisioner's claims are ignored
     key: shop/data
     with: {StorageClass local-path: {provisioner: example.com/disks}}
     want: []
-  - name: a node that is gone makes the scheduler choose again
+  - name: if the selected node is gone, the scheduler must select another
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: gone}}}}
     want:
       - {event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": node \"gone\" not found"}
       - patch: persistentvolumeclaims shop data
         with: {metadata: {annotations: {volume.kubernetes.io/selected-node: null}, resourceVersion: "10"}}
-  - name: a disk is not shared between nodes
+  - name: ReadWriteMany is not supported
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {accessModes: [ReadWriteMany]}}}
     want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": access mode ReadWriteMany is not supported"}]
-  - name: a class that does not wait is told what is missing
+  - name: a class with Immediate binding is reported
     key: shop/data
     with: {StorageClass local-path: {volumeBindingMode: Immediate}, PersistentVolumeClaim data: {metadata: {annotations: null}}}
     want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": no node was selected; the StorageClass needs the volumeBindingMode WaitForFirstConsumer"}]
-  - name: a directory grows with its claim, where the class allows it
+  - name: a volume is expanded with its claim if the class allows it
     key: shop/data
     with: {StorageClass local-path: {allowVolumeExpansion: true}, PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: pvc-c}}}
     objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 1Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumes pvc-c
         with: {metadata: {resourceVersion: "11"}, spec: {capacity: {storage: 5Gi}}}
-  - name: a released volume is given back through its node
+  - name: the node is asked to delete a released volume's directory
     key: volume pvc-x
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want:
       - patch: nodes n1
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}, resourceVersion: "9"}}
-  - name: while the node is at it nothing happens
+  - name: nothing happens while the node deletes the directory
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}}}}
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: []
-  - name: when the files are gone the volume goes
+  - name: the volume is deleted once its directory is gone
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: done}}}}
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: [{delete: persistentvolumes pvc-x, uid: v}]
-  - name: and the node is asked no more
+  - name: the request is removed from the node afterwards
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: done}}}}
     want:
       - {require-absent: persistentvolumes pvc-x}
       - patch: nodes n1
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: null}}}
-  - name: with the node its disk has gone
+  - name: a released volume is deleted if its node is gone
     key: volume pvc-x
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n2}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: [{require-absent: nodes n2}, {delete: persistentvolumes pvc-x, uid: v}]
-  - name: what is to be retained is retained
+  - name: a volume with the policy Retain is kept
     key: volume pvc-x
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain}, status: {phase: Released}}]
     want: []
-  - name: a volume made by hand is nobody's to remove
+  - name: a manually created volume is not deleted
     key: volume pvc-x
     objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
     want: []
-  - name: when the directory has grown the claim shows it
+  - name: the claim shows the new size after expansion
     key: shop/data
     with: {StorageClass local-path: {allowVolumeExpansion: true}, PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: pvc-c}, status: {phase: Bound, capacity: {storage: 1Gi}}}}
     objects: [{kind: PersistentVolume, metadata: {name: pvc-c, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path}}, spec: {capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {metadata: {resourceVersion: "10"}, status: {capacity: {storage: 5Gi}}}
-  - name: a directory is not copied
+  - name: snapshots and clones are not supported as data sources
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {dataSourceRef: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: s}}}}
     want: [{event: "Warning ProvisioningFailed: failed to provision volume with StorageClass \"local-path\": only a CSI driver can create a volume from a snapshot or another claim"}]

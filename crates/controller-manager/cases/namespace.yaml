@@ -3,13 +3,13 @@ discovered: [wardle.example.com/v1]
 objects:
   - {kind: Namespace, metadata: {name: shop, uid: "n", deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {finalizers: [kubernetes]}, status: {phase: Terminating}}
 cases:
-  - name: pods go before anything else
+  - name: pods are deleted first
     key: shop
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want: [{batch: [{delete: pods shop p, uid: p}]}]
-  - name: while pods end, nothing else is touched, and the conditions say so
+  - name: while pods terminate, nothing else is deleted, and the conditions report this
     key: shop
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z"}}
@@ -24,7 +24,7 @@ cases:
               - {type: NamespaceDeletionContentFailure, status: "False", reason: ContentDeleted, message: "All content successfully deleted, may be waiting on finalization"}
               - {type: NamespaceContentRemaining, status: "True", reason: SomeResourcesRemain, message: "Some resources are remaining: pods. has 1 resource instances"}
               - {type: NamespaceFinalizersRemaining, status: "False", reason: ContentHasNoFinalizers, message: All content-preserving finalizers finished}
-  - name: finalizers and refusals are named
+  - name: remaining finalizers and deletion failures are reported
     key: shop
     failure: "no"
     objects:
@@ -39,25 +39,25 @@ cases:
               - {type: NamespaceDeletionContentFailure, status: "True", reason: ContentDeletionFailed, message: "Failed to delete all resource types, 1 remaining: no"}
               - {message: "Some resources are remaining: deployments.apps has 1 resource instances"}
               - {status: "True", reason: SomeFinalizersRemain, message: "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"}
-  - name: then the rest, and only of this namespace
+  - name: after the pods, the remaining objects of this namespace are deleted
     key: shop
     objects:
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
       - {kind: ConfigMap, metadata: {name: c, namespace: shopping, uid: d}}
     want: [{batch: [{delete: configmaps shop c, uid: c}]}]
-  - name: an empty one is let go with its events, after a look at the server
+  - name: an empty namespace is finalized with its events, after a check against the server
     key: shop
     want:
       - batch: [{delete: events shop}]
       - {}
       - update: namespaces shop /finalize
         object: {kind: Namespace, metadata: {name: shop}, spec: {finalizers: []}}
-  - name: a living namespace is left alone
+  - name: an active namespace is left alone
     key: shop
     with: {Namespace shop: {metadata: {deletionTimestamp: null}}}
     objects: [{kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}]
     want: []
-  - name: an extension API server that does not answer may have something left
+  - name: an unavailable extension API server blocks finalization
     key: shop
     objects:
       - &metrics {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1beta1.metrics.k8s.io}, spec: {group: metrics.k8s.io, version: v1beta1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: metrics-server}}, status: {conditions: [{type: Available, status: "False"}]}}
@@ -71,13 +71,13 @@ cases:
               - {}
               - {}
               - {}
-  - name: but it keeps nothing else from being deleted
+  - name: an unavailable extension API server does not block the deletion of other objects
     key: shop
     objects:
       - *metrics
       - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
     want: [{batch: [{delete: configmaps shop c, uid: c}]}, {patch: namespaces shop /status}]
-  - name: an extension API server whose resources are not known yet may have something left
+  - name: an extension API server that is not discovered yet blocks finalization
     key: shop
     objects:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v2.wardle.example.com}, spec: {group: wardle.example.com, version: v2, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}
@@ -91,7 +91,7 @@ cases:
               - {}
               - {}
               - {}
-  - name: one whose resources are known keeps nothing back, nor does a version that this server always serves itself
+  - name: a discovered extension API server and a built-in group version do not block finalization
     key: shop
     objects:
       - {apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.wardle.example.com}, spec: {group: wardle.example.com, version: v1, groupPriorityMinimum: 100, versionPriority: 100, service: {namespace: kube-system, name: wardle}}, status: {conditions: [{type: Available, status: "True"}]}}

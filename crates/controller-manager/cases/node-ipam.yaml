@@ -12,7 +12,7 @@ cases:
   - name: a node keeps its range
     key: a
     want: []
-  - name: none left is an event
+  - name: an exhausted cluster CIDR causes an event
     key: c
     objects:
       - {kind: Node, metadata: {name: d, uid: d}, spec: {podCIDR: 10.42.1.0/24}}

@@ -10,18 +10,18 @@ objects:
     spec: {}
     status: {conditions: [{type: Ready, status: "True"}]}
 cases:
-  - name: a living node is looked at again when its lease is due
+  - name: a healthy node is requeued for the expiry of its lease
     key: n1
     at: 10
     want: [{requeue: 30}]
-  - name: a silent node becomes unknown
+  - name: a node without heartbeats becomes Unknown
     key: n1
     at: 41
     want:
       - patch: nodes n1 /status
         with: {status: {conditions: [{type: Ready, status: Unknown, reason: NodeStatusUnknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}
       - event: "Normal NodeNotReady: Node n1 status is now: NodeNotReady"
-  - name: then it is tainted, and its ready pods leave the services
+  - name: an Unknown node is tainted, and its pods are marked as not ready
     key: n1
     at: 45
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
@@ -33,14 +33,14 @@ cases:
       - batch: [{patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False", reason: NodeNotReady}]}}}]
       - event: "Warning NodeNotReady: Node is not ready"
       - requeue: 300
-  - name: when no node is well nobody is driven out
+  - name: no pods are evicted when all nodes are unhealthy
     key: n1
     at: 100
     with:
       Node n2: {status: {conditions: [{type: Ready, status: Unknown}]}}
       Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}
     want: [{patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
-  - name: and who was to be driven out may stay
+  - name: NoExecute taints are removed when all nodes are unhealthy
     key: n1
     at: 100
     with:
@@ -49,7 +49,7 @@ cases:
         spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:50Z"}]}
         status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}
     want: [{patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
-  - name: nodes of a zone are given up one after another
+  - name: NoExecute tainting is rate-limited per zone
     key: n1
     at: 45
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
@@ -58,7 +58,7 @@ cases:
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
       - requeue: 6
-  - name: the first by name has the next turn
+  - name: waiting nodes are tainted in name order
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
@@ -67,7 +67,7 @@ cases:
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
       - requeue: 10
-  - name: other zones do not matter
+  - name: other zones do not affect the rate limit
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
@@ -75,7 +75,7 @@ cases:
       - {kind: Node, metadata: {name: n0, uid: n0, labels: {topology.kubernetes.io/zone: z}}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute}]}}}
-  - name: a small zone that is mostly ill loses no pods
+  - name: no pods are evicted in a small zone that is mostly unhealthy
     key: n1
     at: 60
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
@@ -84,7 +84,7 @@ cases:
       - {kind: Node, metadata: {name: n4, uid: n4}, spec: {}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
-  - name: any taint that drives out does, also a user's; a pod that came later has its whole time
+  - name: a user's NoExecute taint also evicts; a pod scheduled later gets its full toleration time
     key: n1
     at: 20
     with: {Node n1: {spec: {taints: [{key: own, value: x, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
@@ -96,7 +96,7 @@ cases:
         with: {status: {conditions: [{type: DisruptionTarget}]}}
       - {delete: pods shop intolerant, uid: p}
       - requeue: 5
-  - name: a pod leaves when its toleration runs out, one that tolerates for ever stays
+  - name: a pod is evicted when its toleration expires, and an unlimited toleration keeps it
     key: n1
     at: 400
     with:
@@ -111,7 +111,7 @@ cases:
       - patch: pods shop p /status
         with: {status: {conditions: [{type: DisruptionTarget, reason: DeletionByTaintManager}]}}
       - {delete: pods shop p, uid: p}
-  - name: a node that says it is not ready is tainted so, and cordoning shows as a taint
+  - name: not-ready and cordoned nodes get the matching taints
     key: n1
     at: 1
     with: {Node n1: {spec: {unschedulable: true}, status: {conditions: [{type: Ready, status: "False"}]}}}
@@ -119,7 +119,7 @@ cases:
       - patch: nodes n1
         with: {spec: {taints: [{key: node.kubernetes.io/not-ready, effect: NoSchedule}, {key: node.kubernetes.io/not-ready, effect: NoExecute}, {key: node.kubernetes.io/unschedulable, effect: NoSchedule}]}}
       - requeue: 39
-  - name: a node that recovers loses our taints and keeps its own
+  - name: a recovered node loses the controller's taints and keeps the others
     key: n1
     at: 1
     with: {Node n1: {spec: {taints: [{key: own, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute}]}}}

@@ -2,25 +2,25 @@ controller: pvc-protection-controller
 objects:
   - {kind: PersistentVolumeClaim, metadata: {name: data, namespace: shop, uid: c, resourceVersion: "10", deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [kubernetes.io/pvc-protection, other]}}
 cases:
-  - name: a claim nobody uses goes, after a look at the server
+  - name: an unused claim loses its finalizer after a check against the server
     key: shop/data
     want:
       - {require-unchanged: "shop: pods"}
       - patch: persistentvolumeclaims shop data
         with: {metadata: {finalizers: [other], resourceVersion: "10"}}
-  - name: a later change of a pod shows that none is missing
+  - name: no check is needed if the pod cache is newer than the claim
     key: shop/data
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11"}, spec: {nodeName: n1}, status: {phase: Running}}]
     want: [{patch: persistentvolumeclaims shop data}]
-  - name: a claim that a pod uses stays
+  - name: a claim that a pod uses keeps its finalizer
     key: shop/data
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Running}}]
     want: []
-  - name: a pod that has ended may still have the volume mounted
+  - name: a terminated pod still counts, because its volume may be mounted
     key: shop/data
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Succeeded}}]
     want: []
-  - name: pods without a node use nothing, nor do those of other namespaces
+  - name: unscheduled pods and pods in other namespaces do not count
     key: shop/data
     objects:
       - {kind: Pod, metadata: {name: q, namespace: shop, uid: q}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Pending}}
@@ -31,7 +31,7 @@ cases:
     with: {PersistentVolumeClaim data: {metadata: {name: p-v}}}
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]
     want: []
-  - name: but not when the node is done with the pod
+  - name: an ephemeral volume's claim is released once the node has finished with the pod
     key: shop/p-v
     with: {PersistentVolumeClaim data: {metadata: {name: p-v, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: p, controller: true}]}}}
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, resourceVersion: "11", deletionTimestamp: "2030-01-01T00:00:00Z", deletionGracePeriodSeconds: 0, finalizers: [foregroundDeletion]}, spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}, status: {phase: Running}}]

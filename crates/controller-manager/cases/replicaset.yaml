@@ -22,7 +22,7 @@ cases:
                 ownerReferences: [{kind: ReplicaSet, name: web, uid: rs, controller: true, blockOwnerDeletion: true}]
               spec: {containers: [{name: c, image: web}]}
           - create: pods shop
-  - name: a failure shows as a condition while the batch is tried again
+  - name: a failure sets a condition while the batch is retried
     key: shop/web
     failure: "exceeded quota"
     want:
@@ -31,7 +31,7 @@ cases:
           metadata: {resourceVersion: "10"}
           status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: exceeded quota}]}
       - batch: [{create: pods shop}, {create: pods shop}]
-  - name: ended and dying pods do not count, foreign ones neither
+  - name: terminated, terminating and unrelated pods do not count
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}}}
     objects:
@@ -41,7 +41,7 @@ cases:
     want:
       - {patch: replicasets.apps shop web /status, with: {status: {terminatingReplicas: 1}}}
       - {replace: [[{create: pods shop}]]}
-  - name: pods that failed early are replaced with care, what else is missing is created
+  - name: pods that failed early are replaced with backoff, and other missing pods are created
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 5}, status: {replicas: 1, fullyLabeledReplicas: 1}}}
     objects:
@@ -53,7 +53,7 @@ cases:
     want:
       - {batch: [{create: pods shop}, {create: pods shop}]}
       - {replace: [[{create: pods shop}], [{create: pods shop}]]}
-  - name: of the pods that failed early the latest ten are kept
+  - name: the latest ten pods that failed early are kept
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}}}
     objects: &refused
@@ -72,19 +72,19 @@ cases:
     want:
       - batch: [{delete: pods shop r10, uid: r10}, {delete: pods shop r11, uid: r11}]
       - {replace: [[{create: pods shop}]]}
-  - name: of the pods that failed early as many are kept as the set shall have
+  - name: a set with more than ten replicas keeps that many pods that failed early
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 11}}}
     objects: *refused
     want:
       - batch: [{delete: pods shop r11, uid: r11}]
       - {replace: [[{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}], [{create: pods shop}]]}
-  - name: a failure stays as it was when it came up
+  - name: a repeated failure does not update the condition
     key: shop/web
     failure: 'pods "web-fghij" is forbidden: exceeded quota'
     with: {ReplicaSet web: {status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: 'pods "web-abcde" is forbidden: exceeded quota'}]}}}
     want: [{batch: [{create: pods shop}, {create: pods shop}]}]
-  - name: orphans that match are adopted after a look at the owner, others are released
+  - name: matching orphans are adopted after rechecking the owner, and other pods are released
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 0}}}
     objects:
@@ -96,7 +96,7 @@ cases:
       - require-alive: replicasets.apps shop web rs
       - patch: pods shop orphan
         with: {metadata: {ownerReferences: [{uid: rs, controller: true}], resourceVersion: "11"}}
-  - name: too many pods go unassigned first, then not ready, then young
+  - name: scaling down deletes unscheduled pods first, then unready ones, then the newest
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 4, fullyLabeledReplicas: 4, readyReplicas: 2, availableReplicas: 2}}}
     objects:
@@ -109,14 +109,14 @@ cases:
           - {delete: pods shop waiting, uid: d}
           - {delete: pods shop sick, uid: c}
           - {delete: pods shop young, uid: b}
-  - name: ready pods become available by time alone
+  - name: ready pods become available after minReadySeconds without another change
     key: shop/web
     at: 5
     with: {ReplicaSet web: {spec: {replicas: 1, minReadySeconds: 30}, status: {replicas: 1, fullyLabeledReplicas: 1, readyReplicas: 1}}}
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want: [{requeue: 25}]
-  - name: a set that is being deleted makes no pods
+  - name: a set that is being deleted creates no pods
     key: shop/web
     with: {ReplicaSet web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: []
@@ -126,7 +126,7 @@ cases:
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: a, labels: {app: web}, ownerReferences: [{apiVersion: apps/v1, kind: ReplicaSet, name: web, uid: rs, controller: true}]}, spec: {nodeName: node-a}, status: {phase: Running, conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:01:00Z"}]}}
     want: [{patch: replicasets.apps shop web /status, with: {metadata: {resourceVersion: "10"}, status: {availableReplicas: 1}}}]
-  - name: cheap pods go before others, then those on crowded nodes; equals go by uid
+  - name: scaling down orders pods by deletion cost, then by pods per node, then by UID
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: 1}, status: {replicas: 5, fullyLabeledReplicas: 5, readyReplicas: 5, availableReplicas: 5}}}
     objects:
@@ -141,7 +141,7 @@ cases:
           - {delete: pods shop crowded, uid: d}
           - {delete: pods shop other, uid: b}
           - {delete: pods shop equal, uid: c}
-  - name: a refused deletion shows as a condition of its own reason
+  - name: a rejected deletion sets a condition with a separate reason
     key: shop/web
     failure: "not now"
     with: {ReplicaSet web: {spec: {replicas: 0}, status: {replicas: 1, fullyLabeledReplicas: 1}}}
@@ -150,11 +150,11 @@ cases:
     want:
       - {patch: replicasets.apps shop web /status, with: {status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedDelete, message: not now}]}}}
       - batch: [{delete: pods shop p, uid: a}]
-  - name: a number of pods that cannot be is no number
+  - name: a negative replica count is harmless
     key: shop/web
     with: {ReplicaSet web: {spec: {replicas: -5}}}
     want: []
-  - name: orphans that are about to be adopted are not made a second time
+  - name: no replacements are created for orphans that are about to be adopted
     key: shop/web
     objects:
       - {kind: Pod, metadata: {name: orphan, namespace: shop, uid: a, resourceVersion: "11", labels: {app: web}}, spec: {}}

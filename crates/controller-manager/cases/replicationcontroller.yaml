@@ -21,7 +21,7 @@ cases:
                 ownerReferences: [{apiVersion: v1, kind: ReplicationController, name: web, uid: rc, controller: true, blockOwnerDeletion: true}]
               spec: {containers: [{name: c, image: web}]}
           - create: pods shop
-  - name: its selector is a map of labels, by which it adopts and releases
+  - name: pods are adopted and released by the label map in the selector
     key: shop/web
     with: {ReplicationController web: {spec: {replicas: 0}}}
     objects:
@@ -33,7 +33,7 @@ cases:
       - require-alive: replicationcontrollers shop web rc
       - patch: pods shop orphan
         with: {metadata: {ownerReferences: [{kind: ReplicationController, uid: rc, controller: true}], resourceVersion: "11"}}
-  - name: a refused pod shows as a condition
+  - name: a rejected pod creation sets a condition
     key: shop/web
     failure: "exceeded quota"
     want:
@@ -42,14 +42,14 @@ cases:
           metadata: {resourceVersion: "10"}
           status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: exceeded quota}]}
       - batch: [{create: pods shop}, {create: pods shop}]
-  - name: the condition goes once the number is right
+  - name: the condition is removed once the replica count is reached
     key: shop/web
     failure: "exceeded quota"
     with: {ReplicationController web: {spec: {replicas: 0}, status: {conditions: [{type: ReplicaFailure, status: "True", reason: FailedCreate, message: exceeded quota}]}}}
     want:
       - patch: replicationcontrollers shop web /status
         with: {status: {conditions: null}}
-  - name: counts follow the pods, and there is no count of ending ones
+  - name: the status counts the pods, but has no count of terminating ones
     key: shop/web
     with: {ReplicationController web: {spec: {replicas: 1}}}
     objects:

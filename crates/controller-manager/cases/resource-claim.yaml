@@ -14,7 +14,7 @@ objects:
       metadata: {labels: {app: a}, annotations: {note: b}}
       spec: {devices: {requests: [{name: one, exactly: {deviceClassName: gpu, allocationMode: ExactCount, count: 1}}]}}
 cases:
-  - name: a claim is made from the template, and owned by the pod
+  - name: a claim is created from the template and owned by the pod
     key: pod ml/p
     want:
       - create: resourceclaims.resource.k8s.io ml
@@ -25,25 +25,25 @@ cases:
             annotations: {note: b, resource.kubernetes.io/pod-claim-name: gpu}
             ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true, blockOwnerDeletion: true}]
           spec: {devices: {requests: [{name: one, exactly: {deviceClassName: gpu, allocationMode: ExactCount, count: 1}}]}}
-  - name: the pod is told the name of its claim
+  - name: the claim's name is recorded in the pod's status
     key: pod ml/p
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: p-gpu-abcde, namespace: ml, uid: c, annotations: {resource.kubernetes.io/pod-claim-name: gpu}, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true}]}, spec: {}}
     want:
       - strategic-patch: pods ml p /status
         with: {metadata: {uid: pod-uid}, status: {resourceClaimStatuses: [{name: gpu, resourceClaimName: p-gpu-abcde}]}}
-  - name: a claim that is known is made once
+  - name: a recorded claim is not created again
     key: pod ml/p
     with: {Pod p: {status: {resourceClaimStatuses: [{name: gpu, resourceClaimName: p-gpu-abcde}]}}}
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: p-gpu-abcde, namespace: ml, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true}]}, spec: {}}
     want: []
-  - name: there is no template
+  - name: the template does not exist
     key: pod ml/p
     without: [ResourceClaimTemplate gpus]
     want:
       - event: 'Warning FailedResourceClaimCreation: PodResourceClaim gpu: resource claim template "gpus": resourceclaimtemplate.resource.k8s.io "gpus" not found'
-  - name: a pod that has ended needs none
+  - name: a terminated pod gets no claim
     key: pod ml/p
     with: {Pod p: {status: {phase: Succeeded}}}
     want: []
@@ -55,12 +55,12 @@ cases:
     want:
       - patch: resourceclaims.resource.k8s.io ml cluster-gpu /status
         with: {metadata: {resourceVersion: "7"}, status: {reservedFor: [{resource: pods, name: p, uid: pod-uid}]}}
-  - name: a claim in use stays
+  - name: a claim in use is kept
     key: ml/cluster-gpu
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: cluster-gpu, namespace: ml, uid: c, resourceVersion: "7"}, spec: {}, status: {allocation: {}, reservedFor: [{resource: pods, name: p, uid: pod-uid}]}}
     want: []
-  - name: the devices of a claim are free when its last pod has ended
+  - name: a claim is deallocated when its last pod has terminated
     key: ml/cluster-gpu
     with: {Pod p: {status: {phase: Failed}}}
     objects:
@@ -68,7 +68,7 @@ cases:
     want:
       - patch: resourceclaims.resource.k8s.io ml cluster-gpu /status
         with: {metadata: {resourceVersion: "7"}, status: {reservedFor: null, allocation: null, devices: null}}
-  - name: a pod that is not seen must not exist
+  - name: a reservation is removed only if the server confirms that its pod is gone
     key: ml/cluster-gpu
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: cluster-gpu, namespace: ml, uid: c}, spec: {}, status: {allocation: {}, reservedFor: [{resource: pods, name: q, uid: q-uid}, {resource: pods, name: p, uid: pod-uid}]}}
@@ -76,20 +76,20 @@ cases:
       - require-absent: pods ml q q-uid
       - patch: resourceclaims.resource.k8s.io ml cluster-gpu /status
         with: {status: {reservedFor: [{resource: pods, name: p, uid: pod-uid}]}}
-  - name: a claim of a pod that has ended is deleted
+  - name: the claim of a terminated pod is deleted
     key: ml/p-gpu-abcde
     with: {Pod p: {status: {phase: Succeeded}}}
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: p-gpu-abcde, namespace: ml, uid: c, ownerReferences: [{apiVersion: v1, kind: Pod, name: p, uid: pod-uid, controller: true}]}, spec: {}}
     want: [{delete: resourceclaims.resource.k8s.io ml p-gpu-abcde, uid: c}]
-  - name: a deleted claim gives its devices back before it goes
+  - name: a deleted claim is deallocated before its finalizer is removed
     key: ml/cluster-gpu
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: cluster-gpu, namespace: ml, uid: c, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [resource.kubernetes.io/delete-protection]}, spec: {}, status: {allocation: {}}}
     want:
       - patch: resourceclaims.resource.k8s.io ml cluster-gpu /status
         with: {status: {reservedFor: null, allocation: null, devices: null}}
-  - name: a deleted claim without devices goes
+  - name: a deleted claim without devices loses its finalizer
     key: ml/cluster-gpu
     objects:
       - {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: {name: cluster-gpu, namespace: ml, uid: c, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [resource.kubernetes.io/delete-protection]}, spec: {}}

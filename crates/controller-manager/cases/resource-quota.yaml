@@ -7,7 +7,7 @@ objects:
   - {kind: Pod, metadata: {name: other, namespace: else, uid: d}, spec: {containers: [{name: c}]}}
   - {apiVersion: apps/v1, kind: Deployment, metadata: {name: d, namespace: shop, uid: e}}
 cases:
-  - name: what is bounded is counted
+  - name: usage is counted for the limited resources
     key: shop/q
     want:
       - patch: resourcequotas shop q /status
@@ -16,11 +16,11 @@ cases:
           status:
             hard: {pods: "5", requests.cpu: "2", requests.memory: 1Gi, count/deployments.apps: "3", count/unknowns.example.com: "1", resourcequotas: "1"}
             used: {pods: "2", requests.cpu: 500m, requests.memory: 256Mi, count/deployments.apps: "1", resourcequotas: "1"}
-  - name: what is right is left alone
+  - name: an up-to-date status is left alone
     key: shop/q
     with: {ResourceQuota q: {spec: {hard: {pods: "5", requests.cpu: null, requests.memory: null, count/deployments.apps: null, count/unknowns.example.com: null, resourcequotas: null}}, status: {hard: {pods: "5"}, used: {pods: "2"}}}}
     want: []
-  - name: scopes count only what they cover
+  - name: a scoped quota counts only matching objects
     key: shop/q
     with: {ResourceQuota q: {spec: {hard: {requests.cpu: null, requests.memory: null, count/deployments.apps: null, count/unknowns.example.com: null, resourcequotas: null}, scopes: [BestEffort]}}}
     want: [{patch: resourcequotas shop q /status, with: {status: {hard: {pods: "5"}, used: {pods: "0"}}}}]

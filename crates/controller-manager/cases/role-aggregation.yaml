@@ -5,9 +5,9 @@ objects:
   - {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: b, labels: {agg: view}}, rules: [{apiGroups: [""], resources: [pods], verbs: [get]}, {apiGroups: [apps], resources: [deployments], verbs: [get]}]}
   - {apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: c}, rules: [{apiGroups: [""], resources: [secrets], verbs: [get]}]}
 cases:
-  - name: the union, each rule once
+  - name: rules are aggregated without duplicates
     key: view
     want: [{patch: clusterroles.rbac.authorization.k8s.io view, with: {rules: [{resources: [pods]}, {resources: [deployments]}]}}]
-  - name: other roles are not filled
+  - name: roles without an aggregation rule are left alone
     key: a
     want: []

@@ -1,24 +1,24 @@
 controller: root-ca-cert-publisher
 objects: [{kind: Namespace, metadata: {name: shop, uid: "n"}}]
 cases:
-  - name: it is published
+  - name: the ConfigMap is created
     key: shop
     want: [{create: configmaps shop, object: {metadata: {name: kube-root-ca.crt}, data: {ca.crt: CA}}}]
-  - name: a changed one is put right
+  - name: a modified ConfigMap is restored
     key: shop
     objects:
     - {kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: CA}}
     - {kind: ConfigMap, metadata: {name: extension-apiserver-authentication, namespace: kube-system}, data: {client-ca-file: KUBELETS}}
     - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop, resourceVersion: "3"}, data: {ca.crt: other, more: x}}
     want: [{patch: configmaps shop kube-root-ca.crt, with: {data: {ca.crt: "CA\nKUBELETS", more: null}, metadata: {resourceVersion: "3"}}}]
-  - name: a right one is left alone
+  - name: an up-to-date ConfigMap is left alone
     key: shop
     objects:
     - {kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: CA}}
     - {kind: ConfigMap, metadata: {name: extension-apiserver-authentication, namespace: kube-system}, data: {client-ca-file: KUBELETS}}
     - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: "CA\nKUBELETS"}}
     want: []
-  - name: a new one contains the CA of the kubelet ports, so that metrics-server can verify them
+  - name: a new ConfigMap contains the CA of the kubelet ports, so that metrics-server can verify them
     key: shop
     objects:
     - {kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: "CA\n"}}
@@ -30,15 +30,15 @@ cases:
     - {kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: CA}}
     - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: "CA\nKUBELETS"}}
     want: []
-  - name: what the leader has published goes before what it began with
+  - name: the published CA takes precedence over the CA from startup
     key: shop
     objects: [{kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: CA+NEW}}]
     want: [{create: configmaps shop, object: {metadata: {name: kube-root-ca.crt}, data: {ca.crt: CA+NEW}}}]
-  - name: until it publishes again, what is there may be newer than what this leader began with
+  - name: without a published CA, an existing ConfigMap is kept because it may be newer
     key: shop
     objects: [{kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: CA+NEW}}]
     want: []
-  - name: a map of that name elsewhere is nobody's word
+  - name: a kybern-certificates ConfigMap in another namespace is ignored
     key: shop
     objects: [{kind: ConfigMap, metadata: {name: kybern-certificates, namespace: shop}, data: {ca.crt: EVIL}}]
     want: [{create: configmaps shop, object: {metadata: {name: kube-root-ca.crt}, data: {ca.crt: CA}}}]

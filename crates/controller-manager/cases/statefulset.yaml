@@ -59,7 +59,7 @@ cases:
   - name: a converged set is left alone
     key: shop/web
     want: []
-  - name: first the template is kept
+  - name: the template is first saved as a revision
     key: shop/web
     without: [ControllerRevision web-old, ControllerRevision web-new, Pod web-0, Pod web-1, Pod web-2]
     with: {StatefulSet web: {metadata: {annotations: {kubernetes.io/change-cause: "because"}}}}
@@ -73,21 +73,21 @@ cases:
           revision: 1
           data: {spec: {template: {$patch: replace, metadata: {labels: {app: web}}, spec: {containers: [{name: c, image: "web:2"}]}}}}
       - requeue: 0
-  - name: a new template is kept under the next number
+  - name: a new template is saved as the next revision
     key: shop/web
     with: {StatefulSet web: {spec: {template: {spec: {containers: [{name: c, image: "web:3"}]}}}}}
     want: [{create: controllerrevisions.apps shop, object: {revision: 3}}, {requeue: 0}]
-  - name: a template that comes back is numbered anew
+  - name: a rollback gives the old revision a new number
     key: shop/web
     with: {StatefulSet web: {spec: {template: {spec: {containers: [{name: c, image: "web:1"}]}}}}}
     want: [{patch: controllerrevisions.apps shop web-old, with: {metadata: {resourceVersion: "11"}, revision: 3}}, {requeue: 0}]
-  - name: a revision's name that is taken by another counts as a collision
+  - name: a revision name that is already taken counts as a collision
     key: other/api
     objects:
       - {apiVersion: apps/v1, kind: StatefulSet, metadata: {name: api, namespace: other, uid: o, resourceVersion: "3"}, spec: {replicas: 1, selector: {matchLabels: {app: api}}, template: {metadata: {labels: {app: api}}, spec: {containers: [{name: c, image: a}]}}}}
       - {apiVersion: apps/v1, kind: ControllerRevision, metadata: {name: api-7887b9d6f8, namespace: other, uid: x, labels: {app: else}}, revision: 1, data: {}}
     want: [{patch: statefulsets.apps other api /status, with: {metadata: {resourceVersion: "3"}, status: {collisionCount: 1}}}, {requeue: 0}]
-  - name: pods are made one after the other, with their identity
+  - name: pods are created in order, with their identity
     key: shop/web
     without: [Pod web-0, Pod web-1, Pod web-2]
     want:
@@ -101,65 +101,65 @@ cases:
                 labels: {app: web, statefulset.kubernetes.io/pod-name: web-0, apps.kubernetes.io/pod-index: "0", controller-revision-hash: web-new}
                 ownerReferences: [{kind: StatefulSet, name: web, uid: s, controller: true, blockOwnerDeletion: true}]
               spec: {hostname: web-0, subdomain: web}
-  - name: the next pod waits until the one before is ready
+  - name: the next pod waits until the previous one is ready
     key: shop/web
     without: [Pod web-1, Pod web-2]
     with: {Pod web-0: {status: {conditions: []}}}
     want: [{patch: statefulsets.apps shop web /status}]
-  - name: a hole is filled before anything else happens
+  - name: a gap in the ordinals is filled first
     key: shop/web
     without: [Pod web-1]
     with: {StatefulSet web: {spec: {replicas: 2}}}
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-1}}}]
-  - name: in parallel all missing pods are made at once
+  - name: with Parallel, all missing pods are created together
     key: shop/web
     without: [Pod web-0, Pod web-2]
     with: {StatefulSet web: {spec: {podManagementPolicy: Parallel}}, Pod web-1: {status: {conditions: []}}}
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-0}}}, {create: pods shop, object: {metadata: {name: web-2}}}]
-  - name: ordinals begin where the set says
+  - name: ordinals begin at ordinals.start
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2, ordinals: {start: 2}}}}
     want:
       - batch: [{create: pods shop, object: {metadata: {name: web-3}}}]
-  - name: the last pod goes first, one at a time
+  - name: scaling down deletes one pod at a time, highest ordinal first
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 1}}}
     want: [{delete: pods shop web-2, uid: p2}]
-  - name: nothing goes while a pod that stays is unwell
+  - name: scaling down waits while a remaining pod is unhealthy
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 1}}, Pod web-0: {status: {conditions: []}}}
     want: [{patch: statefulsets.apps shop web /status}]
-  - name: nor while a lower one of those that go is unwell
+  - name: scaling down waits while a surplus pod with a lower ordinal is unhealthy
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 1}}, Pod web-1: {status: {conditions: []}}, Pod web-2: {status: {conditions: []}}}
     want: [{patch: statefulsets.apps shop web /status}]
-  - name: in parallel they all go at once
+  - name: with Parallel, all surplus pods are deleted together
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 0, podManagementPolicy: Parallel}}}
     want: [{batch: [{delete: pods shop web-2}, {delete: pods shop web-1}, {delete: pods shop web-0}]}]
-  - name: a pod that ended is deleted, however it ended
+  - name: a terminated pod is deleted, whether it failed or succeeded
     key: shop/web
     with: {Pod web-1: {status: {phase: Succeeded}}}
     want:
       - patch: statefulsets.apps shop web /status
       - {delete: pods shop web-1, uid: p1}
-  - name: one that failed early is replaced with care
+  - name: a pod that failed early is replaced with backoff
     key: shop/web
     with: {Pod web-1: {status: {phase: Failed}}}
     want:
       - patch: statefulsets.apps shop web /status
       - {replace: [[{delete: pods shop web-1, uid: p1}]]}
-  - name: unless it was of another template
+  - name: a failed pod of an old revision is deleted without backoff
     key: shop/web
     with: {Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}, status: {phase: Failed}}}
     want:
       - patch: statefulsets.apps shop web /status
       - {delete: pods shop web-1, uid: p1}
-  - name: its successor waits until it is gone
+  - name: a replacement waits until the old pod is gone
     key: shop/web
     with: {Pod web-1: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}, status: {phase: Succeeded, conditions: []}}}
     want: [{patch: statefulsets.apps shop web /status}]
@@ -171,14 +171,14 @@ cases:
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
       Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}}
     want: [{batch: [{delete: pods shop web-2}]}]
-  - name: it does not go below the partition
+  - name: an update stops at the partition
     key: shop/web
     with:
       StatefulSet web: {spec: {updateStrategy: {rollingUpdate: {partition: 2}}}, status: {updatedReplicas: 1, currentReplicas: 2, currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}}
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
     want: []
-  - name: a pod below the partition comes back at its revision
+  - name: a pod below the partition is recreated at the current revision
     key: shop/web
     without: [Pod web-0]
     with:
@@ -188,7 +188,7 @@ cases:
       - patch: statefulsets.apps shop web /status
         with: {status: {currentReplicas: 1, updatedReplicas: 1}}
       - batch: [{create: pods shop, object: {metadata: {name: web-0, labels: {controller-revision-hash: web-old}}, spec: {containers: [{image: "web:1"}]}}}]
-  - name: one at or above it comes back at the new one
+  - name: a pod at or above the partition is recreated at the update revision
     key: shop/web
     without: [Pod web-2]
     with:
@@ -198,7 +198,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-2, labels: {controller-revision-hash: web-new}}, spec: {containers: [{image: "web:2"}]}}}]
-  - name: without parameters, pods that are left of the old revision say how far it reaches
+  - name: without rollingUpdate, the number of old pods decides a new pod's revision
     key: shop/web
     without: [Pod web-2]
     with:
@@ -208,7 +208,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-2, labels: {controller-revision-hash: web-new}}}}]
-  - name: several may be missing where that is allowed; shares round down, to one at least
+  - name: maxUnavailable allows several updates; percentages round down, to at least one
     key: shop/web
     with:
       StatefulSet web: {spec: {updateStrategy: {rollingUpdate: {maxUnavailable: 70%}}}, status: {updatedReplicas: null, currentRevision: web-old}}
@@ -216,13 +216,13 @@ cases:
       Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
       Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}}
     want: [{batch: [{delete: pods shop web-2}, {delete: pods shop web-1}]}]
-  - name: in order, an update waits for an unready pod, also one that a bad template made
+  - name: with OrderedReady, an update waits for an unready pod, even one from a broken template
     key: shop/web
     with:
       StatefulSet web: {status: {currentRevision: web-old}}
       Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
     want: [{patch: statefulsets.apps shop web /status}]
-  - name: in parallel, what a bad template made is replaced, and nothing else is taken down for it
+  - name: with Parallel, pods from a broken template are replaced without deleting others
     key: shop/web
     with:
       StatefulSet web: {spec: {podManagementPolicy: Parallel}, status: {currentRevision: web-old}}
@@ -231,13 +231,13 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{delete: pods shop web-1}]
-  - name: OnDelete replaces nothing by itself
+  - name: OnDelete replaces no pods automatically
     key: shop/web
     with:
       StatefulSet web: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: null}}, status: {updatedReplicas: 2, currentReplicas: 1, currentRevision: web-old}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}}
     want: []
-  - name: but what is deleted comes back new
+  - name: with OnDelete, a deleted pod is recreated at the update revision
     key: shop/web
     without: [Pod web-0]
     with: {StatefulSet web: {spec: {updateStrategy: {type: OnDelete, rollingUpdate: null}}, status: {currentRevision: web-old}}}
@@ -248,7 +248,7 @@ cases:
     key: shop/web
     with: {StatefulSet web: {status: {currentReplicas: null, currentRevision: web-old}}}
     want: [{patch: statefulsets.apps shop web /status, with: {status: {currentRevision: web-new, currentReplicas: 3}}}]
-  - name: a pod that is ready for too short a time holds the next one up, and the set comes back then
+  - name: the next pod waits for minReadySeconds, and the set is requeued
     key: shop/web
     at: 5
     without: [Pod web-2]
@@ -259,7 +259,7 @@ cases:
       - patch: statefulsets.apps shop web /status
         with: {status: {replicas: 2, readyReplicas: 2, availableReplicas: 1}}
       - requeue: 25
-  - name: claims are made before their pod
+  - name: claims are created before their pod
     key: shop/web
     without: [Pod web-0, Pod web-1, Pod web-2]
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data, labels: {tier: db}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]}}}
@@ -273,7 +273,7 @@ cases:
       - batch:
           - create: pods shop
             object: {metadata: {name: web-0}, spec: {volumes: [{name: data, persistentVolumeClaim: {claimName: data-web-0}}]}}
-  - name: a claim that is there is used again
+  - name: an existing claim is reused
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -281,7 +281,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
-  - name: a claim on its way out keeps the pod waiting
+  - name: a pod waits while its claim is being deleted
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -289,7 +289,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - event: "Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pvc data-web-2 is being deleted"
-  - name: a missing claim of a pending pod is made again
+  - name: a missing claim of a pending pod is recreated
     key: shop/web
     with:
       StatefulSet web: {spec: {volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}
@@ -297,7 +297,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-0}}}]
-  - name: claims that shall go with the set belong to it from the start
+  - name: with whenDeleted Delete, new claims are owned by the set
     key: shop/web
     without: [Pod web-0, Pod web-1, Pod web-2]
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -305,19 +305,19 @@ cases:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-0, ownerReferences: [{kind: StatefulSet, uid: s, controller: true, blockOwnerDeletion: true}]}}}]
       - batch: [{create: pods shop}]
-  - name: a changed policy hands claims over
+  - name: a changed retention policy updates the claims' owners
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
     want: [{batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]}]
-  - name: a claim that shall go with its pod belongs to it before the pod is deleted
+  - name: with whenScaled Delete, a pod becomes its claim's owner before it is deleted
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2, persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
     want:
       - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: [{kind: Pod, name: web-2, uid: p2, controller: true}]}}}]
       - {delete: pods shop web-2}
-  - name: a claim of an earlier pod of that name is waited for
+  - name: a pod waits while its claim is owned by an earlier pod with the same name
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -325,23 +325,23 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - event: "Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pvc data-web-2 is being deleted"
-  - name: somebody else's claim stays somebody else's
+  - name: a claim with another owner is left alone
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x, controller: true}]}, spec: {}}]
     want: []
-  - name: a pod whose labels lost its identity gets them back
+  - name: a pod's identity labels are restored
     key: shop/web
     with: {Pod web-1: {metadata: {labels: {apps.kubernetes.io/pod-index: null}}}}
     want: [{patch: pods shop web-1, with: {metadata: {labels: {statefulset.kubernetes.io/pod-name: web-1, apps.kubernetes.io/pod-index: "1"}, resourceVersion: "21"}}}]
-  - name: a foreign pod of the name is told about and not touched
+  - name: an unrelated pod with the same name is reported and left alone
     key: shop/web
     without: [Pod web-2]
     objects: [{kind: Pod, metadata: {name: web-2, namespace: shop, uid: f, labels: {app: else}}, spec: {}}]
     want:
       - patch: statefulsets.apps shop web /status
       - event: 'Warning FailedCreate: create Pod web-2 in StatefulSet web failed error: pods "web-2" already exists'
-  - name: orphans of the name are adopted, other matching pods are not
+  - name: orphans with the set's pod names are adopted, other matching pods are not
     key: shop/web
     without: [Pod web-2]
     objects:
@@ -351,22 +351,22 @@ cases:
       - require-alive: statefulsets.apps shop web s
       - patch: pods shop web-2
         with: {metadata: {ownerReferences: [{kind: StatefulSet, uid: s, controller: true}]}}
-  - name: history beyond the limit goes, unless a pod or the current revision needs it
+  - name: revisions beyond the history limit are deleted unless they are current or in use
     key: shop/web
     with: {StatefulSet web: {spec: {revisionHistoryLimit: 0}}}
     want: [{delete: controllerrevisions.apps shop web-old}]
-  - name: a revision that a pod has stays
+  - name: a revision that a pod uses is kept
     key: shop/web
     with:
       StatefulSet web: {spec: {revisionHistoryLimit: 0, updateStrategy: {type: OnDelete, rollingUpdate: null}}, status: {updatedReplicas: 2}}
       Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}}
     want: [{patch: statefulsets.apps shop web /status, with: {status: {currentReplicas: 2}}}]
-  - name: a set that is being deleted only reports
+  - name: a set that is being deleted only updates its status
     key: shop/web
     without: [Pod web-2]
     with: {StatefulSet web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: [{patch: statefulsets.apps shop web /status}]
-  - name: numbers without bounds cost no more than others
+  - name: very large numbers cause no extra work
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2147483647, ordinals: {start: 2147483647}, updateStrategy: {rollingUpdate: {partition: 2147483647, maxUnavailable: 100%}}}}}
     want: [{batch: [{create: pods shop, object: {metadata: {name: web-2147483647}}}]}]

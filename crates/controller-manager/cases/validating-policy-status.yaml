@@ -8,11 +8,11 @@ objects:
       validations: [{expression: object.spec.replicas < 5}, {expression: object.spec.size < 5}]
     status: {observedGeneration: 1, typeChecking: {expressionWarnings: [{fieldRef: "a", warning: "b"}]}}
 cases:
-  - name: expressions that do not fit the schema
+  - name: expressions that do not match the schema cause warnings
     key: p
     want:
       - {patch: validatingadmissionpolicies.admissionregistration.k8s.io p /status, with: {status: {observedGeneration: 2, typeChecking: {expressionWarnings: [{fieldRef: "spec.validations[1].expression", warning: "apps/v1, Kind=Deployment: ERROR: <input>:1:12: undefined field 'size'\n | object.spec.size < 5\n | ...........^\n"}]}}}}
-  - name: without errors, old warnings go
+  - name: old warnings are removed if there are no errors
     key: p
     with: {ValidatingAdmissionPolicy p: {spec: {validations: [{expression: object.spec.replicas < 5}]}}}
     want:

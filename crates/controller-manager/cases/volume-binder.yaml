@@ -7,7 +7,7 @@ objects:
     spec: {accessModes: [ReadWriteOnce], storageClassName: "", volumeMode: Filesystem, resources: {requests: {storage: 5Gi}}}
     status: {phase: Pending}
 cases:
-  - name: the smallest volume that suits is taken, the claim named in the volume first
+  - name: the smallest matching volume is bound, and its claimRef is set first
     key: shop/data
     objects:
       - {kind: PersistentVolume, metadata: {name: big, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 50Gi}}, status: {phase: Available}}
@@ -25,14 +25,14 @@ cases:
         with: {metadata: {uid: b}, status: {phase: Bound, lastPhaseTransitionTime: "2030-01-01T00:00:00Z", message: null}}
       - patch: persistentvolumeclaims shop data
         with: {metadata: {resourceVersion: "10", annotations: {pv.kubernetes.io/bind-completed: "yes", pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {volumeName: fits}}
-  - name: a selector chooses
+  - name: a selector restricts the volumes
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {selector: {matchLabels: {disk: ssd}}}}}
     objects:
       - {kind: PersistentVolume, metadata: {name: hdd, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: ssd, uid: b, resourceVersion: "12", labels: {disk: ssd}}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}}, status: {phase: Available}}
     want: [{patch: persistentvolumes ssd}, {patch: persistentvolumes ssd /status}, {patch: persistentvolumeclaims shop data}]
-  - name: a volume set aside for the claim goes before all others
+  - name: a volume reserved for the claim takes precedence
     key: shop/data
     objects:
       - {kind: PersistentVolume, metadata: {name: any, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}
@@ -42,14 +42,14 @@ cases:
         with: {metadata: {resourceVersion: "12"}, spec: {claimRef: {uid: c}}}
       - patch: persistentvolumes mine /status
       - patch: persistentvolumeclaims shop data
-  - name: also if it has another class
+  - name: a reserved volume is bound even if it has another class
     key: shop/data
     objects: [{kind: PersistentVolume, metadata: {name: mine, uid: b, resourceVersion: "12"}, spec: {storageClassName: manual, accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data}}, status: {phase: Available}}]
     want: [{patch: persistentvolumes mine}, {patch: persistentvolumes mine /status}, {patch: persistentvolumeclaims shop data}]
   - name: without a volume and a class the claim waits
     key: shop/data
     want: [{event: "Normal FailedBinding: no persistent volumes available for this claim and no storage class is set"}]
-  - name: a claim made before there was a default class gets the newest one
+  - name: a claim created before there was a default class gets the newest default
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: null}}}
     objects:
@@ -57,39 +57,39 @@ cases:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: c, creationTimestamp: "2029-01-02T00:00:00Z", annotations: {storageclass.beta.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: d, creationTimestamp: "2029-01-03T00:00:00Z", annotations: {storageclass.kubernetes.io/is-default-class: "false"}}, provisioner: example.com/disks}
     want: [{patch: persistentvolumeclaims shop data, with: {metadata: {resourceVersion: "10"}, spec: {storageClassName: c}}}]
-  - name: not if it asks for no class
+  - name: a claim with an empty class gets no default class
     key: shop/data
     objects:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
     want: [{event: "Normal FailedBinding: no persistent volumes available for this claim and no storage class is set"}]
-  - name: nor if there is a volume without a class for it
+  - name: a claim gets no default class if a volume without a class matches
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: null}}}
     objects:
       - {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: a, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}, provisioner: example.com/disks}
       - {kind: PersistentVolume, metadata: {name: fits, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 6Gi}}, status: {phase: Available}}
     want: [{patch: persistentvolumes fits}, {patch: persistentvolumes fits /status}, {patch: persistentvolumeclaims shop data}]
-  - name: a class that is none is told
+  - name: an unknown class is reported
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: nowhere}}}
     want: [{event: "Warning ProvisioningFailed: storageclass.storage.k8s.io \"nowhere\" not found"}]
-  - name: a class that provisions is told of the claim
+  - name: a claim is annotated for its class's provisioner
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: fast}}}
     want:
       - patch: persistentvolumeclaims shop data
         with: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: example.com/disks, volume.beta.kubernetes.io/storage-provisioner: example.com/disks}}}
       - {event: "Normal ExternalProvisioning: Waiting for a volume to be created either by the external provisioner 'example.com/disks' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."}
-  - name: and told once
+  - name: a claim is annotated only once
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: example.com/disks, volume.beta.kubernetes.io/storage-provisioner: example.com/disks}}, spec: {storageClassName: fast}}}
     want: []
-  - name: some claims wait for their first pod, whatever is free
+  - name: WaitForFirstConsumer waits for a pod even if a volume is available
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
     objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
     want: [{event: "Normal WaitForFirstConsumer: waiting for first consumer to be created before binding"}]
-  - name: a pod without a node is named
+  - name: the event names an unscheduled pod
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
     objects:
@@ -97,14 +97,14 @@ cases:
       - {kind: Pod, metadata: {name: ended, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}, status: {phase: Failed}}
       - {kind: Pod, metadata: {name: other, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: else}}]}}
     want: [{event: "Normal WaitForPodScheduled: waiting for pod web to be scheduled"}]
-  - name: so are several
+  - name: the event names several unscheduled pods
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
     objects:
       - {kind: Pod, metadata: {name: a, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
       - {kind: Pod, metadata: {name: b, namespace: shop}, spec: {containers: [], volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]}}
     want: [{event: "Normal WaitForPodScheduled: waiting for pods a,b to be scheduled"}]
-  - name: what the scheduler set aside for them is bound
+  - name: a volume that the scheduler has reserved is bound
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: lazy}}}
     objects: [{kind: PersistentVolume, metadata: {name: chosen, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
@@ -116,7 +116,7 @@ cases:
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: n1}}, spec: {storageClassName: lazy}}}
     want: [{patch: persistentvolumeclaims shop data}, {event: "Normal ExternalProvisioning: Waiting for a volume to be created either by the external provisioner 'example.com/disks' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."}]
-  - name: then a free volume is not taken either, because it may be on another node
+  - name: a claim with a selected node does not bind a free volume, which may be on another node
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {volume.kubernetes.io/selected-node: n1, volume.kubernetes.io/storage-provisioner: example.com/disks, volume.beta.kubernetes.io/storage-provisioner: example.com/disks}}, spec: {storageClassName: lazy}}}
     objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {storageClassName: lazy, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
@@ -126,12 +126,12 @@ cases:
     with: {PersistentVolumeClaim data: {spec: {volumeName: gone}}}
     objects: [{kind: PersistentVolume, metadata: {name: free, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}]
     want: []
-  - name: a named volume that does not do is told
+  - name: a named volume that does not match is reported
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {volumeName: small}}}
     objects: [{kind: PersistentVolume, metadata: {name: small, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}}, status: {phase: Available}}]
     want: [{event: "Warning VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small"}]
-  - name: a named volume of another claim is told
+  - name: a named volume that belongs to another claim is reported
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {volumeName: other}}}
     objects: [{kind: PersistentVolume, metadata: {name: other, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}, claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
@@ -143,7 +143,7 @@ cases:
     want:
       - patch: persistentvolumeclaims shop data /status
         with: {metadata: {resourceVersion: "10"}, status: {phase: Bound, accessModes: [ReadWriteOnce, ReadOnlyMany], capacity: {storage: 9Gi}}}
-  - name: and then rests
+  - name: a bound claim needs no further action
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound, accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}}}}
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
@@ -155,7 +155,7 @@ cases:
       - patch: persistentvolumeclaims shop data /status
         with: {status: {phase: Lost}}
       - {event: "Warning ClaimLost: Bound claim has lost its PersistentVolume. Data on the volume is lost!"}
-  - name: of two claims of one volume one is lost
+  - name: if two claims are bound to one volume, one becomes Lost
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound}}}
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: else, uid: e}}, status: {phase: Bound}}]
@@ -176,14 +176,14 @@ cases:
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Bound}}
-  - name: a volume whose claim is gone is released, after a look at the server
+  - name: a volume is released once the server confirms that its claim is gone
     key: volume v
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Bound}}]
     want:
       - {require-absent: persistentvolumeclaims shop data older}
       - patch: persistentvolumes v /status
         with: {status: {phase: Released}}
-  - name: a volume whose claim went elsewhere is free again
+  - name: a volume is unbound if its claim is bound to another volume
     key: volume v
     with: {PersistentVolumeClaim data: {spec: {volumeName: w}}}
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Available}}]
@@ -197,7 +197,7 @@ cases:
     want:
       - patch: persistentvolumes v /status
         with: {status: {phase: Released}}
-  - name: the size of a bound claim is left to whoever expands its volume
+  - name: the size of a bound claim is left to the resizer
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}, status: {phase: Bound, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}}}
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 9Gi}, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Bound}}]
@@ -223,7 +223,7 @@ cases:
       - patch: persistentvolumeclaims shop data
         with: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: ebs.csi.aws.com}}}
       - {event: "Normal ExternalProvisioning: Waiting for a volume to be created either by the external provisioner 'ebs.csi.aws.com' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."}
-  - name: a provisioner that is gone is reported with the driver to use
+  - name: a removed provisioner is reported with the driver to use
     key: shop/data
     with: {PersistentVolumeClaim data: {spec: {storageClassName: fast}}, StorageClass fast: {provisioner: kubernetes.io/rbd}}
     want: [{event: "Warning ProvisioningFailed: no volume plugin matched name: kubernetes.io/rbd; v1.30 was the last release with it, use a StorageClass of the CSI driver rbd.csi.ceph.com"}]
@@ -238,7 +238,7 @@ cases:
       - patch: persistentvolumes v /status
         with: {status: {phase: Failed}}
       - {event: "Warning VolumeFailedDelete: error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched"}
-  - name: unless it is a volume of a CSI driver
+  - name: a manually created CSI volume can be deleted
     key: volume v
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, csi: {driver: d.io, volumeHandle: h}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want: []
@@ -258,7 +258,7 @@ cases:
         object:
           metadata: {name: recycler-for-v, annotations: {kybern.io/recycled-claim: older}}
           spec: {activeDeadlineSeconds: 600, restartPolicy: Never, volumes: [{name: vol, nfs: {server: s, path: /x}}]}
-  - name: then it is available
+  - name: a recycled volume becomes available
     key: volume v
     objects:
       - {kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11", annotations: {pv.kubernetes.io/bound-by-controller: "yes"}}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}
@@ -268,13 +268,13 @@ cases:
       - patch: persistentvolumes v
         with: {spec: {claimRef: null}}
       - {event: "Normal VolumeRecycled: Volume recycled"}
-  - name: a pod that has deleted the files of an earlier claim does not count
+  - name: a recycler pod for an earlier claim does not count
     key: volume v
     objects:
       - {kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Recycle, nfs: {server: s, path: /x}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}
       - {kind: Pod, metadata: {name: recycler-for-v, namespace: default, uid: p, annotations: {kybern.io/recycled-claim: oldest}}, spec: {containers: []}, status: {phase: Succeeded}}
     want: [{delete: pods default recycler-for-v, uid: p}]
-  - name: a pod that has failed is replaced later
+  - name: a failed recycler pod is replaced later
     key: volume v
     at: 100
     objects:

@@ -11,7 +11,7 @@ cases:
   - name: the driver's resizer expands a claim
     key: shop/data
     want: [{event: "Normal ExternalExpanding: waiting for an external controller to expand this PVC"}]
-  - name: nothing is reported when the claim has its size
+  - name: nothing is reported when the claim already has the requested size
     key: shop/data
     with: {PersistentVolumeClaim data: {status: {capacity: {storage: 2Gi}}}}
     want: []

@@ -1,4 +1,4 @@
-# The examples of Kubernetes' documentation of path matching, one host per row of its table.
+# The path matching examples from the Kubernetes documentation, with one host per row of its table.
 - name: the documented examples
   ingresses:
   - metadata: {name: docs, namespace: ns}
@@ -44,7 +44,7 @@
   - [r9/foo, "ns/exact:80"]
   - [r9/foo/x, "ns/prefix:80"]
 
-- name: an own name comes before a wildcard, that before what nobody names
+- name: an exact host takes precedence over a wildcard, and a wildcard over rules without a host
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec:
@@ -60,7 +60,7 @@
   - [foo.com/, "ns/any:http"]
   - [/, "ns/any:http"]
 
-- name: hosts have no case
+- name: hosts are case-insensitive
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{host: Foo.COM, http: {paths: [{pathType: Prefix, path: /, backend: {service: {name: s, port: {number: 1}}}}]}}]}
@@ -110,7 +110,7 @@
   refused: {m/thief: ['host "a.com" belongs to Ingress ns/first, which is older']}
   certificates: {}
 
-- name: age decides, not the name
+- name: the older Ingress wins, regardless of its name
   ingresses:
   - metadata: {name: a, namespace: a, creationTimestamp: "2030-01-02T00:00:00Z"}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: Prefix, path: /, backend: {service: {name: young, port: {number: 80}}}}]}}]}
@@ -128,7 +128,7 @@
   requests: [[a.com/x/y, "ns/a:80"], [a.com/x, "ns/e:80"]]
   refused: {ns/b: ['path "/x" of host "a.com" belongs to Ingress ns/a, which is older']}
 
-- name: what nobody names is everybody's
+- name: rules without a host are shared by all namespaces
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{http: {paths: [{pathType: Prefix, path: /a, backend: {service: {name: a, port: {number: 80}}}}]}}]}
@@ -137,19 +137,19 @@
   requests: [[x/a, "ns/a:80"], [x/b, "m/b:80"], [x/c, "404"]]
   refused: {m/b: ['path "/a" belongs to Ingress ns/a, which is older']}
 
-- name: resources are no backends
+- name: resource backends are not supported
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: Prefix, path: /, backend: {resource: {kind: Bucket, name: b}}}]}}]}
   requests: [[a.com/, "503"]]
 
-- name: the implementation's own paths are prefixes
+- name: ImplementationSpecific paths are prefixes
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: ImplementationSpecific, path: "/a", backend: {service: {name: a, port: {number: 80}}}}, {pathType: ImplementationSpecific, backend: {service: {name: all, port: {number: 80}}}}]}}]}
   requests: [[a.com/a/b, "ns/a:80"], [a.com/ab, "ns/all:80"]]
 
-- name: with a rewrite target they may be expressions
+- name: with a rewrite target, paths may be regular expressions
   ingresses:
   - metadata: {name: a, namespace: ns, annotations: {nginx.ingress.kubernetes.io/rewrite-target: /$2}}
     spec:
@@ -167,13 +167,13 @@
   - [a.com/bad, "404"]
   - [a.com/plain/x, "ns/plain:80"]
 
-- name: without one they are texts
+- name: without a rewrite target, paths are literal
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: ImplementationSpecific, path: "/app(.*)", backend: {service: {name: app, port: {number: 80}}}}]}}]}
   requests: [[a.com/app, "404"], ["a.com/app(.*)/x", "ns/app:80"]]
 
-- name: certificates are for the hosts they name, or for those of the rules
+- name: a certificate applies to its listed hosts, or else to the hosts of the rules
   ingresses:
   - metadata: {name: a, namespace: ns}
     spec:
@@ -181,6 +181,6 @@
       rules: [{host: c.com}, {}]
   certificates: {"*.a.com": ns/some, b.com: ns/some, c.com: ns/rest}
 
-- name: nothing at all
+- name: no Ingresses
   ingresses: []
   requests: [[a.com/, "404"], [/, "404"]]

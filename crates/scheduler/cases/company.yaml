@@ -1,4 +1,4 @@
-- name: a pod goes where the pods are that it requires
+- name: required pod affinity selects the domain of the matching pods
   nodes:
     - {metadata: {name: a1, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: a2, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
@@ -12,7 +12,7 @@
       containers: [{}]
       affinity: {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {app: db}}}]}}
   chosen: [b1]
-- name: the first of a group that wants its own company may begin anywhere with the label
+- name: the first pod with affinity to its own labels may use any node with the topology key
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: none}, status: {allocatable: {pods: "10"}}}
@@ -22,7 +22,7 @@
       containers: [{}]
       affinity: {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {app: web}}}]}}
   chosen: [a]
-- name: company that is nowhere
+- name: required pod affinity that matches no pod
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
   pod:
@@ -31,7 +31,7 @@
       containers: [{}]
       affinity: {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {app: db}}}]}}
   refused: "0/1 nodes are available: 1 node(s) didn't match pod affinity rules. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: pods keep away from what they avoid, and from those that avoid them
+- name: anti-affinity applies in both directions
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "10"}}}
@@ -48,7 +48,7 @@
       containers: [{}]
       affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {app: web}}}]}}
   refused: "0/2 nodes are available: 1 node(s) didn't match pod anti-affinity rules, 1 node(s) didn't satisfy existing pods anti-affinity rules. preemption: 0/2 nodes are available: 2 No preemption victims found for incoming pod."
-- name: namespaces by their labels
+- name: a namespace selector
   objects:
     - {kind: Namespace, metadata: {name: red, labels: {team: red}}}
     - {kind: Namespace, metadata: {name: blue, labels: {team: blue}}}
@@ -67,7 +67,7 @@
           requiredDuringSchedulingIgnoredDuringExecution:
             - {topologyKey: zone, labelSelector: {}, namespaceSelector: {matchLabels: {team: red}}}
   chosen: [b]
-- name: what placed pods require draws their like, what they dislike pushes away
+- name: the affinity of existing pods raises the score, and their anti-affinity lowers it
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "10"}}}

@@ -1,4 +1,4 @@
-- name: resources, extended ones included, in Kubernetes' words
+- name: insufficient resources, including extended ones, have Kubernetes' messages
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", memory: 1Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 1Gi, pods: "10"}}}
@@ -7,7 +7,7 @@
     - {metadata: {name: x}, spec: {nodeName: c, containers: [{}]}}
   pod: {metadata: {name: p}, spec: {containers: [{resources: {requests: {cpu: "2", memory: 2Gi, example.com/gpu: "1"}}}]}}
   refused: "0/3 nodes are available: 1 Insufficient cpu, 1 Too many pods, 2 Insufficient example.com/gpu, 2 Insufficient memory. preemption: 0/3 nodes are available: 1 No preemption victims found for incoming pod, 2 Preemption is not helpful for scheduling."
-- name: init containers count at their peak, sidecars with everything after them
+- name: init containers count at their peak, and sidecars add to all later containers
   nodes:
     - {metadata: {name: small}, status: {allocatable: {cpu: 1900m, pods: "10"}}}
     - {metadata: {name: large}, status: {allocatable: {cpu: "2", pods: "10"}}}
@@ -19,24 +19,24 @@
         - {resources: {requests: {cpu: 1500m}}}
       containers: [{resources: {requests: {cpu: "1"}}}]
   chosen: [large]
-- name: taints, the unschedulable mark and selectors each give their reason
+- name: taints, unschedulable nodes and selectors each have their own reason
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: node-role.kubernetes.io/control-plane, effect: NoSchedule}]}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b}, spec: {unschedulable: true}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: c}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p}, spec: {nodeSelector: {disk: ssd}, containers: [{}]}}
   refused: "0/3 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) had untolerated taint(s), 1 node(s) were unschedulable. preemption: 0/3 nodes are available: 3 Preemption is not helpful for scheduling."
-- name: a toleration opens the tainted node
+- name: a toleration allows the tainted node
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: k, value: v, effect: NoExecute}]}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p}, spec: {tolerations: [{key: k, operator: Equal, value: v}], containers: [{}]}}
   chosen: [a]
-- name: a toleration of another value does not
+- name: a toleration with another value does not match
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: k, value: v, effect: NoExecute}]}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p}, spec: {tolerations: [{key: k, operator: Equal, value: w}], containers: [{}]}}
   refused: "0/1 nodes are available: 1 node(s) had untolerated taint(s). preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: required node affinity, any term, all of its expressions
+- name: required node affinity needs all expressions of any one term
   nodes:
     - {metadata: {name: a, labels: {zone: "1", gen: "3"}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: "2", gen: "7"}}, status: {allocatable: {pods: "10"}}}
@@ -61,7 +61,7 @@
     - {metadata: {name: other}, spec: {nodeName: b, containers: [{ports: [{hostPort: 80, protocol: UDP}]}]}}
   pod: {metadata: {name: p}, spec: {containers: [{ports: [{hostPort: 80, hostIP: 10.0.0.1, protocol: TCP}]}]}}
   chosen: [b]
-- name: affinity to names looks at no other node
+- name: affinity to node names skips all other nodes
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", pods: "10"}}}
@@ -78,7 +78,7 @@
             nodeSelectorTerms:
               - matchFields: [{key: metadata.name, operator: In, values: [a]}]
   refused: "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) didn't satisfy plugin(s) [NodeAffinity]. preemption: 0/3 nodes are available: 1 No preemption victims found for incoming pod, 2 Preemption is not helpful for scheduling."
-- name: terms about names that contradict each other
+- name: conflicting terms for node names
   nodes:
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod:
@@ -93,7 +93,7 @@
                   - {key: metadata.name, operator: In, values: [a]}
                   - {key: metadata.name, operator: In, values: [b]}
   refused: "0/1 nodes are available: pod affinity terms conflict. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: requests of the pod as a whole win, overhead comes on top
+- name: pod-level requests take precedence, and overhead is added
   nodes:
     - {metadata: {name: small}, status: {allocatable: {cpu: 1400m, pods: "10"}}}
     - {metadata: {name: large}, status: {allocatable: {cpu: 1500m, pods: "10"}}}
@@ -104,7 +104,7 @@
       overhead: {cpu: 500m}
       containers: [{resources: {requests: {cpu: 100m}}}]
   chosen: [large]
-- name: a pod that is being resized counts with the larger of both
+- name: a pod that is being resized counts with the larger of its desired and allocated requests
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "2", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "2", pods: "10"}}}
@@ -114,13 +114,13 @@
       status: {containerStatuses: [{name: c, allocatedResources: {cpu: 1500m}}]}
   pod: {metadata: {name: p}, spec: {containers: [{resources: {requests: {cpu: "1"}}}]}}
   chosen: [b]
-- name: ignored resources are not looked at
+- name: ignored resources are not checked
   profile: {pluginConfig: [{name: NodeResourcesFit, args: {ignoredResourceGroups: [example.com]}}]}
   nodes:
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p}, spec: {containers: [{resources: {requests: {example.com/gpu: "1"}}}]}}
   chosen: [a]
-- name: a filter that is turned off refuses nothing
+- name: a disabled filter rejects nothing
   profile: {plugins: {filter: {disabled: [{name: TaintToleration}]}}}
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: k, effect: NoSchedule}]}, status: {allocatable: {pods: "10"}}}

@@ -1,4 +1,4 @@
-- name: the least important pods of the node where it hurts least
+- name: the lowest-priority victims decide the node
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "2", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "2", pods: "10"}}}
@@ -9,7 +9,7 @@
   pod: {metadata: {name: p}, spec: {priority: 10, containers: [{resources: {requests: {cpu: "1"}}}]}}
   refused: "0/2 nodes are available: 2 Insufficient cpu."
   victims: [b, [b1]]
-- name: a sum of priorities decides, then the number of victims
+- name: ties are broken by the sum of priorities, then by the number of victims
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "2", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "2", pods: "10"}}}
@@ -20,7 +20,7 @@
   pod: {metadata: {name: p}, spec: {priority: 10, containers: [{resources: {requests: {cpu: "2"}}}]}}
   refused: "0/2 nodes are available: 2 Insufficient cpu."
   victims: [b, [b1]]
-- name: among equals the younger goes, on the node whose oldest victim is the youngest
+- name: with equal priorities, the node whose oldest victim started last is chosen
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "1", pods: "10"}}}
@@ -30,7 +30,7 @@
   pod: {metadata: {name: p}, spec: {priority: 10, containers: [{resources: {requests: {cpu: "1"}}}]}}
   refused: "0/2 nodes are available: 2 Insufficient cpu."
   victims: [b, [b1]]
-- name: budgets are kept where they can be
+- name: disruption budgets are respected if possible
   objects:
     - {kind: PodDisruptionBudget, metadata: {name: b, namespace: d}, spec: {selector: {matchLabels: {app: web}}}, status: {disruptionsAllowed: 0}}
   nodes:
@@ -49,7 +49,7 @@
     - {metadata: {name: a1}, spec: {nodeName: a, containers: [{resources: {requests: {cpu: "1"}}}]}}
   pod: {metadata: {name: p}, spec: {priority: 10, preemptionPolicy: Never, containers: [{resources: {requests: {cpu: "1"}}}]}}
   refused: "0/1 nodes are available: 1 Insufficient cpu. preemption: not eligible due to preemptionPolicy=Never."
-- name: a pod whose victims are going waits for them
+- name: a pod waits for its terminating victims
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}
   pods:
@@ -58,7 +58,7 @@
       status: {conditions: [{type: DisruptionTarget, status: "True", reason: PreemptionByScheduler}]}
   pod: {metadata: {name: p}, spec: {priority: 10, containers: [{resources: {requests: {cpu: "1"}}}]}, status: {nominatedNodeName: a}}
   refused: "0/1 nodes are available: 1 Insufficient cpu. preemption: not eligible due to a terminating pod on the nominated node."
-- name: not even without all of them
+- name: no preemption if the pod would still not fit
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "2", pods: "10"}}}
   pods:
@@ -66,7 +66,7 @@
     - {metadata: {name: a2}, spec: {nodeName: a, priority: 1, containers: [{resources: {requests: {cpu: "1"}}}]}}
   pod: {metadata: {name: p}, spec: {priority: 10, containers: [{resources: {requests: {cpu: "2"}}}]}}
   refused: "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: 1 Insufficient cpu."
-- name: nominated pods keep their room from less important ones
+- name: a nominated pod reserves its resources against lower-priority pods
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "1", pods: "10"}}}
@@ -74,14 +74,14 @@
     - {metadata: {name: "n"}, spec: {priority: 5, containers: [{resources: {requests: {cpu: "1"}}}]}, status: {nominatedNodeName: a}}
   pod: {metadata: {name: p}, spec: {priority: 1, containers: [{resources: {requests: {cpu: "1"}}}]}}
   chosen: [b]
-- name: more important pods do not mind nominations
+- name: higher-priority pods ignore nominations
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}
   pods:
     - {metadata: {name: "n"}, spec: {priority: 5, containers: [{resources: {requests: {cpu: "1"}}}]}, status: {nominatedNodeName: a}}
   pod: {metadata: {name: p}, spec: {priority: 9, containers: [{resources: {requests: {cpu: "1"}}}]}}
   chosen: [a]
-- name: the nominated node comes first
+- name: the nominated node is tried first
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", pods: "10"}}}
@@ -89,7 +89,7 @@
     - {metadata: {name: x}, spec: {nodeName: b, containers: [{resources: {requests: {cpu: "1"}}}]}}
   pod: {metadata: {name: p}, spec: {priority: 9, containers: [{resources: {requests: {cpu: "1"}}}]}, status: {nominatedNodeName: b}}
   chosen: [b]
-- name: what keeps a pod away by anti-affinity can be a victim
+- name: a pod that conflicts with anti-affinity can be a victim
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
   pods:
@@ -103,7 +103,7 @@
       affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {app: web}}}]}}
   refused: "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules."
   victims: [a, [x]]
-- name: a profile without preemption says nothing about it
+- name: without the preemption plugin, the message does not mention preemption
   profile: {plugins: {postFilter: {disabled: [{name: DefaultPreemption}]}}}
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "1", pods: "10"}}}

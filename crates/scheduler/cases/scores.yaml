@@ -1,4 +1,4 @@
-- name: the emptier node is better
+- name: the least allocated node wins
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
@@ -12,7 +12,7 @@
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
   pod: {metadata: {name: p}, spec: {containers: [{}]}}
   chosen: [a, b]
-- name: pods of one controller are spread even against a little load
+- name: pods of one controller are spread even if the other node has slightly more load
   objects:
     - {kind: ReplicaSet, metadata: {name: r, namespace: default}, spec: {selector: {matchLabels: {app: web}}}}
   nodes:
@@ -47,7 +47,7 @@
     - {metadata: {name: "y", namespace: default}, spec: {nodeName: b, containers: [{}]}}
   pod: {metadata: {name: p, namespace: default, labels: {app: web}}, spec: {containers: [{}]}}
   chosen: [a, b]
-- name: the fuller node, where the profile packs
+- name: the most allocated node wins if the profile uses bin packing
   profile: {pluginConfig: [{name: NodeResourcesFit, args: {scoringStrategy: {type: MostAllocated, resources: [{name: cpu, weight: 1}]}}}]}
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
@@ -56,7 +56,7 @@
     - {metadata: {name: x}, spec: {nodeName: a, containers: [{resources: {requests: {cpu: "2"}}}]}}
   pod: {metadata: {name: p}, spec: {containers: [{}]}}
   chosen: [a]
-- name: a shape that rates a middling use best
+- name: a RequestedToCapacityRatio shape that prefers medium utilization
   profile:
     plugins: {score: {disabled: [{name: "*"}], enabled: [{name: NodeResourcesFit, weight: 1}]}}
     pluginConfig:
@@ -75,7 +75,7 @@
     - {metadata: {name: "y"}, spec: {nodeName: c, containers: [{resources: {requests: {cpu: "3"}}}]}}
   pod: {metadata: {name: p}, spec: {containers: [{resources: {requests: {cpu: "1"}}}]}}
   chosen: [b]
-- name: a pod without requests does not follow the balance
+- name: balanced allocation ignores a pod without requests
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
@@ -84,7 +84,7 @@
     - {metadata: {name: "y"}, spec: {nodeName: b, containers: [{resources: {requests: {cpu: "1", memory: "1"}}}]}}
   pod: {metadata: {name: p}, spec: {containers: [{}]}}
   chosen: [a, b]
-- name: mild taints are avoided
+- name: PreferNoSchedule taints are avoided
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: k, effect: PreferNoSchedule}]}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
@@ -104,7 +104,7 @@
             - {weight: 10, preference: {matchExpressions: [{key: disk, operator: Exists}]}}
             - {weight: 5, preference: {matchExpressions: [{key: net, operator: In, values: [fast]}]}}
   chosen: [b]
-- name: a large image that is there draws the pod
+- name: a node that already has a large image wins
   nodes:
     - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}, images: [{names: [web:1], sizeBytes: 900000000}]}}

@@ -1,4 +1,4 @@
-- name: a domain that is ahead takes no more
+- name: a domain at maxSkew gets no more pods
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "10"}}}
@@ -11,7 +11,7 @@
       containers: [{}]
       topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: web}}}]
   chosen: [b]
-- name: fewer domains than there must be count as if one were empty
+- name: with fewer domains than minDomains, the global minimum is zero
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "10"}}}
@@ -25,7 +25,7 @@
       containers: [{}]
       topologySpreadConstraints: [{maxSkew: 1, minDomains: 3, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: web}}}]
   refused: "0/3 nodes are available: 1 node(s) didn't match pod topology spread constraints (missing required label), 2 node(s) didn't match pod topology spread constraints. preemption: 0/3 nodes are available: 1 Preemption is not helpful for scheduling, 2 No preemption victims found for incoming pod."
-- name: pods that are going do not count
+- name: terminating pods do not count
   nodes:
     - {metadata: {name: a, labels: {zone: a}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "1"}}}
@@ -52,7 +52,7 @@
       containers: [{}]
       topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, matchLabelKeys: [rev], labelSelector: {matchLabels: {app: web}}}]
   chosen: [a]
-- name: nodes that the pod may not use count only where it says so
+- name: nodes that the pod cannot use count only if its inclusion policy says so
   nodes:
     - {metadata: {name: a, labels: {zone: a, disk: ssd}}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b, labels: {zone: b}}, status: {allocatable: {pods: "10"}}}
@@ -65,7 +65,7 @@
       nodeSelector: {disk: ssd}
       topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, nodeAffinityPolicy: Ignore, whenUnsatisfiable: DoNotSchedule, labelSelector: {matchLabels: {app: web}}}]
   refused: "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) didn't match pod topology spread constraints. preemption: 0/2 nodes are available: 1 No preemption victims found for incoming pod, 1 Preemption is not helpful for scheduling."
-- name: defaults of a profile hold for pods of a service
+- name: a profile's default constraints apply to the pods of a service
   profile: {pluginConfig: [{name: PodTopologySpread, args: {defaultingType: List, defaultConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: DoNotSchedule}]}}]}
   objects:
     - {kind: Service, metadata: {name: s, namespace: d}, spec: {selector: {app: web}}}

@@ -1,9 +1,9 @@
-- name: a claim that is not there
+- name: a claim that does not exist
   nodes:
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   refused: "0/1 nodes are available: persistentvolumeclaim \"c\" not found. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: a claim that should be bound by now
+- name: an unbound claim with Immediate binding
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c}, spec: {storageClassName: fast, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
     - {kind: StorageClass, metadata: {name: fast}, provisioner: x, volumeBindingMode: Immediate}
@@ -16,7 +16,7 @@
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, ephemeral: {}}]}}
   refused: "0/1 nodes are available: waiting for ephemeral volume controller to create the persistentvolumeclaim \"p-v\". preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: a bound volume is used where it can be reached
+- name: a bound volume's node affinity restricts the nodes
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v, accessModes: [ReadWriteOnce]}}
     - kind: PersistentVolume
@@ -27,7 +27,7 @@
     - {metadata: {name: b, labels: {disk: here}}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   chosen: [b]
-- name: volumes made by hand are found on their nodes
+- name: a pod goes to the node of a matching pre-created volume
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c}, spec: {storageClassName: local, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}
     - {kind: StorageClass, metadata: {name: local}, provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer}
@@ -74,7 +74,7 @@
     - {metadata: {name: b, labels: {name: b}}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   chosen: [a]
-- name: a provisioner is asked only where its class allows and has room
+- name: provisioning respects allowed topologies and storage capacity
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c}, spec: {storageClassName: w, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}
     - kind: StorageClass
@@ -91,7 +91,7 @@
     - {metadata: {name: c, labels: {zone: c}}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   chosen: [b]
-- name: nothing to bind anywhere
+- name: no volume is available on any node
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c}, spec: {storageClassName: local, resources: {requests: {storage: 2Gi}}}}
     - {kind: StorageClass, metadata: {name: local}, provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer}
@@ -99,7 +99,7 @@
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   refused: "0/1 nodes are available: 1 node(s) didn't find available persistent volumes to bind. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: a volume's zone
+- name: a volume's zone label restricts the nodes
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v}}
     - {kind: PersistentVolume, metadata: {name: v, labels: {topology.kubernetes.io/zone: a__b}}, spec: {}}
@@ -108,7 +108,7 @@
     - {metadata: {name: b, labels: {topology.kubernetes.io/zone: b}}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   chosen: [b]
-- name: so many volumes of a driver per node
+- name: a driver's volume limit per node
   objects:
     - {kind: CSINode, metadata: {name: a}, spec: {drivers: [{name: csi, nodeID: a, allocatable: {count: 1}}]}}
     - {kind: PersistentVolumeClaim, metadata: {name: c1, namespace: d, uid: c1, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v1}}
@@ -147,7 +147,7 @@
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   refused: "0/1 nodes are available: 1 node(s) didn't find available persistent volumes to bind. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
-- name: a claim for one pod at a time, whose user is less important
+- name: a lower-priority user of a ReadWriteOncePod claim is preempted
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v, accessModes: [ReadWriteOncePod]}}
     - {kind: PersistentVolume, metadata: {name: v}, spec: {}}
@@ -159,7 +159,7 @@
   pod: {metadata: {name: p, namespace: d}, spec: {priority: 3, containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   refused: "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode."
   victims: [a, [x]]
-- name: a disk that its user writes to
+- name: a pod that writes to an iSCSI disk cannot share a node with another user of it
   nodes:
     - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
     - {metadata: {name: b}, status: {allocatable: {pods: "10"}}}

@@ -10,17 +10,17 @@ base:
     service: {namespace: ns, name: s}
 cases:
 - name: an extension API server
-- name: the server itself
+- name: a local APIService
   set: [[/spec/service, null]]
 - name: the core group
   set: [[/metadata/name, v1.], [/spec/group, ""], [/spec/service, null]]
 - name: no group
   set: [[/metadata/name, v2.], [/spec/group, ""], [/spec/version, v2]]
   expect: ["spec.group: Required value: only v1 may have an empty group and it better be legacy kube"]
-- name: another name
+- name: name does not match group and version
   set: [[/metadata/name, v2.a.example.com]]
   expect: ['metadata.name: Invalid value: "v2.a.example.com": must be `spec.version+"."+spec.group`: "v1.a.example.com"']
-- name: names that are none
+- name: invalid group and version
   set: [[/metadata/name, 1.A], [/spec/group, A], [/spec/version, "1"]]
   expect:
   - 'spec.group: Invalid value: "A": a lowercase RFC 1123 subdomain...'
@@ -36,10 +36,10 @@ cases:
   - "spec.service.namespace: Required value"
   - "spec.service.name: Required value"
   - "spec.service.port: Invalid value: 70000: port is not valid: must be between 1 and 65535, inclusive"
-- name: a CA that is not looked at
+- name: caBundle with insecureSkipTLSVerify
   set: [[/spec/caBundle, AAAA], [/spec/insecureSkipTLSVerify, true]]
   expect: ["spec.insecureSkipTLSVerify: Invalid value: true: may not be true if caBundle is present"]
-- name: the server itself with a CA
+- name: a local APIService with a caBundle
   set: [[/spec/service, null], [/spec/caBundle, AAA=], [/spec/insecureSkipTLSVerify, true]]
   expect:
   - 'spec.caBundle: Invalid value: "2 bytes": local APIServices may not have a caBundle'

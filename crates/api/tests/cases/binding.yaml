@@ -2,10 +2,10 @@ group: ""
 plural: bindings
 base: {metadata: {name: p}, target: {name: "n"}}
 cases:
-- name: a good binding
-- name: to nothing
+- name: valid binding
+- name: empty target
   set: [[/target/name, ""]]
   expect: ["target.name: Required value"]
-- name: to what is no node
+- name: target is not a node
   set: [[/target/kind, Shelf]]
   expect: ['target.kind: Unsupported value: "Shelf": supported values: "Node", "<empty>"']

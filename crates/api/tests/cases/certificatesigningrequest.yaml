@@ -7,14 +7,14 @@ base:
     signerName: kubernetes.io/kube-apiserver-client
     usages: [client auth]
 cases:
-- name: a good request
-- name: no request at all
+- name: valid request
+- name: invalid request, usages and signer
   set: [[/spec/request, eA==], [/spec/usages, []], [/spec/signerName, x]]
   expect:
   - "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST"
   - "spec.usages: Required value"
   - "spec.signerName: Invalid value: \"x\": must be a fully qualified domain and path..."
-- name: too short
+- name: expiration too short
   set: [[/spec/expirationSeconds, 599]]
   expect: ["spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 600 seconds"]
 - name: approval
@@ -24,7 +24,7 @@ cases:
   subresource: approval
   update: [[/status, {conditions: [{type: Approved, status: "True"}, {type: Denied, status: "True"}]}]]
   expect: ["status.conditions: Invalid value: [..."]
-- name: an approval is not false
+- name: the Approved condition may not be False
   subresource: approval
   update: [[/status, {conditions: [{type: Approved, status: "False"}]}]]
   expect: ["status.conditions[0].status: Unsupported value: \"False\": supported values: \"True\""]
@@ -35,6 +35,6 @@ cases:
   expect:
   - 'spec.usages[1]: Unsupported value: "spying": supported values: ...'
   - 'spec.usages[2]: Duplicate value: "client auth"'
-- name: a signer of times past
+- name: the legacy signer
   set: [[/spec/signerName, kubernetes.io/legacy-unknown]]
   expect: ["spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not allowed via this API version"]

@@ -4,19 +4,19 @@ base:
   metadata: {name: "system:a"}
   rules: [{apiGroups: [""], resources: [pods], verbs: [get]}, {nonResourceURLs: [/x], verbs: [get]}]
 cases:
-- name: a good role
-- name: rules that say nothing
+- name: valid role
+- name: empty rule
   set: [[/rules, [{}]]]
   expect:
   - "rules[0].verbs: Required value: verbs must contain at least one value"
   - "rules[0].apiGroups: Required value: resource rules must supply at least one api group"
   - "rules[0].resources: Required value: resource rules must supply at least one resource"
-- name: both paths and resources
+- name: both non-resource URLs and resources
   set: [[/rules, [{nonResourceURLs: [/x], resources: [pods], verbs: [get]}]]]
   expect: ['rules[0].nonResourceURLs: Invalid value: ["/x"]: rules cannot apply to both regular resources and non-resource URLs']
-- name: a sum of nothing
+- name: aggregation rule without selectors
   set: [[/aggregationRule, {}]]
   expect: ["aggregationRule.clusterRoleSelectors: Required value: at least one clusterRoleSelector required if aggregationRule is non-nil"]
-- name: a selector that is none
+- name: invalid selector
   set: [[/aggregationRule, {clusterRoleSelectors: [{matchExpressions: [{key: a, operator: Like}]}]}]]
   expect: ['aggregationRule.clusterRoleSelectors[0].matchExpressions[0].operator: Invalid value: "Like": not a valid selector operator']

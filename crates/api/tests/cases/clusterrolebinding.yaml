@@ -5,16 +5,16 @@ base:
   roleRef: {kind: ClusterRole, name: r}
   subjects: [{kind: User, name: u}]
 cases:
-- name: a good binding
-- name: of a role that lies in a namespace
+- name: valid binding
+- name: roleRef of kind Role
   set: [[/roleRef/kind, Role]]
   expect: ['roleRef.kind: Unsupported value: "Role": supported values: "ClusterRole"']
-- name: to nobody
+- name: invalid subjects
   set: [[/subjects, [{kind: User, name: ""}, {kind: ServiceAccount, name: s}, {kind: Robot, name: r}]]]
   expect:
   - "subjects[0].name: Required value"
   - "subjects[1].namespace: Required value"
   - 'subjects[2].kind: Unsupported value: "Robot": supported values: "Group", "ServiceAccount", "User"'
-- name: the role is for life
+- name: roleRef is immutable
   update: [[/roleRef/name, s]]
   expect: ['roleRef: Invalid value: {"APIGroup":"rbac.authorization.k8s.io","Kind":"ClusterRole","Name":"s"}: cannot change roleRef']

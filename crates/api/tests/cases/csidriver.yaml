@@ -2,13 +2,13 @@ group: storage.k8s.io
 plural: csidrivers
 base: {metadata: {name: d.example.com}, spec: {}}
 cases:
-- name: a good driver
-- name: words that are none
+- name: valid driver
+- name: unsupported policy and lifecycle mode
   set: [[/spec, {fsGroupPolicy: Never, volumeLifecycleModes: [Eternal]}]]
   expect:
   - 'spec.fsGroupPolicy: Unsupported value: "Never": supported values: "File", "None", "ReadWriteOnceWithFSType"'
   - 'spec.volumeLifecycleModes: Unsupported value: "Eternal": supported values: "Persistent", "Ephemeral"'
-- name: tokens that are none
+- name: invalid token requests
   set: [[/spec/tokenRequests, [{audience: a}, {audience: a}, {audience: b, expirationSeconds: 599}, {audience: c, expirationSeconds: 4294967297}]]]
   expect:
   - 'spec.tokenRequests[1].audience: Duplicate value: "a"'
@@ -17,12 +17,12 @@ cases:
 - name: a name that is too long
   set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]]
   expect: ['metadata.name: Invalid value: "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa": must be no more than 63 bytes']
-- name: what stays
+- name: immutable fields
   update: [[/spec/attachRequired, false], [/spec/volumeLifecycleModes, [Ephemeral]]]
   expect:
   - "spec.attachedRequired: Invalid value: false: field is immutable"
   - 'spec.volumeLifecycleModes: Invalid value: ["Ephemeral"]: field is immutable'
-- name: what may change
+- name: mutable fields
   update: [[/spec/podInfoOnMount, true], [/spec/fsGroupPolicy, None]]
 - name: driver without a spec
   set: [[/spec, null]]

@@ -2,8 +2,8 @@ group: storage.k8s.io
 plural: csinodes
 base: {metadata: {name: "n"}, spec: {drivers: [{name: d.io, nodeID: i}]}}
 cases:
-- name: a good node
-- name: drivers that are none
+- name: valid CSINode
+- name: invalid drivers
   set: [[/spec/drivers, [{name: "", nodeID: ""}, {name: a_b, nodeID: i, allocatable: {count: -1}}]]]
   expect:
   - "spec.drivers[0].name: Required value"
@@ -11,13 +11,13 @@ cases:
   - "spec.drivers[0].nodeID: Required value"
   - 'spec.drivers[1].name: Invalid value: "a_b": a lowercase RFC 1123 subdomain...'
   - "spec.drivers[1].allocatable.count: Invalid value: -1: must be greater than or equal to 0"
-- name: twice the same
+- name: duplicate driver
   set: [[/spec/drivers, [{name: d.io, nodeID: i}, {name: d.io, nodeID: i}]]]
   expect: ['spec.drivers[1].name: Duplicate value: "d.io"']
-- name: a driver stays as it is
+- name: a driver's entry is immutable
   update: [[/spec/drivers, [{name: d.io, nodeID: j}]]]
   expect: ['CSINodeDriver: Invalid value: {"Name":"d.io","NodeID":"j","TopologyKeys":null,"Allocatable":null}: field is immutable']
-- name: drivers come and go
+- name: drivers may be added and removed
   update: [[/spec/drivers, [{name: e.io, nodeID: j}]]]
 - name: the number of volumes may change
   update: [[/spec/drivers, [{name: d.io, nodeID: i, allocatable: {count: 8}}]]]

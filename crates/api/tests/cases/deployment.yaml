@@ -8,8 +8,8 @@ base:
       metadata: {labels: {app: web}}
       spec: {containers: [{name: c, image: "web:1"}]}
 cases:
-- name: a good deployment
-- name: a number of replicas below zero
+- name: valid deployment
+- name: negative replicas
   set: [[/spec/replicas, -1]]
   expect: ["spec.replicas: Invalid value: -1: must be greater than or equal to 0"]
 - name: no selector
@@ -17,10 +17,10 @@ cases:
   expect:
   - "spec.selector: Required value"
   - "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"
-- name: a selector that selects everything
+- name: empty selector
   set: [[/spec/selector, {}]]
   expect: ["spec.selector: Invalid value: {}: empty selector is invalid for deployment"]
-- name: a template that the selector misses
+- name: the selector does not match the template
   set: [[/spec/template/metadata/labels, {app: db}]]
   expect: ["spec.template.metadata.labels: Invalid value: {\"app\":\"db\"}: `selector` does not match template `labels`"]
 - name: a template without labels
@@ -32,29 +32,29 @@ cases:
   - "spec.selector.matchExpressions[0].operator: Invalid value: \"Is\": not a valid selector operator"
   - "spec.selector.matchExpressions[1].values: Required value: must be specified when `operator` is 'In' or 'NotIn'"
   - "spec.selector.matchExpressions[2].values: Forbidden: may not be specified when `operator` is 'Exists' or 'DoesNotExist'"
-- name: pods that end
+- name: restartPolicy other than Always
   set: [[/spec/template/spec/restartPolicy, Never]]
   expect: ["spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""]
-- name: a bad template
+- name: invalid template
   set: [[/spec/template/spec/containers, []]]
   expect: ["spec.template.spec.containers: Required value"]
-- name: a strategy that is none
+- name: invalid strategy
   set: [[/spec/strategy, {type: Fast}]]
   expect: ["spec.strategy: Unsupported value: {\"Type\":\"Fast\",\"RollingUpdate\":null}: supported values: \"Recreate\", \"RollingUpdate\""]
-- name: recreate does not roll
+- name: Recreate with rollingUpdate
   set: [[/spec/strategy, {type: Recreate, rollingUpdate: {maxSurge: 1}}]]
   expect: ["spec.strategy.rollingUpdate: Forbidden: may not be specified when strategy `type` is 'Recreate'"]
-- name: a rollout that cannot move
+- name: a rolling update that cannot make progress
   set: [[/spec/strategy, {rollingUpdate: {maxSurge: 0, maxUnavailable: 0%}}]]
   expect: ["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"0%\": may not be 0 when `maxSurge` is 0"]
-- name: shares that are none
+- name: maxSurge and maxUnavailable out of range
   set: [[/spec/strategy, {rollingUpdate: {maxSurge: -1, maxUnavailable: 101%}}]]
   expect:
   - "spec.strategy.rollingUpdate.maxSurge: Invalid value: -1: must be greater than or equal to 0"
   - "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"
-- name: a surge may be more than all
+- name: maxSurge may exceed 100%
   set: [[/spec/strategy, {rollingUpdate: {maxSurge: 250%}}]]
-- name: percentages that are none
+- name: invalid percentages
   set: [[/spec/strategy, {rollingUpdate: {maxSurge: "-5%", maxUnavailable: "5"}}]]
   expect:
   - "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"5\": a valid percent string must be..."
@@ -62,16 +62,16 @@ cases:
 - name: pods with a deadline
   set: [[/spec/template/spec/activeDeadlineSeconds, 5]]
   expect: ["spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicaSet is not Supported"]
-- name: a status that counts what is not there
+- name: updatedReplicas exceeds replicas
   update: [[/status, {replicas: 1, updatedReplicas: 2, readyReplicas: 1, availableReplicas: 1}]]
   subresource: status
   expect: ["status.updatedReplicas: Invalid value: 2: cannot be greater than status.replicas"]
-- name: a deadline before anything is ready
+- name: progress deadline not greater than minReadySeconds
   set: [[/spec/minReadySeconds, 600]]
   expect: ["spec.progressDeadlineSeconds: Invalid value: 600: must be greater than minReadySeconds"]
 - name: scaling and a new template
   update: [[/spec/replicas, 5], [/spec/template/spec/containers/0/image, x]]
-- name: a selector is for life, which is said last
+- name: the immutable selector is reported last
   update: [[/spec/selector, {matchLabels: {app: web, b: c}}], [/spec/template/metadata/labels, {app: web, b: c}], [/spec/template/spec/containers, []], [/spec/minReadySeconds, -1]]
   expect:
   - "spec.template.spec.containers: Required value"

@@ -6,25 +6,25 @@ base:
   endpoints: [{addresses: [10.42.0.2]}]
   ports: [{port: 80}]
 cases:
-- name: a good slice
+- name: valid slice
 - name: no addresses
   set: [[/endpoints, [{addresses: []}]]]
   expect: ["endpoints[0].addresses: Required value: must contain at least 1 address"]
 - name: an address of the other family
   set: [[/endpoints, [{addresses: ["fd00::1"]}]]]
   expect: ["endpoints[0].addresses[0]: Invalid value: \"fd00::1\": must be a valid IPv4 address"]
-- name: ports twice
+- name: duplicate port names
   set: [[/ports, [{port: 80}, {port: 81}]]]
   expect: ["ports[1].name: Duplicate value: \"\""]
-- name: the family is for life
+- name: the address type is immutable
   update: [[/addressType, FQDN], [/endpoints, [{addresses: [a.b]}]]]
   expect: ["addressType: Invalid value: \"FQDN\": field is immutable"]
-- name: addresses of every machine
+- name: loopback and link-local addresses
   set: [[/endpoints, [{addresses: [127.0.0.1, 169.254.169.254]}]]]
   expect:
   - "endpoints[0].addresses[0]: Invalid value: \"127.0.0.1\": may not be in the loopback range (127.0.0.0/8, ::1/128)"
   - "endpoints[0].addresses[1]: Invalid value: \"169.254.169.254\": may not be in the link-local range (169.254.0.0/16, fe80::/10)"
-- name: zones that are none
+- name: invalid zones
   set: [[/endpoints, [{addresses: [10.0.0.1], hints: {forZones: [{name: a}, {name: a}, {name: ""}]}}]]]
   expect:
   - "endpoints[0].hints.forZones[1].name: Duplicate value: \"a\""

@@ -10,18 +10,18 @@ base:
   reason: R
   type: Normal
 cases:
-- name: a good event
-- name: what the newer form demands
+- name: valid event
+- name: missing action and invalid type
   set: [[/action, null], [/type, Odd]]
   expect:
   - "action: Required value"
   - 'type: Invalid value: "": has invalid value: Odd'
-- name: of another namespace
+- name: regarding an object in another namespace
   set: [[/regarding/namespace, other]]
 - name: event about a node outside the default namespace
   set: [[/regarding, {kind: Node, name: n1}], [/metadata/namespace, other]]
   expect: ['involvedObject.namespace: Invalid value: "": does not match event.namespace']
-- name: name that is no DNS name
+- name: name is not a DNS name
   set: [[/metadata/name, "system:a"]]
   expect: ['metadata.name: Invalid value: "system:a": ...']
 - name: invalid series and deprecated fields

@@ -6,15 +6,15 @@ base:
   reason: R
   type: Normal
 cases:
-- name: a good event
-- name: about a role, whose name is no DNS name
+- name: valid event
+- name: about a role whose name is not a DNS name
   set: [[/metadata/name, "system:foo.17ab"], [/involvedObject/name, "system:foo"]]
 - name: about a node
   set: [[/involvedObject, {kind: Node, name: n1}]]
 - name: about another namespace
   set: [[/involvedObject/namespace, other]]
   expect: ["involvedObject.namespace: Invalid value: \"other\": does not match event.namespace"]
-- name: the newer form says who
+- name: eventTime requires the reporting fields
   set: [[/eventTime, "2026-01-01T00:00:00.000000Z"], [/type, ""]]
   expect:
   - "reportingComponent: Required value"
@@ -22,5 +22,5 @@ cases:
   - 'reportingComponent: Invalid value: ...'
   - "reportingInstance: Required value"
   - "action: Required value"
-- name: name that is no DNS name
+- name: name is not a DNS name
   set: [[/metadata/name, "system:foo.17ab"]]

@@ -8,25 +8,25 @@ base:
     - subjects: [{kind: User, user: {name: u}}]
       resourceRules: [{verbs: [get], apiGroups: ["*"], resources: ["*"], namespaces: ["*"]}]
 cases:
-- name: a good schema
-- name: precedences that are none
+- name: valid schema
+- name: invalid precedences
   set: [[/spec/matchingPrecedence, 10001]]
   expect: ["spec.matchingPrecedence: Invalid value: 10001: must not be greater than 10000"]
-- name: the first place is taken
+- name: precedence 1 is reserved
   set: [[/spec/matchingPrecedence, 1]]
   expect: ["spec.matchingPrecedence: Invalid value: 1: only the schema named 'exempt' may have matchingPrecedence 1"]
-- name: no level
+- name: no priority level
   set: [[/spec/priorityLevelConfiguration/name, ""]]
   expect: ["spec.priorityLevelConfiguration.name: Required value: must reference a priority level"]
-- name: a method that is none
+- name: invalid distinguisher method
   set: [[/spec/distinguisherMethod, {type: ByMood}]]
   expect: ['spec.distinguisherMethod.type: Unsupported value: "ByMood": supported values: "ByNamespace", "ByUser"']
-- name: a rule for nobody and nothing
+- name: empty rule
   set: [[/spec/rules, [{}]]]
   expect:
   - "spec.rules[0].subjects: Required value: subjects must contain at least one value"
   - "spec.rules[0]: Required value: at least one of resourceRules and nonResourceRules has to be non-empty"
-- name: resources in no namespace
+- name: resource rule without namespaces
   set: [[/spec/rules/0/resourceRules/0/namespaces, []]]
   expect: ["spec.rules[0].resourceRules[0].namespaces: Required value: resource rules that are not cluster scoped must supply at least one namespace"]
 - name: a subject of two kinds

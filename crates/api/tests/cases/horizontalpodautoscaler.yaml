@@ -7,39 +7,39 @@ base:
     scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}
     metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]
 cases:
-- name: a good autoscaler
-- name: bounds
+- name: valid autoscaler
+- name: invalid replica bounds
   set: [[/spec/minReplicas, 0], [/spec/maxReplicas, -1]]
   expect:
   - "spec.minReplicas: Invalid value: 0: must be greater than or equal to 1"
   - "spec.maxReplicas: Invalid value: -1: must be greater than 0"
   - "spec.maxReplicas: Invalid value: -1: must be greater than or equal to `minReplicas`"
-- name: no target
+- name: no scale target
   set: [[/spec/scaleTargetRef, {kind: a/b}]]
   expect:
   - "spec.scaleTargetRef.kind: Invalid value: \"a/b\": ..."
   - "spec.scaleTargetRef.name: Required value"
   - 'spec.scaleTargetRef.apiVersion: Invalid value: "": apiVersion must specify API group'
-- name: a source that does not fit its type
+- name: a metric source that does not match its type
   set: [[/spec/metrics/0, {type: Pods, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}]]
   expect:
   - "spec.metrics[0].pods: Required value: must populate information for the given metric source"
   - "spec.metrics[0].resource: Forbidden: must populate the given metric source only"
-- name: no goal
+- name: no metric target
   set: [[/spec/metrics/0/resource/target, {type: Odd}]]
   expect:
   - "spec.metrics[0].resource.target.type: Invalid value: \"Odd\": must be either Utilization, Value, or AverageValue"
   - "spec.metrics[0].resource.target.averageUtilization: Required value: must set either a target raw value or a target utilization"
-- name: goals that no pod can meet
+- name: zero and conflicting metric targets
   set: [[/spec/metrics/0/resource/target/averageUtilization, 0], [/spec/metrics/0/resource/target/averageValue, "0"]]
   expect:
   - "spec.metrics[0].resource.target.averageValue: Invalid value: \"0\": must be positive"
   - "spec.metrics[0].resource.target.averageUtilization: Invalid value: 0: must be greater than 0"
   - "spec.metrics[0].resource.target.averageValue: Forbidden: may not set both a target raw value and a target utilization"
-- name: an external metric with two goals
+- name: an external metric with two targets
   set: [[/spec/metrics/0, {type: External, external: {metric: {name: q}, target: {type: Value, value: "1", averageValue: "1"}}}]]
   expect: ["spec.metrics[0].external.target.value: Forbidden: may not set both a target value for metric and a per-pod target"]
-- name: behaviour without bounds
+- name: scaling behaviour out of range
   set: [[/spec/behavior, {scaleUp: {stabilizationWindowSeconds: 4000, selectPolicy: Odd, policies: [{type: Pods, value: 0, periodSeconds: 1801}]}}]]
   expect:
   - "spec.behavior.scaleUp.stabilizationWindowSeconds: Invalid value: 4000: must be less than or equal to 3600"

@@ -4,10 +4,10 @@ base:
   metadata: {name: a}
   spec: {controller: example.com/controller}
 cases:
-- name: a good one
-- name: with parameters of the cluster
+- name: valid IngressClass
+- name: cluster-scoped parameters
   set: [[/spec/parameters, {apiGroup: k8s.example.com, kind: Params, name: x}]]
-- name: with parameters of a namespace
+- name: namespaced parameters
   set: [[/spec/parameters, {kind: Params, name: x, scope: Namespace, namespace: ns}]]
 - name: no controller
   set: [[/spec/controller, ""]]
@@ -15,10 +15,10 @@ cases:
 - name: a controller without a domain
   set: [[/spec/controller, mine]]
   expect: ["spec.controller: Invalid value: \"mine\": must be a domain-prefixed path (such as \"acme.io/foo\")"]
-- name: a bad domain
+- name: invalid domain
   set: [[/spec/controller, A/b]]
   expect: ["spec.controller: Invalid value: \"A\": a lowercase RFC 1123 subdomain..."]
-- name: a bad path
+- name: invalid path
   set: [[/spec/controller, "example.com/a@b"]]
   expect: ["spec.controller: Invalid value: \"a@b\": Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')"]
 - name: parameters without kind and name
@@ -32,12 +32,12 @@ cases:
 - name: an empty scope
   set: [[/spec/parameters, {kind: P, name: x, scope: ""}]]
   expect: ["spec.parameters.scope: Unsupported value: \"\": supported values: \"Cluster\", \"Namespace\""]
-- name: a namespace is missing
+- name: Namespace scope without a namespace
   set: [[/spec/parameters, {kind: P, name: x, scope: Namespace}]]
   expect: ["spec.parameters.namespace: Required value: `parameters.scope` is set to 'Namespace'"]
-- name: a namespace too much
+- name: Cluster scope with a namespace
   set: [[/spec/parameters, {kind: P, name: x, namespace: ns}]]
   expect: ["spec.parameters.namespace: Forbidden: `parameters.scope` is set to 'Cluster'"]
-- name: the controller is for life
+- name: the controller is immutable
   update: [[/spec/controller, example.com/other]]
   expect: ["spec.controller: Invalid value: \"example.com/other\": field is immutable"]

@@ -4,14 +4,14 @@ base:
   metadata: {name: a, namespace: default, uid: u1}
   spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: "x:1"}]}}}
 cases:
-- name: a good job
-- name: a job that never ends
+- name: valid job
+- name: restartPolicy Always
   set: [[/spec/template/spec/restartPolicy, Always]]
   expect: ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""]
-- name: a job whose template says nothing of restarts
+- name: no restartPolicy
   set: [[/spec/template/spec/restartPolicy, null]]
   expect: ["spec.template.spec.restartPolicy: Required value: valid values: \"OnFailure\", \"Never\""]
-- name: numbers below zero
+- name: negative numbers
   set: [[/spec/parallelism, -1], [/spec/completions, -1], [/spec/activeDeadlineSeconds, -1], [/spec/backoffLimit, -1], [/spec/ttlSecondsAfterFinished, -1]]
   expect:
   - "spec.parallelism: Invalid value: -1: must be greater than or equal to 0"
@@ -19,25 +19,25 @@ cases:
   - "spec.activeDeadlineSeconds: Invalid value: -1: must be greater than or equal to 0"
   - "spec.backoffLimit: Invalid value: -1: must be greater than or equal to 0"
   - "spec.ttlSecondsAfterFinished: Invalid value: -1: must be greater than or equal to 0"
-- name: the mode is for life
+- name: the completion mode is immutable
   update: [[/spec/completionMode, Indexed]]
   expect: ["spec.completionMode: Invalid value: \"Indexed\": field is immutable"]
-- name: a mode that is none
+- name: invalid completion mode
   set: [[/spec/completionMode, Some]]
   expect: ["spec.completionMode: Unsupported value: \"Some\": supported values: \"Indexed\", \"NonIndexed\""]
-- name: labels of one's own where the generated ones belong
+- name: custom values for the generated labels
   set: [[/spec/template/metadata, {labels: {controller-uid: other, job-name: b}}]]
   expect:
   - "spec.template.metadata.labels[controller-uid]: Invalid value: ..."
   - "spec.template.metadata.labels[job-name]: Invalid value: ..."
-- name: a selector of one's own
+- name: a custom selector without manualSelector
   set: [[/spec/selector, {matchLabels: {app: x}}]]
   expect:
   - "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"x\",\"batch.kubernetes.io/controller-uid\":\"u1\"}}: `selector` not auto-generated"
   - "spec.template.metadata.labels: Invalid value: ..."
-- name: a selector of one's own, as declared
+- name: a custom selector with manualSelector
   set: [[/spec/manualSelector, true], [/spec/selector, {matchLabels: {app: x}}], [/spec/template/metadata, {labels: {app: x}}]]
-- name: a manual selector must be there and match
+- name: a manual selector is required and must match
   set: [[/spec/manualSelector, true]]
   expect: ["spec.selector: Required value", "spec.template.metadata.labels: Invalid value: {}: `selector` does not match template `labels`"]
 - name: an indexed job
@@ -55,15 +55,15 @@ cases:
   expect:
   - "spec.maxFailedIndexes: Required value: must be specified when completions is above 100000"
   - "spec.parallelism: Invalid value: 10001: must be less than or equal to 10000 when completions are above 100000 and used with backoff limit per index"
-- name: limits per index need indexes
+- name: per-index limits require an indexed job
   set: [[/spec/backoffLimitPerIndex, 1], [/spec/maxFailedIndexes, 1]]
   expect:
   - "spec.backoffLimitPerIndex: Invalid value: 1: requires indexed completion mode"
   - "spec.maxFailedIndexes: Invalid value: 1: requires indexed completion mode"
-- name: failed indexes are counted per index or not at all
+- name: maxFailedIndexes requires backoffLimitPerIndex
   set: [[/spec/completionMode, Indexed], [/spec/completions, 2], [/spec/maxFailedIndexes, 1]]
   expect: ["spec.backoffLimitPerIndex: Required value: when maxFailedIndexes is specified"]
-- name: the host names of an indexed job must be names
+- name: the hostnames of an indexed job must be DNS labels
   set: [[/metadata/name, a.b], [/spec/completionMode, Indexed], [/spec/completions, 2], [/spec/parallelism, 1]]
   expect: ["metadata.name: Invalid value: \"a.b\": will not able to create pod with invalid DNS label: a.b-1"]
 - name: a name too long for the label that pods get
@@ -71,18 +71,18 @@ cases:
   expect:
   - "spec.template.metadata.labels: Invalid value: ..."
   - "spec.template.metadata.labels: Invalid value: ..."
-- name: another controller's name
+- name: managedBy names another controller
   set: [[/spec/managedBy, example.com/mine]]
-- name: bad names of controllers
+- name: invalid managedBy
   set: [[/spec/managedBy, mine]]
   expect: ["spec.managedBy: Invalid value: \"mine\": must be a domain-prefixed path (such as \"acme.io/foo\")"]
-- name: a controller with a bad path
+- name: managedBy with an invalid path
   set: [[/spec/managedBy, "example.com/a@b"]]
   expect: ["spec.managedBy: Invalid value: \"a@b\": Invalid path (regex used for validation is '[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+')"]
 - name: a failure policy
   set:
   - [/spec/podFailurePolicy, {rules: [{action: FailJob, onExitCodes: {containerName: c, operator: In, values: [1, 42]}}, {action: Ignore, onPodConditions: [{type: DisruptionTarget}]}]}]
-- name: a failure policy with every fault
+- name: a failure policy with every kind of error
   set:
   - - /spec/podFailurePolicy
     - rules:
@@ -107,33 +107,33 @@ cases:
   - "spec.template.spec.restartPolicy: Invalid value: \"OnFailure\": only \"Never\" is supported when podFailurePolicy is specified"
 - name: a success policy
   set: [[/spec/completionMode, Indexed], [/spec/completions, 5], [/spec/parallelism, 5], [/spec/successPolicy, {rules: [{succeededIndexes: "0,2-4", succeededCount: 2}]}]]
-- name: success needs indexes
+- name: a success policy requires an indexed job
   set: [[/spec/successPolicy, {rules: [{succeededCount: 1}]}]]
   expect: ["spec.successPolicy: Invalid value: {\"Rules\":[{\"SucceededIndexes\":null,\"SucceededCount\":1}]}: requires indexed completion mode"]
-- name: rules of success that cannot be met
+- name: invalid success policy rules
   set: [[/spec/completionMode, Indexed], [/spec/completions, 5], [/spec/parallelism, 5], [/spec/successPolicy, {rules: [{}, {succeededIndexes: "4-1"}, {succeededCount: 6}, {succeededIndexes: "0,1", succeededCount: 3}]}]]
   expect:
   - "spec.successPolicy.rules[0]: Required value: at least one of succeededCount or succeededIndexes must be specified"
   - "spec.successPolicy.rules[1].succeededIndexes: Invalid value: \"4-1\": error parsing succeededIndexes: non-increasing order, previous: 4, current: 1"
   - "spec.successPolicy.rules[2].succeededCount: Invalid value: 6: must be less than or equal to 5 (the number of specified completions)"
   - "spec.successPolicy.rules[3].succeededCount: Invalid value: 3: must be less than or equal to 2 (the number of indexes in the specified succeededIndexes field)"
-- name: a replacement policy beside a failure policy
+- name: a replacement policy that conflicts with the failure policy
   set: [[/spec/podReplacementPolicy, TerminatingOrFailed], [/spec/podFailurePolicy, {rules: [{action: Count, onPodConditions: [{type: A}]}]}]]
   expect: ["spec.podReplacementPolicy: Unsupported value: \"TerminatingOrFailed\": supported values: \"Failed\""]
-- name: completions of a job without indexes are for life
+- name: completions of a non-indexed job are immutable
   update: [[/spec/completions, 2]]
   expect: ["spec.completions: Invalid value: 2: field is immutable"]
-- name: an indexed job grows with its parallelism
+- name: completions of an indexed job may change together with parallelism
   set: [[/spec/completionMode, Indexed], [/spec/completions, 2], [/spec/parallelism, 2]]
   update: [[/spec/completions, 3], [/spec/parallelism, 3]]
-- name: an indexed job does not grow alone
+- name: completions of an indexed job may not change alone
   set: [[/spec/completionMode, Indexed], [/spec/completions, 2], [/spec/parallelism, 2]]
   update: [[/spec/completions, 3]]
   expect: ["spec.completions: Invalid value: 3: can only be modified in tandem with spec.parallelism"]
-- name: what runs keeps its template
+- name: the template of a running job is immutable
   update: [[/spec/template/spec/nodeSelector, {a: b}]]
   expect: ["spec.template: Invalid value: ..."]
-- name: where the pods of a suspended job will run may change
+- name: scheduling fields of a suspended job may change
   set: [[/spec/suspend, true], [/spec/template/spec/affinity, {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {matchExpressions: [{key: a, operator: Exists}]}}]}}]]
   update:
   - [/spec/template/spec/nodeSelector, {a: b}]
@@ -142,25 +142,25 @@ cases:
   - [/spec/template/metadata/labels/extra, x]
   - [/spec/template/metadata/annotations, {y: z}]
   - [/spec/template/spec/containers/0/resources, {requests: {cpu: 100m}}]
-- name: what the pods of a suspended job will run may not
+- name: the image of a suspended job may not change
   set: [[/spec/suspend, true]]
   update: [[/spec/template/spec/containers/0/image, "x:2"]]
   expect: ["spec.template: Invalid value: ..."]
-- name: a suspended job that has begun before keeps its template
+- name: the template of a suspended job that has started is immutable
   set: [[/spec/suspend, true], [/status, {startTime: "2026-01-01T00:00:00Z"}]]
   update: [[/spec/template/spec/nodeSelector, {a: b}]]
   expect: ["spec.template: Invalid value: ..."]
-- name: policies are for life
+- name: policies are immutable
   update: [[/spec/managedBy, example.com/mine]]
   expect: ["spec.managedBy: Invalid value: \"example.com/mine\": field is immutable"]
-- name: counts of a status
+- name: invalid counts in the status
   subresource: status
   update: [[/status, {active: -1, uncountedTerminatedPods: {succeeded: [a, ""], failed: [a]}}]]
   expect:
   - "status.active: Invalid value: -1: must be greater than or equal to 0"
   - "status.uncountedTerminatedPods.succeeded[1]: Invalid value: \"\": must not be empty"
   - "status.uncountedTerminatedPods.failed[0]: Duplicate value: \"a\""
-- name: a status that is complete and not
+- name: a status that is both complete and failed
   subresource: status
   update: [[/status, {active: 1, startTime: "2026-01-01T00:00:00Z", conditions: [{type: Complete, status: "True"}, {type: Failed, status: "True"}]}]]
   expect:
@@ -169,13 +169,13 @@ cases:
   - "status.conditions: Invalid value: cannot set Failed=True condition without the FailureTarget=true condition"
   - "status.completionTime: Required value: completionTime is required for Complete jobs"
   - "status.active: Invalid value: 1: active>0 is invalid for finished job"
-- name: a status whose times and indexes make no sense
+- name: invalid times and indexes in the status
   subresource: status
   update: [[/status, {startTime: "2026-01-01T00:00:00Z", completionTime: "2025-01-01T00:00:00Z", completedIndexes: "1"}]]
   expect:
   - "status.completionTime: Invalid value: \"2025-01-01T00:00:00Z\": cannot set completionTime when there is no Complete=True condition"
   - "status.completionTime: Invalid value: \"2025-01-01T00:00:00Z\": completionTime cannot be set before startTime"
   - "status.completedIndexes: Invalid value: \"1\": cannot set non-empty completedIndexes when non-indexed completion mode"
-- name: empty mode
+- name: empty completion mode
   set: [[/spec/completionMode, ""]]
   expect: ["spec.completionMode: Unsupported value: \"\": supported values: \"Indexed\", \"NonIndexed\""]

@@ -4,8 +4,8 @@ base:
   metadata: {name: a, namespace: default}
   spec: {holderIdentity: h, leaseDurationSeconds: 10}
 cases:
-- name: a good lease
-- name: a lease for no time
+- name: valid lease
+- name: zero duration and negative transitions
   set: [[/spec/leaseDurationSeconds, 0], [/spec/leaseTransitions, -1]]
   expect:
   - "spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0"

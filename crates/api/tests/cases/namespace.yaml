@@ -3,14 +3,14 @@ plural: namespaces
 base:
   metadata: {name: a}
 cases:
-- name: a good namespace
+- name: valid namespace
 - name: a name with a dot
   set: [[/metadata/name, a.b]]
   expect:
   - "metadata.name: Invalid value: \"a.b\": a lowercase RFC 1123 label..."
 - name: labels may change
   update: [[/metadata/labels/x, other]]
-- name: finalizers are names
+- name: invalid finalizer name
   subresource: finalize
   update: [[/spec/finalizers, ["-"]]]
   expect:

@@ -4,22 +4,22 @@ base:
   metadata: {name: p, namespace: default}
   spec: {podSelector: {}}
 cases:
-- name: denies all that comes in
+- name: deny all ingress
 - name: peers of every kind, ports of every kind
   set:
   - - /spec/ingress
     - - from: [{podSelector: {}}, {namespaceSelector: {}}, {podSelector: {}, namespaceSelector: {}}, {ipBlock: {cidr: 10.0.0.0/8, except: [10.1.0.0/16]}}]
         ports: [{}, {port: 80}, {port: 80, endPort: 90, protocol: SCTP}, {port: web, protocol: UDP}]
-- name: a selector that is none
+- name: invalid selector
   set: [[/spec/podSelector, {matchExpressions: [{key: a, operator: Like}]}]]
   expect: ["spec.podSelector.matchExpressions[0].operator: Invalid value: \"Like\": not a valid selector operator"]
-- name: a peer that says nothing
+- name: empty peer
   set: [[/spec/ingress, [{from: [{}]}]]]
   expect: ["spec.ingress[0].from[0]: Required value: must specify a peer"]
-- name: a block and a selector
+- name: both ipBlock and a selector
   set: [[/spec/egress, [{to: [{ipBlock: {cidr: 10.0.0.0/8}, podSelector: {}}]}]]]
   expect: ["spec.egress[0].to[0]: Forbidden: may not specify both ipBlock and another peer"]
-- name: blocks that are none
+- name: invalid ipBlocks
   set: [[/spec/egress, [{to: [{ipBlock: {cidr: ""}}, {ipBlock: {cidr: 10.0.0.1}}, {ipBlock: {cidr: 10.0.0.0/8, except: [x, 10.0.0.0/8, 11.0.0.0/16]}}]}]]]
   expect:
   - "spec.egress[0].to[0].ipBlock.cidr: Required value"
@@ -27,7 +27,7 @@ cases:
   - "spec.egress[0].to[2].ipBlock.except[0]: Invalid value: \"x\": must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"
   - "spec.egress[0].to[2].ipBlock.except[1]: Invalid value: \"10.0.0.0/8\": must be a strict subset of `cidr`"
   - "spec.egress[0].to[2].ipBlock.except[2]: Invalid value: \"11.0.0.0/16\": must be a strict subset of `cidr`"
-- name: ports that are none
+- name: invalid ports
   set: [[/spec/ingress, [{ports: [{port: 0}, {protocol: ICMP}, {port: 90, endPort: 80}, {port: web, endPort: 80}, {endPort: 80}, {port: 1, endPort: 70000}]}]]]
   expect:
   - "spec.ingress[0].ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"
@@ -36,10 +36,10 @@ cases:
   - "spec.ingress[0].ports[3].endPort: Invalid value: 80: may not be specified when `port` is non-numeric"
   - "spec.ingress[0].ports[4].endPort: Invalid value: 80: may not be specified when `port` is not specified"
   - "spec.ingress[0].ports[5].endPort: Invalid value: 70000: must be between 1 and 65535, inclusive"
-- name: types that are none
+- name: invalid policy types
   set: [[/spec/policyTypes, [Ingress, Outgress]]]
   expect: ["spec.policyTypes[1]: Unsupported value: \"Outgress\": supported values: \"Egress\", \"Ingress\""]
-- name: three types
+- name: three policy types
   set: [[/spec/policyTypes, [Ingress, Egress, Ingress]]]
   expect: ["spec.policyTypes: Invalid value: [\"Ingress\",\"Egress\",\"Ingress\"]: may not specify more than two policyTypes"]
 - name: empty protocol

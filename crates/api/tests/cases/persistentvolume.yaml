@@ -4,28 +4,28 @@ base:
   metadata: {name: a}
   spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /data}}
 cases:
-- name: a good volume
-- name: nothing at all
+- name: valid volume
+- name: missing required fields
   set: [[/spec/accessModes, []], [/spec/capacity, {}], [/spec/hostPath, null]]
   expect:
   - "spec.accessModes: Required value: at least 1 access mode is required"
   - "spec.capacity: Required value"
   - "spec: Required value: must specify a volume type"
-- name: two kinds of volume
+- name: two volume sources
   set: [[/spec/nfs, {server: s, path: /x}]]
   expect: ["spec.nfs: Forbidden: may not specify more than 1 volume type"]
-- name: a local volume without its place
+- name: a local volume with an invalid path and no node affinity
   set: [[/spec/hostPath, null], [/spec/local, {path: /a/../b}]]
   expect:
   - "spec.local.path: Invalid value: \"/a/../b\": must not contain '..'"
   - "spec.nodeAffinity: Required value: Local volume requires node affinity"
-- name: a policy that is none
+- name: invalid policy
   set: [[/spec/persistentVolumeReclaimPolicy, Burn]]
   expect: ["spec.persistentVolumeReclaimPolicy: Unsupported value: \"Burn\": supported values: \"Delete\", \"Recycle\", \"Retain\""]
-- name: what it is made of stays
+- name: the volume source is immutable
   update: [[/spec/hostPath/path, /other]]
   expect: ["spec.persistentvolumesource: Forbidden: spec.persistentvolumesource is immutable after creation"]
-- name: its policy, claim and size may change
+- name: reclaim policy, claim and size may change
   update: [[/spec/persistentVolumeReclaimPolicy, Delete], [/spec/claimRef, {namespace: ns, name: c}], [/spec/capacity/storage, 2Gi]]
 - name: invalid operator in the node affinity
   set: [[/spec/nodeAffinity, {required: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: in, values: [b]}]}]}}]]
@@ -48,9 +48,9 @@ cases:
 - name: empty mode
   set: [[/spec/volumeMode, ""]]
   expect: ["spec.volumeMode: Unsupported value: \"\": supported values: \"Block\", \"Filesystem\""]
-- name: a driver's volume
+- name: a CSI volume
   set: [[/spec/hostPath, null], [/spec/csi, {driver: d.example.com, volumeHandle: v, nodeStageSecretRef: {}}]]
-- name: a driver's volume without its handle
+- name: a CSI volume without a handle
   set: [[/spec/hostPath, null], [/spec/csi, {driver: a_b, nodePublishSecretRef: {name: s}}]]
   expect:
   - "spec.csi.driver: Invalid value: \"a_b\": a lowercase RFC 1123 subdomain..."

@@ -4,48 +4,48 @@ base:
   metadata: {name: a, namespace: default}
   spec: {accessModes: [ReadWriteOnce], storageClassName: fast, resources: {requests: {storage: 1Gi}}}
 cases:
-- name: a good claim
-- name: nothing asked for
+- name: valid claim
+- name: no access modes and no storage request
   set: [[/spec/accessModes, []], [/spec/resources, {}]]
   expect: ["spec.accessModes: Required value: at least 1 access mode is required", "spec.resources[storage]: Required value"]
-- name: modes that are none
+- name: invalid access modes
   set: [[/spec/accessModes, [Sometimes]], [/spec/volumeMode, Tape]]
   expect:
   - "spec.accessModes: Unsupported value: \"Sometimes\": supported values: \"ReadOnlyMany\", \"ReadWriteMany\", \"ReadWriteOnce\", \"ReadWriteOncePod\""
   - "spec.volumeMode: Unsupported value: \"Tape\": supported values: \"Block\", \"Filesystem\""
-- name: one pod only, and others
+- name: ReadWriteOncePod with another access mode
   set: [[/spec/accessModes, [ReadWriteOncePod, ReadWriteOnce]]]
   expect: ["spec.accessModes: Forbidden: may not use ReadWriteOncePod with other access modes"]
-- name: no room at all
+- name: zero storage
   set: [[/spec/resources/requests/storage, "0"]]
   expect: ["spec.resources[storage]: Invalid value: \"0\": must be greater than zero"]
-- name: a copy of another claim
+- name: a clone of another claim
   set: [[/spec/dataSource, {kind: PersistentVolumeClaim, name: b}]]
-- name: a source of the core group that is no claim
+- name: a data source in the core group that is not a claim
   set: [[/spec/dataSourceRef, {kind: Secret}]]
   expect:
   - "spec.dataSource.name: Required value"
   - "spec.dataSource: Invalid value: \"Secret\": must be 'PersistentVolumeClaim' when referencing the default apiGroup"
   - "spec.dataSourceRef.name: Required value"
   - "spec.dataSourceRef: Invalid value: \"Secret\": must be 'PersistentVolumeClaim' when referencing the default apiGroup"
-- name: two sources
+- name: dataSource differs from dataSourceRef
   set: [[/spec/dataSource, {kind: PersistentVolumeClaim, name: b}], [/spec/dataSourceRef, {kind: PersistentVolumeClaim, name: c}]]
   expect: ["spec: Invalid value: {}: must match dataSourceRef"]
 - name: a source in another namespace is dropped
   set: [[/spec/dataSourceRef, {kind: PersistentVolumeClaim, name: "", namespace: other}]]
-- name: a claim is given its volume once
+- name: volumeName may be set once
   update: [[/spec/volumeName, v]]
-- name: and not another
+- name: volumeName may not change
   set: [[/spec/volumeName, v]]
   update: [[/spec/volumeName, w]]
   expect: ["spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"]
-- name: only a bound claim grows
+- name: an unbound claim may not grow
   update: [[/spec/resources/requests/storage, 2Gi]]
   expect: ["spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"]
-- name: a bound claim grows
+- name: a bound claim may grow
   set: [[/status, {phase: Bound, capacity: {storage: 1Gi}}]]
   update: [[/spec/resources/requests/storage, 2Gi]]
-- name: it does not shrink
+- name: a claim may not shrink
   set: [[/status, {phase: Bound, capacity: {storage: 1Gi}}]]
   update: [[/spec/resources/requests/storage, 512Mi]]
   expect: ["spec.resources.requests.storage: Forbidden: field can not be less than status.capacity"]

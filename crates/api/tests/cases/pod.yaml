@@ -16,41 +16,41 @@ base:
       livenessProbe: {httpGet: {port: 80}}
       resources: {requests: {cpu: 100m}, limits: {cpu: 1, memory: 64Mi}}
 cases:
-- name: a good pod
+- name: valid pod
 - name: no containers
   set: [[/spec/containers, []]]
   expect: ["spec.containers: Required value"]
 - name: a container without name and image
   set: [[/spec/initContainers/0, {}]]
   expect: ["spec.initContainers[0].name: Required value", "spec.initContainers[0].image: Required value"]
-- name: a bad container name
+- name: invalid container name
   set: [[/spec/containers/0/name, A_b]]
   expect: ["spec.containers[0].name: Invalid value: \"A_b\": a lowercase RFC 1123 label must consist of..."]
-- name: the same name twice
+- name: duplicate container name
   set: [[/spec/initContainers/0/name, main]]
   expect: ["spec.initContainers[0].name: Duplicate value: \"main\""]
-- name: an image with a blank
+- name: an image with whitespace
   set: [[/spec/containers/0/image, " web"]]
   expect: ["spec.containers[0].image: Invalid value: \" web\": must not have leading or trailing whitespace"]
-- name: a pull policy that is none
+- name: invalid pull policy
   set: [[/spec/containers/0/imagePullPolicy, Sometimes]]
   expect: ["spec.containers[0].imagePullPolicy: Unsupported value: \"Sometimes\": supported values: \"Always\", \"IfNotPresent\", \"Never\""]
-- name: a restart policy that is none
+- name: invalid restart policy
   set: [[/spec/restartPolicy, Sometimes]]
   expect: ["spec.restartPolicy: Unsupported value: \"Sometimes\": supported values: \"Always\", \"OnFailure\", \"Never\""]
-- name: a DNS policy that is none
+- name: invalid DNS policy
   set: [[/spec/dnsPolicy, X]]
   expect: ["spec.dnsPolicy: Unsupported value: \"X\": supported values: \"ClusterFirstWithHostNet\", \"ClusterFirst\", \"Default\", \"None\""]
-- name: no DNS and no servers
+- name: dnsPolicy None without dnsConfig
   set: [[/spec/dnsPolicy, None]]
   expect: ["spec.dnsConfig: Required value: must provide `dnsConfig` when `dnsPolicy` is None"]
-- name: DNS options and no servers
+- name: DNS options without name servers
   set: [[/spec/dnsPolicy, None], [/spec/dnsConfig, {options: [{value: x}]}]]
   expect: ["spec.dnsConfig.nameservers: Required value: must provide at least one DNS nameserver when `dnsPolicy` is None"]
 - name: a DNS option without a name
   set: [[/spec/dnsConfig, {options: [{value: x}]}]]
   expect: ["spec.dnsConfig.options[0]: Required value: must not be empty"]
-- name: a name server that is no address
+- name: a name server that is not an IP address
   set: [[/spec/dnsConfig, {nameservers: [x]}]]
   expect: ["spec.dnsConfig.nameservers[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]
 - name: ports out of range
@@ -59,38 +59,38 @@ cases:
   - "spec.containers[0].ports[0].containerPort: Invalid value: 70000: must be between 1 and 65535, inclusive"
   - "spec.containers[0].ports[1].containerPort: Required value"
   - "spec.containers[0].ports[2].protocol: Unsupported value: \"ICMP\": supported values: \"SCTP\", \"TCP\", \"UDP\""
-- name: a port name twice and too long
+- name: duplicate and overlong port names
   set: [[/spec/containers/0/ports, [{containerPort: 80, name: http}, {containerPort: 81, name: http}, {containerPort: 82, name: abcdefghijklmnop}]]]
   expect:
   - "spec.containers[0].ports[1].name: Duplicate value: \"http\""
   - "spec.containers[0].ports[2].name: Invalid value: \"abcdefghijklmnop\": must be no more than 15 bytes"
-- name: a host port twice
+- name: duplicate host port
   set: [[/spec/containers/0/ports, [{containerPort: 80, hostPort: 8080}, {containerPort: 81, hostPort: 8080}]]]
   expect: ["spec.containers[0].ports[1].hostPort: Duplicate value: \"TCP//8080\""]
-- name: a host port that the host network does not have
+- name: hostPort differs from containerPort with hostNetwork
   set: [[/spec/hostNetwork, true], [/spec/containers/0/ports, [{containerPort: 80, hostPort: 81}]]]
   expect: ["spec.containers[0].ports[0].hostPort: Invalid value: 81: must match `containerPort` when `hostNetwork` is true"]
-- name: bad environment
+- name: invalid environment
   set: [[/spec/containers/0/env, [{value: x}, {name: "a=b"}, {name: c, value: x, valueFrom: {fieldRef: {fieldPath: metadata.name}}}, {name: d, valueFrom: {}}]]]
   expect:
   - "spec.containers[0].env[0].name: Required value"
   - "spec.containers[0].env[1].name: Invalid value: \"a=b\": a valid environment variable name must consist only of printable ASCII characters other than '='"
   - "spec.containers[0].env[2].valueFrom: Invalid value: \"\": may not be specified when `value` is not empty"
   - "spec.containers[0].env[3].valueFrom: Invalid value: \"\": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
-- name: a field that is not shown
+- name: unsupported fieldRef
   set:
   - [/spec/containers/0/env, [{name: A, valueFrom: {fieldRef: {fieldPath: status.phase}}}, {name: B, valueFrom: {fieldRef: {fieldPath: spec.priority}}}, {name: C, valueFrom: {fieldRef: {fieldPath: "metadata.labels['a b']"}}}]]
   expect:
   - "spec.containers[0].env[0].valueFrom.fieldRef.fieldPath: Unsupported value: \"status.phase\": supported values: \"metadata.name\"..."
   - "spec.containers[0].env[1].valueFrom.fieldRef.fieldPath: Invalid value: \"spec.priority\": error converting fieldPath: field label not supported: spec.priority"
   - "spec.containers[0].env[2].valueFrom.fieldRef: Invalid value: \"a b\": name part must consist of..."
-- name: resources that are not shown
+- name: unsupported resourceFieldRef
   set:
   - [/spec/containers/0/env, [{name: A, valueFrom: {resourceFieldRef: {resource: limits.gpu}}}, {name: B, valueFrom: {resourceFieldRef: {resource: limits.cpu, divisor: 1k}}}, {name: C, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: 1Mi}}}]]
   expect:
   - "spec.containers[0].env[0].valueFrom.resourceFieldRef.resource: Unsupported value: \"limits.gpu\": supported values: \"limits.cpu\"..."
   - "spec.containers[0].env[1].valueFrom.resourceFieldRef.divisor: Invalid value: \"limits.cpu\": only divisor's values 1m and 1 are supported with the cpu resource"
-- name: variables from files of another volume
+- name: fileKeyRef needs an existing emptyDir volume
   set:
   - [/spec/volumes/1, {name: more, configMap: {name: m}}]
   - [/spec/containers/0/env, [{name: A, valueFrom: {fileKeyRef: {volumeName: data, path: a, key: A}}}, {name: B, valueFrom: {fileKeyRef: {volumeName: more, path: a, key: B}}}, {name: C, valueFrom: {fileKeyRef: {volumeName: none, path: ../a, key: C}}}]]
@@ -98,7 +98,7 @@ cases:
   - "spec.containers[0].env[2].valueFrom.fileKeyRef.path: Invalid value: \"../a\": must not contain '..'"
   - "spec.containers[0].env[1].valueFrom.fileKeyRef.volumeName: Invalid value: \"more\": referenced volume must be of type emptyDir"
   - "spec.containers[0].env[2].valueFrom.fileKeyRef.volumeName: Not found: \"none\""
-- name: labels are shown by key
+- name: fieldRef to a label
   set: [[/spec/containers/0/env, [{name: A, valueFrom: {fieldRef: {fieldPath: "metadata.labels['app']"}}}]]]
 - name: a mount without its volume
   set: [[/spec/volumes, []]]
@@ -108,19 +108,19 @@ cases:
   expect:
   - "spec.containers[0].volumeMounts[1].mountPath: Invalid value: \"/d\": must be unique"
   - "spec.containers[0].volumeMounts.subPath: Invalid value: \"../x\": must not contain '..'"
-- name: volumes twice, and with two sources
+- name: duplicate volume and two volume sources
   set: [[/spec/volumes, [{name: data, emptyDir: {}}, {name: data, emptyDir: {}, hostPath: {path: /x}}]]]
   expect:
   - "spec.volumes[1].hostPath: Forbidden: may not specify more than 1 volume type"
   - "spec.volumes[1].name: Duplicate value: \"data\""
-- name: mounts that reach the host, in a container without privileges
+- name: Bidirectional mount propagation in an unprivileged container
   set: [[/spec/containers/0/volumeMounts/0/mountPropagation, Bidirectional]]
   expect: ["spec.containers[0].volumeMounts.mountPropagation: Forbidden: Bidirectional mount propagation is available only to privileged containers"]
 - name: block devices
   set:
   - [/spec/volumes/1, {name: disk, persistentVolumeClaim: {claimName: c}}]
   - [/spec/containers/0/volumeDevices, [{name: disk, devicePath: /dev/xvda}]]
-- name: devices that are none
+- name: invalid devices
   set: [[/spec/containers/0/volumeDevices, [{name: data, devicePath: /data}, {name: none, devicePath: /dev/../a}]]]
   expect:
   - "spec.containers[0].volumeMounts[0].name: Invalid value: \"data\": must not already exist in volumeDevices"
@@ -139,10 +139,10 @@ cases:
   - "spec.volumes[1].projected.sources[1].downwardAPI: Required value: one of fieldRef and resourceFieldRef is required"
   - "spec.volumes[1].projected.sources[2].serviceAccountToken.expirationSeconds: Invalid value: 60: may not specify a duration less than 10 minutes"
   - "spec.volumes[1].projected.path: Invalid value: \"..t\": must not start with '..'"
-- name: a token of no account
+- name: a projected token without a service account
   set: [[/spec/volumes/1, {name: p, projected: {sources: [{serviceAccountToken: {path: t}}]}}]]
   expect: ["spec.volumes[1].projected.sources[0].serviceAccountToken: Forbidden: must not be specified when serviceAccountName is not set"]
-- name: sources without what they need
+- name: volume sources with missing or invalid fields
   set: [[/spec/volumes, [{name: data, secret: {}}, {name: b, persistentVolumeClaim: {claimName: ""}}, {name: c, hostPath: {path: /a/../b}}, {name: d, configMap: {name: x, defaultMode: 512}}]]]
   expect:
   - "spec.volumes[0].secret.secretName: Required value"
@@ -161,23 +161,23 @@ cases:
   - "spec.containers[0].readinessProbe.tcpSocket.port: Invalid value: 0: must be between 1 and 65535, inclusive"
   - "spec.containers[0].readinessProbe.initialDelaySeconds: Invalid value: -1: must be greater than or equal to 0"
   - "spec.containers[0].startupProbe: Required value: must specify a handler type"
-- name: a probed init container
+- name: an init container with a probe
   set: [[/spec/initContainers/0/livenessProbe, {tcpSocket: {port: 1}}]]
   expect: ["spec.initContainers[0].livenessProbe: Forbidden: may not be set for init containers without restartPolicy=Always"]
-- name: an init container that stays may be probed
+- name: a sidecar may have probes
   set: [[/spec/initContainers/0/restartPolicy, Always], [/spec/initContainers/0/livenessProbe, {tcpSocket: {port: 1}}]]
 - name: a request above its limit
   set: [[/spec/containers/0/resources, {requests: {cpu: 2}, limits: {cpu: 1}}]]
   expect: ["spec.containers[0].resources.requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1"]
 - name: huge pages
   set: [[/spec/containers/0/resources, {limits: {hugepages-2Mi: 4Mi, memory: 1Gi}}]]
-- name: huge pages alone, and not whole
+- name: huge pages without CPU or memory, and not a multiple of the page size
   set: [[/spec/containers/0/resources, {limits: {hugepages-2Mi: 3Mi}}]]
   expect:
   - "spec.containers[0].resources.limits[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer multiple of hugepages-2Mi"
   - "spec.containers[0].resources.requests[hugepages-2Mi]: Invalid value: \"3Mi\": 3Mi is not positive integer multiple of hugepages-2Mi"
   - "spec.containers[0].resources: Forbidden: HugePages require cpu or memory"
-- name: what a resize may restart
+- name: invalid resize policies
   set:
   - [/spec/restartPolicy, Never]
   - [/spec/containers/0/resizePolicy, [{resourceName: cpu, restartPolicy: NotRequired}, {resourceName: cpu, restartPolicy: RestartContainer}, {resourceName: gpu, restartPolicy: NotRequired}]]
@@ -185,21 +185,21 @@ cases:
   - "spec.containers[0].resizePolicy[1]: Duplicate value: \"cpu\""
   - "spec.containers[0].resizePolicy: Invalid value: \"RestartContainer\": must be 'NotRequired' when `restartPolicy` is 'Never'"
   - "spec.containers[0].resizePolicy: Unsupported value: \"gpu\": supported values: \"cpu\", \"memory\""
-- name: a pod that has what its containers ask for
+- name: pod-level resources that cover the containers' requests
   set: [[/spec/resources, {requests: {cpu: 500m}, limits: {cpu: 2}}]]
-- name: resources that a pod as a whole does not have
+- name: unsupported pod-level resource
   set: [[/spec/resources, {requests: {ephemeral-storage: 1Gi}}]]
   expect: ["spec.resources.requests[ephemeral-storage]: Unsupported value: \"ephemeral-storage\": supported values: \"cpu\", \"hugepages-\", \"memory\""]
-- name: a pod that has less than its containers ask for
+- name: pod-level requests below the containers' requests
   set: [[/spec/resources, {requests: {cpu: 50m}}]]
   expect: ["spec.resources.requests[cpu]: Invalid value: \"50m\": must be greater than or equal to aggregate container requests of 100m"]
-- name: a pod that asks for more than its limit
+- name: pod-level request above its limit
   set: [[/spec/resources, {requests: {cpu: 3}, limits: {cpu: 2}}]]
   expect: ["spec.resources.requests: Invalid value: \"3\": must be less than or equal to cpu limit of 2"]
 - name: a container whose limit is above its pod's
   set: [[/spec/resources, {limits: {cpu: 500m}}]]
   expect: ["spec.resources.containers[0][cpu].limits: Invalid value: \"1\": must be less than or equal to pod limits of 500m"]
-- name: amounts below zero and of unknown resources
+- name: negative quantities and unknown resources
   set: [[/spec/containers/0/resources, {limits: {cpu: -1, gpu: 1, x.io/gpu: 500m}}]]
   expect:
   - "spec.containers[0].resources.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"
@@ -208,7 +208,7 @@ cases:
   - "spec.containers[0].resources.requests[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"
   - "spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource for containers"
   - "spec.containers[0].resources.requests[x.io/gpu]: Invalid value: \"500m\": must be an integer"
-- name: escalation that contradicts itself
+- name: privileged with allowPrivilegeEscalation false
   set: [[/spec/containers/0/securityContext, {privileged: true, allowPrivilegeEscalation: false, runAsUser: -1}]]
   expect:
   - "spec.containers[0].securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive"
@@ -234,29 +234,29 @@ cases:
   - "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey: Required value: can not be empty"
   - "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey: Invalid value: \"\": name part must be non-empty"
   - "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey: Invalid value: \"\": name part must consist of..."
-- name: spread
+- name: topology spread constraints
   set: [[/spec/topologySpreadConstraints, [{maxSkew: 0, topologyKey: zone, whenUnsatisfiable: Cry}]]]
   expect:
   - "spec.topologySpreadConstraints[0].maxSkew: Invalid value: 0: must be greater than zero"
   - "spec.topologySpreadConstraints[0].whenUnsatisfiable: Unsupported value: \"Cry\": supported values: \"DoNotSchedule\", \"ScheduleAnyway\""
-- name: the same spread twice
+- name: duplicate topology spread constraint
   set: [[/spec/topologySpreadConstraints, [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway, minDomains: 2}, {maxSkew: 2, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway, matchLabelKeys: [a]}]]]
   expect:
   - "spec.topologySpreadConstraints[0].{topologyKey, whenUnsatisfiable}: Duplicate value: \"{zone, ScheduleAnyway}\""
   - "spec.topologySpreadConstraints[0].minDomains: Invalid value: 2: can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway"
   - "spec.topologySpreadConstraints[1].matchLabelKeys: Forbidden: must not be specified when labelSelector is not set"
-- name: a label key that the selector has
+- name: a label key that is also in the selector
   set:
   - [/metadata/labels, {a: b}]
   - [/spec/topologySpreadConstraints, [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: ScheduleAnyway, matchLabelKeys: [a], labelSelector: {matchLabels: {a: b}}}]]
   expect: ["spec.topologySpreadConstraints[0][0]: Invalid value: \"a\": exists in both matchLabelKeys and labelSelector"]
-- name: a pause longer than the grace period
+- name: a preStop sleep longer than the grace period
   set: [[/spec/containers/0/lifecycle, {preStop: {sleep: {seconds: 31}}}]]
   expect: ["spec.containers[0].lifecycle.preStop.sleep: Invalid value: 31: must be non-negative and less than terminationGracePeriodSeconds (30)"]
-- name: a pod with its own users and the host's processes
+- name: hostPID with hostUsers false
   set: [[/spec/hostUsers, false], [/spec/hostPID, true]]
   expect: ["spec.HostPID: Forbidden: when `hostUsers` is false"]
-- name: an unmasked file system needs users of its own
+- name: procMount Unmasked requires hostUsers false
   set: [[/spec/containers/0/securityContext, {procMount: Unmasked}]]
   expect: ["spec.containers[0].securityContext.procMount: Invalid value: \"Unmasked\": `hostUsers` must be false to use `Unmasked`"]
 - name: options of the other operating system
@@ -265,15 +265,15 @@ cases:
   - "spec.hostPID: Forbidden: cannot be set for a windows pod"
   - "spec.securityContext.fsGroup: Forbidden: cannot be set for a windows pod"
   - "spec.containers[0].securityContext.privileged: Forbidden: cannot be set for a windows pod"
-- name: an operating system that is none
+- name: invalid operating system
   set: [[/spec/os, {name: plan9}]]
   expect: ["spec.os: Unsupported value: \"plan9\": supported values: \"linux\", \"windows\""]
-- name: names of other objects
+- name: invalid service account name and hostname
   set: [[/spec/serviceAccountName, A], [/spec/hostname, a.b]]
   expect:
   - "spec.serviceAccountName: Invalid value: \"A\": a lowercase RFC 1123 subdomain..."
   - "spec.hostname: Invalid value: \"a.b\": a lowercase RFC 1123 label..."
-- name: a deadline in the past
+- name: activeDeadlineSeconds of zero
   set: [[/spec/activeDeadlineSeconds, 0]]
   expect: ["spec.activeDeadlineSeconds: Invalid value: 0: must be between 1 and 2147483647, inclusive"]
 - name: a gated pod on a node
@@ -281,9 +281,9 @@ cases:
   expect: ["spec.nodeName: Forbidden: cannot be set until all schedulingGates have been cleared"]
 - name: a stop signal is dropped and not checked
   set: [[/spec/containers/0/lifecycle, {stopSignal: SIGNONE}]]
-- name: a volume with a claim of its own
+- name: an ephemeral volume
   set: [[/spec/volumes, [{name: data, ephemeral: {volumeClaimTemplate: {metadata: {labels: {a: b}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}}}]]]
-- name: a volume whose own claim is none
+- name: invalid ephemeral volumes
   set: [[/spec/volumes, [{name: data, ephemeral: {volumeClaimTemplate: {metadata: {name: x, finalizers: [a/b]}, spec: {accessModes: [ReadWriteOnce]}}}}, {name: w, ephemeral: {}}]]]
   expect:
   - "spec.volumes[0].ephemeral.volumeClaimTemplate.metadata.finalizers: Forbidden: may not be set"
@@ -291,10 +291,10 @@ cases:
   - "spec.volumes[0].ephemeral.volumeClaimTemplate.spec.resources[storage]: Required value"
   - "spec.volumes[1].ephemeral.volumeClaimTemplate: Required value"
   - "spec.containers[0].volumeMounts[0].name: Not found: \"data\""
-- name: ephemeral containers from the start
+- name: ephemeral containers on create
   set: [[/spec/ephemeralContainers, [{name: e, image: i}]]]
   expect: ["spec.ephemeralContainers: Forbidden: cannot be set on create"]
-- name: bad metadata
+- name: invalid metadata
   set: [[/metadata/name, A], [/metadata/labels, {"a b": c}]]
   expect:
   - "metadata.name: Invalid value: \"A\": a lowercase RFC 1123 subdomain..."
@@ -304,27 +304,27 @@ cases:
 - name: other parts of a container may not change
   update: [[/spec/containers/0/command, [x]]]
   expect: ["spec: Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,..."]
-- name: containers may not come
+- name: containers may not be added
   update: [[/spec/containers/1, {name: more, image: x}]]
   expect: ["spec.containers: Forbidden: pod updates may not add or remove containers"]
 - name: the node may not change
   update: [[/spec/nodeName, n1]]
   expect: ["spec: Forbidden: pod updates may not change fields other than..."]
-- name: a deadline may come and shrink
+- name: a deadline may be set and shortened
   set: [[/spec/activeDeadlineSeconds, 10]]
   update: [[/spec/activeDeadlineSeconds, 5]]
 - name: a deadline may not grow
   set: [[/spec/activeDeadlineSeconds, 10]]
   update: [[/spec/activeDeadlineSeconds, 11]]
   expect: ["spec.activeDeadlineSeconds: Invalid value: 11: must be less than or equal to previous value"]
-- name: tolerations may come
+- name: tolerations may be added
   set: [[/spec/tolerations, [{key: a, operator: Exists, effect: NoExecute, tolerationSeconds: 1}]]]
   update: [[/spec/tolerations/0/tolerationSeconds, 2], [/spec/tolerations/1, {key: b, operator: Exists}]]
-- name: tolerations may not go
+- name: tolerations may not be removed
   set: [[/spec/tolerations, [{key: a, operator: Exists}]]]
   update: [[/spec/tolerations, null]]
   expect: ["spec.tolerations: Forbidden: existing toleration can not be modified except its tolerationSeconds"]
-- name: a gate may go, and a gated pod's node selector may narrow
+- name: a gate may be removed, and a gated pod's node selector may narrow
   set: [[/spec/schedulingGates, [{name: a}]]]
   update: [[/spec/schedulingGates, null], [/spec/nodeSelector, {a: b}]]
 - name: a gated pod's node selector may not widen
@@ -338,37 +338,37 @@ cases:
   set: [[/spec/schedulingGates, [{name: a}]], [/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms, [{matchExpressions: [{key: a, operator: Exists}]}]]]
   update: [[/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms/0/matchExpressions/0/key, b]]
   expect: ["spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0]: Invalid value: {\"MatchExpressions\":[{\"Key\":\"b\",\"Operator\":\"Exists\",\"Values\":null}],\"MatchFields\":null}: only additions are allowed (no mutations or deletions)"]
-- name: a gated pod's node affinity may not go
+- name: a gated pod's node affinity may not be removed
   set: [[/spec/schedulingGates, [{name: a}]], [/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms, [{matchExpressions: [{key: a, operator: Exists}]}]]]
   update: [[/spec/affinity, null]]
   expect: ["spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms: Invalid value: null: no additions/deletions to non-empty NodeSelectorTerms list are allowed"]
-- name: a gated pod's affinity to other pods stays
+- name: a gated pod's pod affinity may not change
   set: [[/spec/schedulingGates, [{name: a}]]]
   update: [[/spec/affinity, {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {a: b}}}]}}]]
   expect: ["spec: Forbidden: pod updates may not change fields other than..."]
-- name: a gate may not come
+- name: a gate may not be added
   update: [[/spec/schedulingGates, [{name: a}]]]
   expect: ["spec.schedulingGates[0].name: Forbidden: only deletion is allowed, but found new scheduling gate 'a'"]
 - name: an ephemeral container may be added
   subresource: ephemeralcontainers
   update: [[/spec/ephemeralContainers, [{name: e, image: i}]]]
-- name: an ephemeral container has no ports
+- name: an ephemeral container may not have ports
   subresource: ephemeralcontainers
   update: [[/spec/ephemeralContainers, [{name: e, image: i, ports: [{containerPort: 1}]}]]]
   expect: ["spec.ephemeralContainers[0].ports: Forbidden: cannot be set for an Ephemeral Container"]
-- name: an ephemeral container beside the others
+- name: an ephemeral container with an invalid name, target and mount
   subresource: ephemeralcontainers
   update: [[/spec/ephemeralContainers, [{name: main, image: i, targetContainerName: none, volumeMounts: [{name: data, mountPath: /d, subPath: a}]}]]]
   expect:
   - "spec.ephemeralContainers[0].name: Duplicate value: \"main\""
   - "spec.ephemeralContainers[0].targetContainerName: Not found: \"none\""
   - "spec.ephemeralContainers[0].volumeMounts[0].subPath: Forbidden: cannot be set for an Ephemeral Container"
-- name: a static pod has no ephemeral containers
+- name: a static pod may not have ephemeral containers
   subresource: ephemeralcontainers
   set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}]]
   update: [[/spec/ephemeralContainers, [{name: e, image: i}]]]
   expect: [": Forbidden: static pods do not support ephemeral containers"]
-- name: a static pod has its size
+- name: a static pod may not be resized
   subresource: resize
   set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}]]
   update: [[/spec/containers/0/resources/requests/cpu, 200m]]
@@ -380,16 +380,16 @@ cases:
   subresource: resize
   set: [[/spec/containers/0/resources, {requests: {cpu: 100m}}]]
   update: [[/spec/containers/0/resources, {requests: {cpu: 200m}, limits: {cpu: 1}}]]
-- name: a resize changes nothing else
+- name: a resize may not change other fields
   subresource: resize
   update: [[/spec/containers/0/image, x]]
   expect: ["spec: Forbidden: only cpu and memory resources are mutable"]
-- name: a resize removes nothing
+- name: a resize may not remove resources
   subresource: resize
   set: [[/spec/containers/0/resources, {requests: {cpu: 200m}, limits: {cpu: 1}}]]
   update: [[/spec/containers/0/resources, {requests: {cpu: 200m}}]]
   expect: ["spec.containers[0].resources.limits: Forbidden: resource limits cannot be removed"]
-- name: a resize is about CPU and memory
+- name: a resize may only change CPU and memory
   subresource: resize
   update: [[/spec/containers/0/resources/requests/ephemeral-storage, 1Gi]]
   expect: ["spec: Forbidden: only cpu and memory resources are mutable"]
@@ -410,20 +410,20 @@ cases:
   set: [[/spec/resources, {limits: {cpu: 2}}]]
   update: [[/spec/resources/limits/hugepages-2Mi, 2Mi]]
   expect: ["spec: Forbidden: only cpu and memory resources are mutable at pod-level"]
-- name: a resize keeps the class
+- name: a resize may not change the QoS class
   subresource: resize
   set:
   - [/spec/containers/0/resources, {requests: {cpu: 1, memory: 1Gi}, limits: {cpu: 1, memory: 1Gi}}]
   - [/spec/initContainers, null]
   update: [[/spec/containers/0/resources/limits/cpu, 2]]
   expect: ['spec: Invalid value: "Burstable": Pod QOS Class may not change as a result of resizing']
-- name: a status write does not look at the spec
+- name: a status update does not validate the spec
   subresource: status
   update: [[/status, {phase: Running}]]
-- name: profiles of the host
+- name: Localhost profiles
   set:
   - [/spec/securityContext, {seccompProfile: {type: Localhost, localhostProfile: profiles/web.json}, appArmorProfile: {type: Localhost, localhostProfile: web}}]
-- name: profiles out of their place
+- name: invalid localhostProfile
   set:
   - [/spec/securityContext, {seccompProfile: {type: Localhost, localhostProfile: ../x}, appArmorProfile: {type: Localhost, localhostProfile: " x"}}]
   - [/spec/containers/0/securityContext, {seccompProfile: {type: Localhost, localhostProfile: /x}}]
@@ -431,7 +431,7 @@ cases:
   - "spec.containers[0].securityContext.seccompProfile.localhostProfile: Invalid value: \"/x\": must be a relative path"
   - "spec.securityContext.seccompProfile.localhostProfile: Invalid value: \"../x\": must not contain '..'"
   - "spec.securityContext.appArmorProfile.localhostProfile: Invalid value: \" x\": must not be padded with whitespace"
-- name: profiles that are none
+- name: invalid profiles
   set:
   - [/spec/securityContext, {seccompProfile: {type: RuntimeDefault, localhostProfile: x}, appArmorProfile: {type: Sometimes}}]
   - [/spec/containers/0/securityContext, {seccompProfile: {type: Localhost}, appArmorProfile: {type: ""}}]
@@ -440,12 +440,12 @@ cases:
   - "spec.containers[0].securityContext.appArmorProfile.type: Required value: type is required when appArmorProfile is set"
   - "spec.securityContext.seccompProfile.localhostProfile: Invalid value: \"x\": can only be set when seccomp type is Localhost"
   - "spec.securityContext.appArmorProfile.type: Unsupported value: \"Sometimes\": supported values: \"Localhost\", \"RuntimeDefault\", \"Unconfined\""
-- name: sysctls that are none
+- name: invalid sysctls
   set: [[/spec/securityContext, {sysctls: [{name: ../x, value: "1"}, {name: net.a, value: "1"}, {name: net.a, value: "2"}]}]]
   expect:
   - "spec.securityContext.sysctls[0].name: Invalid value: \"../x\": must have at most 253 characters and match regex..."
   - "spec.securityContext.sysctls[2].name: Duplicate value: \"net.a\""
-- name: sysctls of the host
+- name: network sysctls with hostNetwork
   set: [[/spec/hostNetwork, true], [/spec/containers/0/ports, null], [/spec/securityContext, {sysctls: [{name: net.ipv4.tcp_syncookies, value: "1"}, {name: kernel.sem, value: "1"}]}]]
   expect: ["spec.securityContext.sysctls[0].name: Invalid value: \"net.ipv4.tcp_syncookies\": may not be specified when 'hostNetwork' is true"]
 - name: SYS_ADMIN without privilege escalation

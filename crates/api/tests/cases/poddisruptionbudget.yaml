@@ -4,30 +4,30 @@ base:
   metadata: {name: web, namespace: default}
   spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}
 cases:
-- name: a good budget
+- name: valid budget
 - name: percentages and policies
   set: [[/spec/minAvailable, "50%"], [/spec/unhealthyPodEvictionPolicy, AlwaysAllow]]
-- name: not both bounds
+- name: both minAvailable and maxUnavailable
   set: [[/spec/maxUnavailable, 1]]
   expect: ["spec: Invalid value: ..."]
-- name: bounds that mean nothing
+- name: negative minAvailable
   set: [[/spec/minAvailable, -1]]
   expect: ["spec.minAvailable: Invalid value: -1: must be greater than or equal to 0"]
-- name: more than everything
+- name: maxUnavailable above 100%
   set: [[/spec/minAvailable, null], [/spec/maxUnavailable, "101%"]]
   expect: ['spec.maxUnavailable: Invalid value: "101%": must not be greater than 100%']
-- name: no percentage
+- name: invalid percentage
   set: [[/spec/minAvailable, "much"]]
   expect: ['spec.minAvailable: Invalid value: "much": a valid percent string...']
 - name: a policy that does not exist
   set: [[/spec/unhealthyPodEvictionPolicy, Sometimes]]
   expect: ['spec.unhealthyPodEvictionPolicy: Unsupported value: "Sometimes": supported values: "AlwaysAllow", "IfHealthyBudget"']
-- name: a selector that selects badly
+- name: invalid selector
   set: [[/spec/selector, {matchExpressions: [{key: a, operator: In}]}]]
   expect: ["spec.selector.matchExpressions[0].values: Required value: must be specified when `operator` is 'In' or 'NotIn'"]
 - name: the spec may change
   update: [[/spec/minAvailable, 2], [/spec/selector, {}]]
-- name: counters are not below zero
+- name: negative counters
   subresource: status
   update: [[/status, {currentHealthy: -1, desiredHealthy: 0, disruptionsAllowed: 0, expectedPods: 0}]]
   expect: ["status.currentHealthy: Invalid value: -1: must be greater than or equal to 0"]

@@ -4,13 +4,13 @@ base:
   metadata: {name: a, namespace: default}
   template: {spec: {containers: [{name: c, image: "x:1"}]}}
 cases:
-- name: a good template
-- name: pods of any policy
+- name: valid template
+- name: any restart policy is allowed
   set: [[/template/spec/restartPolicy, OnFailure]]
 - name: no containers
   set: [[/template/spec/containers, []]]
   expect: ["template.spec.containers: Required value"]
-- name: labels that are none
+- name: invalid labels
   set: [[/template/metadata, {labels: {a: "-"}}]]
   expect: ['template.metadata.labels: Invalid value: "-": a valid label must be...']
 - name: ephemeral containers

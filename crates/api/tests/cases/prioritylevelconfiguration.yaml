@@ -4,20 +4,20 @@ base:
   metadata: {name: a}
   spec: {type: Limited, limited: {limitResponse: {type: Queue, queuing: {}}}}
 cases:
-- name: a good level
-- name: exempt is one level
+- name: valid level
+- name: only the level named exempt may be Exempt
   set: [[/spec, {type: Exempt}]]
   expect: ["spec.type: Invalid value: \"Exempt\": type must be 'Exempt' if and only if `name` is 'exempt'"]
-- name: limited without limits
+- name: type Limited without its configuration
   set: [[/spec/limited, null]]
   expect: ["spec.limited: Required value: must not be empty"]
-- name: a refusal that queues
+- name: Reject with a queuing configuration
   set: [[/spec/limited/limitResponse/type, Reject]]
   expect: ["spec.limited.limitResponse.queuing: Forbidden: must be nil if limited.limitResponse.type is not Limited"]
-- name: more hands than queues
+- name: handSize greater than the number of queues
   set: [[/spec/limited/limitResponse/queuing, {queues: 4, handSize: 5}]]
   expect: ["spec.limited.limitResponse.queuing.handSize: Invalid value: 5: should not be greater than queues (4)"]
-- name: shares below zero
+- name: negative shares
   set: [[/spec/limited/nominalConcurrencyShares, -1], [/spec/limited/lendablePercent, 101], [/spec/limited/borrowingLimitPercent, -1]]
   expect:
   - "spec.limited.nominalConcurrencyShares: Invalid value: -1: must be a non-negative integer"

@@ -8,18 +8,18 @@ base:
       metadata: {labels: {app: web}}
       spec: {containers: [{name: c, image: "web:1"}]}
 cases:
-- name: a good replica set
-- name: numbers below zero
+- name: valid replica set
+- name: negative numbers
   set: [[/spec/replicas, -1], [/spec/minReadySeconds, -1]]
   expect:
   - "spec.replicas: Invalid value: -1: must be greater than or equal to 0"
   - "spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0"
-- name: a selector is for life
+- name: the selector is immutable
   update: [[/spec/selector/matchLabels/b, c]]
   expect:
   - "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"
   - "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"web\",\"b\":\"c\"}}: field is immutable"
-- name: a selector that selects everything, in Kubernetes' own words
+- name: an empty selector has Kubernetes' message about deployments
   set: [[/spec/selector, {}]]
   expect: ["spec.selector: Invalid value: {}: empty selector is invalid for deployment"]
 - name: counts that contradict each other

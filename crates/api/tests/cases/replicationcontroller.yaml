@@ -7,8 +7,8 @@ base:
       metadata: {labels: {app: web}}
       spec: {containers: [{name: c, image: "web:1"}]}
 cases:
-- name: a good controller, whose selector is its template's labels
-- name: numbers below zero
+- name: the selector defaults to the template's labels
+- name: negative numbers
   set: [[/spec/replicas, -1], [/spec/minReadySeconds, -1]]
   expect:
   - "spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0"
@@ -16,10 +16,10 @@ cases:
 - name: no template
   set: [[/spec/template, null], [/spec/selector, {app: web}]]
   expect: ["spec.template: Required value"]
-- name: nothing to select by
+- name: no selector and no template labels
   set: [[/spec/template/metadata, null]]
   expect: ["spec.selector: Required value"]
-- name: a template that the selector misses
+- name: the selector does not match the template
   set: [[/spec/selector, {app: db}]]
   expect: ["spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"]
 - name: pods with a deadline

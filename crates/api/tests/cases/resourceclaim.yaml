@@ -10,8 +10,8 @@ base:
       constraints: [{requests: [one, some/big], matchAttribute: gpu.example.com/model}]
       config: [{requests: [some], opaque: {driver: gpu.example.com, parameters: {}}}]
 cases:
-- name: a good claim
-- name: a request of no kind and one of both
+- name: valid claim
+- name: requests with neither or both of exactly and firstAvailable
   set:
   - [/spec/devices/requests, [{name: one}, {name: some, exactly: {deviceClassName: gpu}, firstAvailable: [{name: big, deviceClassName: gpu}]}]]
   expect:
@@ -27,10 +27,10 @@ cases:
   - "spec.devices.requests[0].exactly.count: Invalid value: 2: must not be specified when allocationMode is 'All'"
   - "spec.devices.requests[1].firstAvailable[0].count: Invalid value: -1: must be greater than zero"
   - 'spec.devices.requests[1].firstAvailable[1].allocationMode: Unsupported value: "Most": supported values: "All", "ExactCount"'
-- name: names that are used twice
+- name: duplicate names
   set: [[/spec/devices/requests/1/name, one], [/spec/devices/constraints, []], [/spec/devices/config, []]]
   expect: ['spec.devices.requests[1]: Duplicate value: "one"']
-- name: constraints on nothing
+- name: invalid constraints
   set: [[/spec/devices/constraints, [{requests: [two, one/big], matchAttribute: model}, {}]]]
   expect:
   - "spec.devices.constraints[0].requests[0]: Invalid value: \"two\": must be the name of a request..."
@@ -43,7 +43,7 @@ cases:
   - 'spec.devices.requests[0].exactly.tolerations[0].value: Invalid value: "a": must be empty for operator `Exists`'
   - 'spec.devices.requests[0].exactly.tolerations[1].operator: Unsupported value: "Likes": supported values: "Equal", "Exists"'
   - 'spec.devices.requests[0].exactly.tolerations[2].effect: Unsupported value: "Never": supported values: "NoExecute", "NoSchedule", "None"'
-- name: the spec stays
+- name: the spec is immutable
   update: [[/spec, {devices: {}}]]
   expect: ["spec: Invalid value: {..."]
 - name: an allocation
@@ -53,7 +53,7 @@ cases:
     - allocation: {devices: {results: [{request: one, driver: gpu.example.com, pool: n1, device: gpu-0}]}}
       reservedFor: [{resource: pods, name: p, uid: u}]
       devices: [{driver: gpu.example.com, pool: n1, device: gpu-0}]
-- name: an allocation of other things
+- name: an allocation with an unknown request and an invalid device
   subresource: status
   update:
   - - /status

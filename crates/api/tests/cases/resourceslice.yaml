@@ -9,14 +9,14 @@ base:
     devices:
     - {name: gpu-0, attributes: {model: {string: a}, gpu.example.com/version: {version: 1.2.3}}, capacity: {memory: {value: 1Gi}}}
 cases:
-- name: a good slice
+- name: valid slice
 - name: no node and no pool
   set: [[/spec/nodeName, null], [/spec/pool, {}]]
   expect:
   - "spec.pool.name: Required value"
   - "spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero"
   - "spec: Required value: exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required"
-- name: a node and all nodes
+- name: both nodeName and allNodes
   set: [[/spec/allNodes, true]]
   expect: ['spec: Invalid value: "{`nodeName`, `allNodes`}": exactly one of...']
 - name: attributes
@@ -27,20 +27,20 @@ cases:
   - 'spec.devices[0].attributes[mixed]: Invalid value: {"bool":true,"int":1}: exactly one value must be specified'
   - 'spec.devices[0].attributes[old].version: Invalid value: "1.2": must be a string compatible with semver.org spec 2.0.0'
   - 'spec.devices[0].attributes: Invalid value: "x-y": a valid C identifier must start...'
-- name: capacities that requests share
+- name: invalid request policy of a shared capacity
   set:
   - [/spec/devices/0/allowMultipleAllocations, true]
   - [/spec/devices/0/capacity, {memory: {value: 8Gi, requestPolicy: {default: 3Gi, validRange: {min: 1Gi, max: 9Gi, step: 4Gi}}}}]
   expect:
   - 'spec.devices[0].capacity[memory].requestPolicy.validRange.max: Invalid value: "9Gi": max is larger than capacity value: 8Gi'
   - 'spec.devices[0].capacity[memory].requestPolicy.validRange.step: Invalid value: "3Gi": value is not a multiple of a given step (4Gi) from (1Gi)'
-- name: nodes of a device
+- name: nodeName on a device without per-device node selection
   set: [[/spec/devices/0/nodeName, n1]]
   expect: ["spec.devices[0]: Invalid value: null: `nodeName`, `nodeSelector` and `allNodes` can only be set..."]
 - name: taints
   set: [[/spec/devices/0/taints, [{key: a}]]]
   expect: ["spec.devices[0].taints[0].effect: Required value"]
-- name: what stays
+- name: immutable fields
   update: [[/spec/driver, other.example.com], [/spec/nodeName, m], [/spec/pool/name, m]]
   expect:
   - 'spec.pool.name: Invalid value: "m": field is immutable'

@@ -5,23 +5,23 @@ base:
   roleRef: {kind: Role, name: r}
   subjects: [{kind: User, name: u}, {kind: ServiceAccount, name: s, namespace: default}]
 cases:
-- name: a good binding
-- name: roles are of two kinds
+- name: valid binding
+- name: unsupported roleRef kind
   set: [[/roleRef/kind, Rule]]
   expect: ["roleRef.kind: Unsupported value: \"Rule\": supported values: \"ClusterRole\", \"Role\""]
 - name: no role
   set: [[/roleRef/name, ""]]
   expect: ["roleRef.name: Required value"]
-- name: another group
+- name: unsupported roleRef group
   set: [[/roleRef/apiGroup, x.io]]
   expect: ["roleRef.apiGroup: Unsupported value: \"x.io\": supported values: \"rbac.authorization.k8s.io\""]
-- name: bad subjects
+- name: invalid subjects
   set: [[/subjects, [{kind: ServiceAccount, name: s}, {kind: Robot, name: r}, {kind: User, name: ""}]]]
   expect:
   - "subjects[1].kind: Unsupported value: \"Robot\": supported values: \"Group\", \"ServiceAccount\", \"User\""
   - "subjects[2].name: Required value"
 - name: subjects may change
   update: [[/subjects, null]]
-- name: the role is for life
+- name: roleRef is immutable
   update: [[/roleRef/name, other]]
   expect: ["roleRef: Invalid value: {\"APIGroup\":\"rbac.authorization.k8s.io\",\"Kind\":\"Role\",\"Name\":\"other\"}: cannot change roleRef"]

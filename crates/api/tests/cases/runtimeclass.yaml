@@ -2,23 +2,23 @@ group: node.k8s.io
 plural: runtimeclasses
 base: {metadata: {name: a}, handler: runc}
 cases:
-- name: a good class
+- name: valid class
 - name: with overhead and scheduling
   set: [[/overhead, {podFixed: {cpu: 250m}}], [/scheduling, {nodeSelector: {a: b}, tolerations: [{operator: Exists}]}]]
 - name: no handler
   set: [[/handler, ""]]
   expect: ['handler: Invalid value: "": a lowercase RFC 1123 label...']
-- name: a handler that is no label
+- name: a handler that is not a DNS label
   set: [[/handler, a.b]]
   expect: ['handler: Invalid value: "a.b": a lowercase RFC 1123 label...']
-- name: less than no overhead
+- name: negative overhead
   set: [[/overhead, {podFixed: {cpu: -1m}}]]
   expect: ['overhead.limits[cpu]: Invalid value: "-1m": must be greater than or equal to 0']
-- name: nodes that cannot be
+- name: invalid node selector and tolerations
   set: [[/scheduling, {nodeSelector: {"a b": c}, tolerations: [{key: a, operator: Like}]}]]
   expect:
   - 'scheduling.nodeSelector: Invalid value: "a b": name part must consist of...'
   - 'scheduling.tolerations[0].operator: Unsupported value: "Like": supported values: "Equal", "Exists"'
-- name: the handler is for life
+- name: the handler is immutable
   update: [[/handler, kata]]
   expect: ['handler: Invalid value: "kata": field is immutable']

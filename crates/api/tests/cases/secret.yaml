@@ -4,8 +4,8 @@ base:
   metadata: {name: a, namespace: default}
   data: {k: eA==}
 cases:
-- name: a good secret
-- name: a key that is none
+- name: valid secret
+- name: invalid key
   set: [[/data, {"a/b": eA==}]]
   expect: ["data[a/b]: Invalid value: \"a/b\": a valid config key must consist of..."]
 - name: a TLS secret without its key
@@ -13,21 +13,21 @@ cases:
   expect: ["data[tls.key]: Required value"]
 - name: data may change
   update: [[/data, {b: eA==}]]
-- name: the type is for life
+- name: the type is immutable
   update: [[/type, other]]
   expect: ["type: Invalid value: \"other\": field is immutable"]
 - name: immutable data
   set: [[/immutable, true]]
   update: [[/data, {b: eA==}]]
   expect: ["data: Forbidden: field is immutable when `immutable` is set"]
-- name: immutable stays so
+- name: immutable may not be unset
   set: [[/immutable, true]]
   update: [[/immutable, false]]
   expect: ["immutable: Forbidden: field is immutable when `immutable` is set"]
-- name: an account's token without the account
+- name: a service account token without the account name
   set: [[/type, kubernetes.io/service-account-token]]
   expect: ["metadata.annotations[kubernetes.io/service-account.name]: Required value"]
-- name: an account's token
+- name: a service account token
   set:
   - [/type, kubernetes.io/service-account-token]
   - [/metadata/annotations, {kubernetes.io/service-account.name: robot}]

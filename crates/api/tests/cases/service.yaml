@@ -4,8 +4,8 @@ base:
   metadata: {name: web, namespace: default}
   spec: {selector: {app: web}, ports: [{port: 80}]}
 cases:
-- name: a good service
-- name: a type that is none
+- name: valid service
+- name: invalid type
   set: [[/spec/type, Best]]
   expect: ["spec.type: Unsupported value: \"Best\": supported values: \"ClusterIP\", \"ExternalName\", \"LoadBalancer\", \"NodePort\""]
 - name: no ports
@@ -21,19 +21,19 @@ cases:
   expect:
   - "spec.ports[0].port: Invalid value: 0: must be between 1 and 65535, inclusive"
   - "spec.ports[0].targetPort: Invalid value: 0: must be between 1 and 65535, inclusive"
-- name: a port twice
+- name: duplicate port
   set: [[/spec/ports, [{port: 80, name: a}, {port: 80, name: b}]]]
   expect: ["spec.ports[1]: Duplicate value: {\"Name\":\"\",\"Protocol\":\"TCP\",\"AppProtocol\":null,\"Port\":80,\"TargetPort\":0,\"NodePort\":0}"]
-- name: a node port without the type
+- name: a node port on a ClusterIP service
   set: [[/spec/ports, [{port: 80, nodePort: 30080}]]]
   expect: ["spec.ports[0].nodePort: Forbidden: may not be used when `type` is 'ClusterIP'"]
 - name: a headless node port
   set: [[/spec/type, NodePort], [/spec/clusterIP, None]]
   expect: ["spec.clusterIP: Invalid value: \"None\": may not be set to 'None' for NodePort services"]
-- name: an address that is none
+- name: invalid cluster IP
   set: [[/spec/clusterIP, x]]
   expect: ["spec.clusterIPs[0]: Invalid value: \"x\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]
-- name: two addresses that differ
+- name: clusterIP differs from clusterIPs
   set: [[/spec/clusterIP, 10.43.0.9], [/spec/clusterIPs, [10.43.0.8]]]
   expect: ["spec.clusterIPs: Invalid value: [\"10.43.0.8\"]: first value must match `clusterIP`"]
 - name: an external name
@@ -41,10 +41,10 @@ cases:
 - name: an external name without a name
   set: [[/spec/type, ExternalName]]
   expect: ["spec.externalName: Required value"]
-- name: an affinity that is none
+- name: invalid session affinity
   set: [[/spec/sessionAffinity, Love]]
   expect: ["spec.sessionAffinity: Unsupported value: \"Love\": supported values: \"ClientIP\", \"None\""]
-- name: an affinity for too long
+- name: session affinity timeout too long
   set: [[/spec/sessionAffinity, ClientIP], [/spec/sessionAffinityConfig, {clientIP: {timeoutSeconds: 86401}}]]
   expect: ["spec.sessionAffinityConfig.clientIP.timeoutSeconds: Invalid value: 86401: must be greater than 0 and less than 86400"]
 - name: a name with a dot
@@ -53,18 +53,18 @@ cases:
 - name: ports and type may change
   set: [[/spec/clusterIP, 10.43.0.9]]
   update: [[/spec/type, NodePort], [/spec/ports/0/port, 81]]
-- name: the address may be left out
+- name: an update may omit the cluster IP
   set: [[/spec/clusterIP, 10.43.0.9]]
   update: [[/spec/clusterIP, null], [/spec/clusterIPs, null]]
-- name: the address may not change
+- name: the cluster IP may not change
   set: [[/spec/clusterIP, 10.43.0.9]]
   update: [[/spec/clusterIP, 10.43.0.10], [/spec/clusterIPs, [10.43.0.10]]]
   expect: ["spec.clusterIPs[0]: Invalid value: [\"10.43.0.10\"]: may not change once set"]
-- name: the address may not change without the list either
+- name: the cluster IP may not change if clusterIPs is omitted
   set: [[/spec/clusterIP, 10.43.0.9]]
   update: [[/spec/clusterIP, 10.43.0.10]]
   expect: ["spec.clusterIPs[0]: Invalid value: [\"10.43.0.10\"]: may not change once set"]
-- name: an external name has no address any more
+- name: changing to ExternalName drops the cluster IP
   set: [[/spec/clusterIP, 10.43.0.9]]
   update: [[/spec/type, ExternalName], [/spec/externalName, a.b]]
 - name: invalid application protocol
@@ -83,7 +83,7 @@ cases:
   set: [[/spec/type, LoadBalancer]]
   subresource: status
   update: [[/status/loadBalancer/ingress, [{ip: 192.0.2.1}, {ip: 192.0.2.2, ipMode: Proxy}, {hostname: lb.example.com}]]]
-- name: bad addresses of a load balancer
+- name: invalid addresses of a load balancer
   set: [[/spec/type, LoadBalancer]]
   subresource: status
   update: [[/status/loadBalancer/ingress, [{ip: lb}, {ip: 192.0.2.2, ipMode: Bridge}, {hostname: lb.example.com, ipMode: VIP}]]]
@@ -91,7 +91,7 @@ cases:
   - "status.loadBalancer.ingress[0].ip: Invalid value: \"lb\": must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"
   - "status.loadBalancer.ingress[1].ipMode: Unsupported value: \"Bridge\": supported values: \"Proxy\", \"VIP\""
   - "status.loadBalancer.ingress[2].ipMode: Forbidden: may not be specified when `ip` is not set"
-- name: a load balancer's address without one
+- name: load balancer status on another service type
   subresource: status
   update: [[/status/loadBalancer/ingress, [{ip: 192.0.2.1}]]]
   expect: ["status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'"]

@@ -2,27 +2,27 @@ group: networking.k8s.io
 plural: servicecidrs
 base: {metadata: {name: a}, spec: {cidrs: [10.43.0.0/16]}}
 cases:
-- name: a good range
+- name: valid ServiceCIDR
 - name: one of each family
   set: [[/spec/cidrs, [10.43.0.0/16, "fd00::/112"]]]
 - name: no range
   set: [[/spec/cidrs, []]]
   expect: ["spec.cidrs: Required value: at least one CIDR required"]
-- name: too many
+- name: too many ranges
   set: [[/spec/cidrs, [10.43.0.0/16, "fd00::/112", 10.44.0.0/16]]]
   expect: ['spec.cidrs: Invalid value: {"CIDRs":["10.43.0.0/16","fd00::/112","10.44.0.0/16"]}: may only hold up to 2 values']
 - name: two of one family
   set: [[/spec/cidrs, [10.43.0.0/16, 10.44.0.0/16]]]
   expect: ['spec.cidrs: Invalid value: {"CIDRs":["10.43.0.0/16","10.44.0.0/16"]}: may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/96']
-- name: what is no range
+- name: invalid ranges
   set: [[/spec/cidrs, [10.43.0.0]]]
   expect: ['spec.cidrs[0]: Invalid value: "10.43.0.0": must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)']
-- name: a family may come
+- name: a family may be added
   update: [[/spec/cidrs, [10.43.0.0/16, "fd00::/112"]]]
-- name: a range does not change
+- name: a range may not change
   update: [[/spec/cidrs, [10.44.0.0/16]]]
   expect: ['spec.cidrs[0]: Invalid value: "10.44.0.0/16": field is immutable']
-- name: a family does not go
+- name: a family may not be removed
   set: [[/spec/cidrs, [10.43.0.0/16, "fd00::/112"]]]
   update: [[/spec/cidrs, [10.43.0.0/16]]]
   expect: ['spec.cidrs: Invalid value: ["10.43.0.0/16"]: field is immutable']

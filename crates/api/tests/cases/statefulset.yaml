@@ -10,17 +10,17 @@ base:
       spec: {containers: [{name: c, image: "web:1", volumeMounts: [{name: data, mountPath: /data}]}]}
     volumeClaimTemplates: [{metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]
 cases:
-- name: a good stateful set, whose pods mount claims
-- name: a mount of nothing
+- name: valid stateful set whose pods mount claims
+- name: a mount without a volume or claim template
   set: [[/spec/volumeClaimTemplates, []]]
   expect: ["spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\""]
-- name: numbers below zero
+- name: negative numbers
   set: [[/spec/replicas, -1], [/spec/minReadySeconds, -1], [/spec/ordinals, {start: -1}]]
   expect:
   - "spec.replicas: Invalid value: -1: must be greater than or equal to 0"
   - "spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0"
   - "spec.ordinals.start: Invalid value: -1: must be greater than or equal to 0"
-- name: a name that is no label
+- name: a name that is not a DNS label
   set: [[/metadata/name, a.b]]
   expect: ["metadata.name: Invalid value: \"a.b\": ..."]
 - name: no selector
@@ -28,36 +28,36 @@ cases:
   expect:
   - "spec.selector: Required value"
   - "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`"
-- name: a selector that selects everything
+- name: empty selector
   set: [[/spec/selector, {}]]
   expect: ["spec.selector: Invalid value: {}: empty selector is invalid for statefulset"]
-- name: a template that the selector misses
+- name: the selector does not match the template
   set: [[/spec/template/metadata/labels, {app: db}]]
   expect: ["spec.template.metadata.labels: Invalid value: {\"app\":\"db\"}: `selector` does not match template `labels`"]
-- name: policies that are none
+- name: invalid policies
   set: [[/spec/podManagementPolicy, Random], [/spec/persistentVolumeClaimRetentionPolicy, {whenScaled: Forget}]]
   expect:
   - "spec.podManagementPolicy: Invalid value: \"Random\": must be 'OrderedReady' or 'Parallel'"
   - "spec.persistentVolumeClaimRetentionPolicy.whenScaled: Unsupported value: \"Forget\": supported values: \"Retain\", \"Delete\""
-- name: a strategy that is none
+- name: invalid strategy
   set: [[/spec/updateStrategy, {type: Fast}]]
   expect: ["spec.updateStrategy: Invalid value: {\"Type\":\"Fast\",\"RollingUpdate\":null}: must be 'RollingUpdate' or 'OnDelete'"]
-- name: OnDelete does not roll
+- name: OnDelete with rollingUpdate
   set: [[/spec/updateStrategy, {type: OnDelete, rollingUpdate: {partition: 1}}]]
   expect: ["spec.updateStrategy.rollingUpdate: Invalid value: {\"Partition\":1,\"MaxUnavailable\":null}: only allowed for updateStrategy 'RollingUpdate'"]
-- name: a rollout that cannot move
+- name: a rolling update that cannot make progress
   set: [[/spec/updateStrategy, {rollingUpdate: {partition: -1}}]]
   expect: ["spec.updateStrategy.rollingUpdate.partition: Invalid value: -1: must be greater than or equal to 0"]
-- name: a field of a feature that is off is dropped and not checked
+- name: a field of a disabled feature is dropped and not checked
   set: [[/spec/updateStrategy, {rollingUpdate: {maxUnavailable: 0%}}]]
-- name: pods that end
+- name: restartPolicy other than Always
   set: [[/spec/template/spec/restartPolicy, Never], [/spec/template/spec/activeDeadlineSeconds, 5]]
   expect:
   - "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\""
   - "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in StatefulSet is not Supported"
-- name: what may change
+- name: mutable fields
   update: [[/spec/replicas, 5], [/spec/ordinals, {start: 1}], [/spec/minReadySeconds, 1], [/spec/revisionHistoryLimit, 1], [/spec/template/spec/containers/0/image, x], [/spec/updateStrategy/rollingUpdate/partition, 2], [/spec/persistentVolumeClaimRetentionPolicy/whenDeleted, Delete]]
-- name: what may not, in one cause
+- name: changes to immutable fields are reported as one cause
   update: [[/spec/serviceName, other], [/spec/selector/matchLabels/b, c], [/spec/template/metadata/labels/b, c]]
   expect: ["spec: Forbidden: updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', ..."]
 - name: counts that contradict each other

@@ -2,24 +2,24 @@ group: storage.k8s.io
 plural: storageclasses
 base: {metadata: {name: a}, provisioner: example.com/disks}
 cases:
-- name: a good class
-- name: nothing that makes volumes
+- name: valid class
+- name: no provisioner
   set: [[/provisioner, ""]]
   expect: ["provisioner: Required value"]
-- name: words that are none
+- name: unsupported reclaim policy and binding mode
   set: [[/reclaimPolicy, Recycle], [/volumeBindingMode, Later]]
   expect:
   - "reclaimPolicy: Unsupported value: \"Recycle\": supported values: \"Delete\", \"Retain\""
   - "volumeBindingMode: Unsupported value: \"Later\": supported values: \"Immediate\", \"WaitForFirstConsumer\""
-- name: what makes its volumes stays
+- name: the provisioner is immutable
   update: [[/provisioner, other]]
   expect: ["provisioner: Forbidden: updates to provisioner are forbidden."]
-- name: names that are none
+- name: invalid names
   set: [[/provisioner, "a b"], [/parameters, {"": x}]]
   expect:
   - "provisioner: Invalid value: \"a b\": name part must consist of..."
   - "parameters: Invalid value: \"\": field can not be empty."
-- name: topologies that are none
+- name: invalid topologies
   set: [[/allowedTopologies, [{matchLabelExpressions: [{key: zone, values: []}, {key: zone, values: [a, a]}]}]]]
   expect:
   - "allowedTopologies[0].matchLabelExpressions[0].values: Required value"

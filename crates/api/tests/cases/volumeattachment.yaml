@@ -2,19 +2,19 @@ group: storage.k8s.io
 plural: volumeattachments
 base: {metadata: {name: a}, spec: {attacher: d.io, nodeName: "n", source: {persistentVolumeName: pv}}}
 cases:
-- name: a good attachment
-- name: of nothing
+- name: valid attachment
+- name: no source
   set: [[/spec/source, {}]]
   expect: ["spec.source: Required value: must specify exactly one of inlineVolumeSpec and persistentVolumeName"]
-- name: of two
+- name: two sources
   set: [[/spec/source/inlineVolumeSpec, {capacity: {storage: 1Gi}}]]
   expect: ["spec.source: Forbidden: must specify exactly one of inlineVolumeSpec and persistentVolumeName"]
-- name: names that are none
+- name: invalid names
   set: [[/spec, {attacher: A_b, nodeName: "N", source: {persistentVolumeName: P}}]]
   expect:
   - 'spec.attacher: Invalid value: "A_b": a lowercase RFC 1123 subdomain...'
   - 'spec.source.persistentVolumeName: Invalid value: "P": a lowercase RFC 1123 subdomain...'
   - 'spec.nodeName: Invalid value: "N": a lowercase RFC 1123 subdomain...'
-- name: it stays
+- name: the spec is immutable
   update: [[/spec/nodeName, m]]
   expect: ['spec: Invalid value: {"Attacher":"d.io","Source":{"PersistentVolumeName":"pv","InlineVolumeSpec":null},"NodeName":"m"}: field is immutable']

@@ -11,16 +11,16 @@
       - {name: b, resources: {requests: {cpu: 300m, "example.com/gpu": "2"}, limits: {"example.com/gpu": "2"}}}
   counted: {count/pods: "1", pods: "1", cpu: 900m, requests.cpu: 900m, limits.cpu: 400m, memory: 72Mi, requests.memory: 72Mi, requests.example.com/gpu: "2"}
   missing: "must specify limits.cpu for: b,i,s; memory for: b,i,s; requests.memory for: b,i,s"
-- name: a pod that has ended counts as an object only
+- name: a terminated pod only counts as an object
   kind: Pod
   object: {spec: {containers: [{name: a, resources: {requests: {cpu: 200m}}}]}, status: {phase: Succeeded}}
   counted: {count/pods: "1"}
-- name: a quota for pods that end counts those with a deadline
+- name: the Terminating scope counts pods with a deadline
   kind: Pod
   object: {spec: {activeDeadlineSeconds: 5, containers: [{name: a}]}}
   quota: {spec: {hard: {pods: "1"}, scopes: [Terminating]}}
   counted: {pods: "1"}
-- name: and no others
+- name: the Terminating scope ignores pods without a deadline
   kind: Pod
   object: {spec: {containers: [{name: a}]}}
   quota: {spec: {hard: {pods: "1"}, scopes: [Terminating]}}
@@ -40,7 +40,7 @@
   object: {spec: {priorityClassName: high, containers: [{name: a}]}}
   quota: {spec: {hard: {pods: "1"}, scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [high]}]}}}
   counted: {pods: "1"}
-- name: no priority class is not in a list
+- name: a pod without a priority class matches NotIn
   kind: Pod
   object: {spec: {containers: [{name: a}]}}
   quota: {spec: {hard: {pods: "1"}, scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: NotIn, values: [high]}]}}}
@@ -50,22 +50,22 @@
   object: {spec: {containers: [{name: a}], affinity: {podAntiAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {namespaceSelector: {}}}]}}}}
   quota: {spec: {hard: {pods: "1"}, scopes: [CrossNamespacePodAffinity]}}
   counted: {pods: "1"}
-- name: affinity at home
+- name: affinity within the pod's namespace
   kind: Pod
   object: {spec: {containers: [{name: a}], affinity: {podAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone}]}}}}
   quota: {spec: {hard: {pods: "1"}, scopes: [CrossNamespacePodAffinity]}}
   counted: {}
-- name: every container states what is bounded
+- name: every container must specify the limited resources
   kind: Pod
   object: {spec: {containers: [{name: b, resources: {limits: {memory: 1Gi}}}, {name: a}]}}
   quota: {spec: {hard: {limits.cpu: "1", limits.memory: "1", requests.ephemeral-storage: "1"}}}
   counted: {limits.memory: 1Gi}
   missing: "must specify limits.cpu for: a,b; limits.memory for: a"
-- name: a load balancer has node ports
+- name: a load balancer counts node ports
   kind: Service
   object: {spec: {type: LoadBalancer, ports: [{port: 1}, {port: 2}]}}
   counted: {count/services: "1", services: "1", services.loadbalancers: "1", services.nodeports: "2"}
-- name: unless it asks for none
+- name: a load balancer that allocates no node ports
   kind: Service
   object: {spec: {type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{port: 1, nodePort: 30001}, {port: 2}]}}
   counted: {count/services: "1", services: "1", services.loadbalancers: "1", services.nodeports: "1"}
@@ -73,7 +73,7 @@
   kind: Service
   object: {spec: {type: ClusterIP, ports: [{port: 1}]}}
   counted: {count/services: "1", services: "1", services.loadbalancers: "0", services.nodeports: "0"}
-- name: a claim, also by its class
+- name: a claim also counts for its storage class
   kind: PersistentVolumeClaim
   object: {spec: {storageClassName: gold, resources: {requests: {storage: 2Gi}}}, status: {allocatedResources: {storage: 3Gi}}}
   counted:
@@ -82,11 +82,11 @@
     requests.storage: 3Gi
     gold.storageclass.storage.k8s.io/persistentvolumeclaims: "1"
     gold.storageclass.storage.k8s.io/requests.storage: 3Gi
-- name: a secret is one
+- name: a secret counts as one object
   kind: Secret
   object: {data: {a: b}}
   counted: {count/secrets: "1", secrets: "1"}
-- name: scopes are the pods'
+- name: scopes only apply to pods
   kind: Secret
   object: {}
   quota: {spec: {hard: {secrets: "1"}, scopes: [Terminating]}}

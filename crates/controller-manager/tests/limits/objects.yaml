@@ -1,16 +1,16 @@
-# Objects that give every controller something to write. Those without a namespace here are in "shop".
-# The first object gets the uid "uid-1", which its volume below names.
+# Objects that make every controller write something. Objects without a namespace are created in "shop".
+# The first object gets the UID "uid-1", which its volume below refers to.
 - {kind: PersistentVolumeClaim, metadata: {name: disk, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: disk, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}, status: {phase: Bound}}
 - {kind: Node, metadata: {name: n1, labels: {kubernetes.io/hostname: n1}, annotations: {kybern.io/local-path: /data}}, spec: {}, status: {conditions: [{type: Ready, status: "True"}], addresses: [{type: InternalIP, address: 10.0.0.1}]}}
 - {kind: Namespace, metadata: {name: shop}, spec: {finalizers: [kubernetes]}}
-# Sets, all of whose pods are missing.
+# Workloads that have no pods yet.
 - {kind: Deployment, apiVersion: apps/v1, metadata: {name: deployment}, spec: {replicas: 3, selector: {matchLabels: {app: deployment}}, template: {metadata: {labels: {app: deployment}}, spec: {containers: [{name: c, image: x}]}}}}
 - {kind: ReplicaSet, apiVersion: apps/v1, metadata: {name: replicaset}, spec: {replicas: 3, selector: {matchLabels: {app: replicaset}}, template: {metadata: {labels: {app: replicaset}}, spec: {containers: [{name: c, image: x}]}}}}
 - {kind: StatefulSet, apiVersion: apps/v1, metadata: {name: statefulset}, spec: {replicas: 3, selector: {matchLabels: {app: statefulset}}, template: {metadata: {labels: {app: statefulset}}, spec: {containers: [{name: c, image: x}]}}}}
 - {kind: DaemonSet, apiVersion: apps/v1, metadata: {name: daemonset}, spec: {selector: {matchLabels: {app: daemonset}}, template: {metadata: {labels: {app: daemonset}}, spec: {tolerations: [{operator: Exists}], containers: [{name: c, image: x}]}}}}
 - {kind: ReplicationController, metadata: {name: rc}, spec: {replicas: 3, selector: {app: rc}, template: {metadata: {labels: {app: rc}}, spec: {containers: [{name: c, image: x}]}}}}
 - {kind: Job, apiVersion: batch/v1, metadata: {name: job}, spec: {parallelism: 2, completions: 2, selector: {matchLabels: {app: job}}, template: {metadata: {labels: {app: job}}, spec: {containers: [{name: c, image: x}]}}}}
-# Something for each of the other controllers.
+# Objects for each of the other controllers.
 - {kind: CronJob, apiVersion: batch/v1, metadata: {name: tick}, spec: {schedule: "* * * * *", jobTemplate: {spec: {selector: {matchLabels: {app: tick}}, template: {metadata: {labels: {app: tick}}, spec: {containers: [{name: c, image: x}]}}}}}}
 - {kind: Job, apiVersion: batch/v1, metadata: {name: done}, spec: {ttlSecondsAfterFinished: 0, template: {spec: {containers: [{name: c, image: x}]}}}, status: {conditions: [{type: Complete, status: "True", lastTransitionTime: "2029-12-31T00:00:00Z"}]}}
 - {kind: Service, metadata: {name: web}, spec: {type: LoadBalancer, selector: {app: web}, clusterIP: 10.43.0.9, ports: [{port: 80, protocol: TCP}]}}

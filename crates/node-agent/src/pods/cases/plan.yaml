@@ -58,7 +58,7 @@
   now: 2026-01-01T00:00:00Z
   expect: [remove sandbox s0, start a attempt 1 step 0]
 
-- name: a container that ended for good does not run in a new sandbox, and the old one is kept
+- name: a container that will not restart does not run in a new sandbox, and the old sandbox is kept
   pod: &half {metadata: {name: p}, spec: {containers: [{name: a}, {name: b}], restartPolicy: OnFailure}}
   observed:
     sandbox: {id: s1, ready: true, attempt: 1}
@@ -67,7 +67,7 @@
   now: 2026-01-01T00:00:00Z
   expect: [start b attempt 1 step 0]
 
-- name: an old sandbox without finally ended containers is removed
+- name: an old sandbox is removed if all its containers will restart
   pod: *half
   observed:
     sandbox: {id: s2, ready: true, attempt: 2}
@@ -319,7 +319,7 @@
   now: 2026-01-01T00:00:00Z
   expect: [stop a0 within 30]
 
-- name: the container with the new image starts at once
+- name: the container with the new image starts immediately
   pod: *renewed
   observed:
     sandbox: {id: s0, ready: true}
@@ -411,7 +411,7 @@
   now: 2026-01-01T00:00:12Z
   expect: [remove a0, remove b0, remove s1]
 
-- name: the end of a sidecar does not restart a pod that has ended
+- name: a sidecar's exit does not restart a pod that has ended
   pod: *watched
   observed:
     sandbox: {id: s0, ready: true}

@@ -109,7 +109,7 @@
   finished: true
   expect: {/phase: Failed, /reason: DeadlineExceeded}
 
-- name: conditions keep their transition time, and those of others stay
+- name: conditions keep their transition time, and conditions set by others are kept
   pod:
     metadata: {name: p}
     spec: {containers: [{name: a}]}
@@ -182,7 +182,7 @@
     /containerStatuses/0/allocatedResources/cpu: "1"
     condition PodResizePending: "True"
 
-- name: a resize in progress is no error
+- name: a resize in progress is not an error
   pod: *one
   observed: *running
   resources:
@@ -267,7 +267,7 @@
   finished: true
   expect: {/containerStatuses/0/state/terminated/message: null}
 
-- name: containers of an ended pod without a known end have an unknown state
+- name: containers of a terminated pod have an unknown state if their exit is not known
   pod: *one
   observed: {sandbox: {id: s, ready: false}}
   termination: {reason: DeadlineExceeded, message: late}
