@@ -64,8 +64,8 @@ export async function sendJson(method, path, object, type) {
 /** Returns the path of a resource, or of an object or its subresource. */
 export function apiPath({ group, version, plural }, namespace = '', name = '', subresource = '') {
   const root = group ? ['apis', group, version] : ['api', version];
-  const place = namespace ? ['namespaces', namespace] : [];
-  const segments = [...root, ...place, plural, name, subresource].filter(Boolean);
+  const namespaceSegments = namespace ? ['namespaces', namespace] : [];
+  const segments = [...root, ...namespaceSegments, plural, name, subresource].filter(Boolean);
   // Browsers would resolve these to another path.
   if (segments.some((segment) => segment === '.' || segment === '..')) throw new Error('This is not a valid name.');
   return `/${segments.map(encodeURIComponent).join('/')}`;

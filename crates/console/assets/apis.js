@@ -21,7 +21,7 @@ export async function showApis(main, { query }, signal) {
     { title: 'Group', text: ({ group, version }) => (group ? `${group}/${version}` : version) },
     { title: 'In namespaces', text: ({ isNamespaced }) => (isNamespaced ? 'yes' : 'no'), isMinor: true },
   ]);
-  const shown = resources.filter(({ isPreferred, verbs }) => isPreferred && verbs.includes('list'));
-  view.update({ items: new Map(shown.map((resource) => [resource, resource])), error: null });
+  const listable = resources.filter(({ isPreferred, verbs }) => isPreferred && verbs.includes('list'));
+  view.update({ items: new Map(listable.map((resource) => [resource, resource])), error: null });
   main.append(heading('Resources', ' ', view.count), view.toolbar, view.table.node);
 }

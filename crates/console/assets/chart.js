@@ -24,7 +24,7 @@ export function linePath(points, highest, now) {
 /** Returns CPU and memory charts, or none if there are no samples. The limits are in cores and bytes, or 0. */
 export function usageCharts(samples, cores, bytes) {
   if (samples.length === 0) return [];
-  const points = (place) => samples.map((sample) => [sample[0], sample[place]]);
+  const points = (index) => samples.map((sample) => [sample[0], sample[index]]);
   return [
     chart({ title: 'CPU', points: points(1), limit: cores, format: formatCores }),
     chart({ title: 'Memory', points: points(2), limit: bytes, format: formatBytes }),
@@ -42,9 +42,9 @@ export function chart({ title, points, limit, format }, now = Date.now()) {
   const current = values.length > 0 ? format(values.at(-1)) : 'not known yet';
   const text = limit ? `${current} of ${format(limit)}` : current;
   const label = `${title}: ${text}. Highest: ${format(peak)}.`;
-  const known = points.length > 1 && `at most ${format(peak)} in the last ${duration((now - points[0][0]) / 1000)}`;
+  const peakText = points.length > 1 && `at most ${format(peak)} in the last ${duration((now - points[0][0]) / 1000)}`;
   return el('figure', { class: 'chart' },
-    el('figcaption', {}, el('strong', {}, title), ` ${text} `, el('small', {}, known)),
+    el('figcaption', {}, el('strong', {}, title), ` ${text} `, el('small', {}, peakText)),
     svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
       svg('path', { d: linePath(points, highest, now), 'vector-effect': 'non-scaling-stroke' })),
     el('div', { class: 'axis', 'aria-hidden': 'true' }, el('span', {}, 'an hour ago'), el('span', {}, 'now')));

@@ -82,9 +82,9 @@ function pairs(title, values = {}) {
   return el('details', { open: title === 'Labels' }, el('summary', {}, title), el('ul', { class: 'pairs' }, ...items));
 }
 
-function conditions(all) {
-  if (!Array.isArray(all) || all.length === 0) return null;
-  const rows = all.map(({ type, status, reason, message, lastTransitionTime }) => [
+function conditions(items) {
+  if (!Array.isArray(items) || items.length === 0) return null;
+  const rows = items.map(({ type, status, reason, message, lastTransitionTime }) => [
     type, status, ago(lastTransitionTime), [reason, message].filter(Boolean).join(': '),
   ]);
   const titles = ['Type', 'Status', 'Since', 'Reason'];

@@ -4,7 +4,7 @@
  * The maximum number of line comparisons for a diff. Beyond that, everything between the first and the last change
  * is treated as changed.
  */
-const MOST_COMPARISONS = 4_000_000;
+const MAX_COMPARISONS = 4_000_000;
 
 /**
  * Returns the changes that turn the lines `from` into the lines `to`. Each replaces the lines of `from` in the range
@@ -14,32 +14,36 @@ export function changes(from, to) {
   let head = 0;
   while (head < from.length && head < to.length && from[head] === to[head]) head += 1;
   let tail = 0;
-  const most = Math.min(from.length, to.length) - head;
-  while (tail < most && from[from.length - 1 - tail] === to[to.length - 1 - tail]) tail += 1;
-  const [old, now] = [from.slice(head, from.length - tail), to.slice(head, to.length - tail)];
-  if (old.length === 0 && now.length === 0) return [];
-  if (old.length * now.length > MOST_COMPARISONS) return [{ start: head, end: head + old.length, lines: now }];
-  const found = walk(old, now, commonLengths(old, now));
+  const maxTail = Math.min(from.length, to.length) - head;
+  while (tail < maxTail && from[from.length - 1 - tail] === to[to.length - 1 - tail]) tail += 1;
+  const [oldLines, newLines] = [from.slice(head, from.length - tail), to.slice(head, to.length - tail)];
+  if (oldLines.length === 0 && newLines.length === 0) return [];
+  if (oldLines.length * newLines.length > MAX_COMPARISONS) {
+    return [{ start: head, end: head + oldLines.length, lines: newLines }];
+  }
+  const found = collectChanges(oldLines, newLines, commonLengths(oldLines, newLines));
   return found.map(({ start, end, lines }) => ({ start: start + head, end: end + head, lines }));
 }
 
 /** Returns the length of the longest common subsequence for every pair of suffixes of the two line lists. */
-function commonLengths(old, now) {
-  const lengths = Array.from({ length: old.length + 1 }, () => new Uint32Array(now.length + 1));
-  for (let i = old.length - 1; i >= 0; i -= 1) {
-    for (let j = now.length - 1; j >= 0; j -= 1) {
-      lengths[i][j] = old[i] === now[j] ? lengths[i + 1][j + 1] + 1 : Math.max(lengths[i + 1][j], lengths[i][j + 1]);
+function commonLengths(oldLines, newLines) {
+  const lengths = Array.from({ length: oldLines.length + 1 }, () => new Uint32Array(newLines.length + 1));
+  for (let i = oldLines.length - 1; i >= 0; i -= 1) {
+    for (let j = newLines.length - 1; j >= 0; j -= 1) {
+      lengths[i][j] = oldLines[i] === newLines[j]
+        ? lengths[i + 1][j + 1] + 1
+        : Math.max(lengths[i + 1][j], lengths[i][j + 1]);
     }
   }
   return lengths;
 }
 
-function walk(old, now, lengths) {
+function collectChanges(oldLines, newLines, lengths) {
   const found = [];
   let [i, j] = [0, 0];
   let change = null;
-  while (i < old.length || j < now.length) {
-    if (i < old.length && j < now.length && old[i] === now[j]) {
+  while (i < oldLines.length || j < newLines.length) {
+    if (i < oldLines.length && j < newLines.length && oldLines[i] === newLines[j]) {
       change = null;
       i += 1;
       j += 1;
@@ -49,11 +53,11 @@ function walk(old, now, lengths) {
       change = { start: i, end: i, lines: [] };
       found.push(change);
     }
-    if (j === now.length || (i < old.length && lengths[i + 1][j] >= lengths[i][j + 1])) {
+    if (j === newLines.length || (i < oldLines.length && lengths[i + 1][j] >= lengths[i][j + 1])) {
       i += 1;
       change.end = i;
     } else {
-      change.lines.push(now[j]);
+      change.lines.push(newLines[j]);
       j += 1;
     }
   }
@@ -65,28 +69,28 @@ function walk(old, now, lengths) {
  * up to `context` lines around them, and `…` for omitted lines.
  */
 export function diff(from, to, context = 3) {
-  const old = from.split('\n');
+  const oldLines = from.split('\n');
   const result = [];
-  let at = 0;
-  for (const { start, end, lines } of changes(old, to.split('\n'))) {
-    addContext(result, old, at, start, context, result.length > 0);
-    result.push(...old.slice(start, end).map((line) => ['-', line]), ...lines.map((line) => ['+', line]));
-    at = end;
+  let position = 0;
+  for (const { start, end, lines } of changes(oldLines, to.split('\n'))) {
+    addContext(result, oldLines, position, start, context, result.length > 0);
+    result.push(...oldLines.slice(start, end).map((line) => ['-', line]), ...lines.map((line) => ['+', line]));
+    position = end;
   }
   if (result.length === 0) return [];
-  const rest = Math.min(old.length, at + context);
-  result.push(...old.slice(at, rest).map((line) => [' ', line]));
-  if (rest < old.length) result.push(['…', '']);
+  const rest = Math.min(oldLines.length, position + context);
+  result.push(...oldLines.slice(position, rest).map((line) => [' ', line]));
+  if (rest < oldLines.length) result.push(['…', '']);
   return result;
 }
 
 /** Adds the unchanged lines between two changes. Only the lines close to a change are shown. */
-function addContext(result, old, from, to, context, isBetween) {
+function addContext(result, oldLines, from, to, context, isBetween) {
   const first = isBetween ? Math.min(to, from + context) : from;
   const last = Math.max(first, to - context);
-  result.push(...old.slice(from, first).map((line) => [' ', line]));
+  result.push(...oldLines.slice(from, first).map((line) => [' ', line]));
   if (last > first) result.push(['…', '']);
-  result.push(...old.slice(last, to).map((line) => [' ', line]));
+  result.push(...oldLines.slice(last, to).map((line) => [' ', line]));
 }
 
 /**
@@ -95,17 +99,17 @@ function addContext(result, old, from, to, context, isBetween) {
  */
 export function merge(base, mine, theirs) {
   const lines = base.split('\n');
-  const all = [...changes(lines, mine.split('\n')), ...changes(lines, theirs.split('\n'))];
-  all.sort((a, b) => a.start - b.start || a.end - b.end);
+  const allChanges = [...changes(lines, mine.split('\n')), ...changes(lines, theirs.split('\n'))];
+  allChanges.sort((a, b) => a.start - b.start || a.end - b.end);
   const result = [];
-  let at = 0;
+  let position = 0;
   let last = null;
-  for (const change of all) {
+  for (const change of allChanges) {
     if (JSON.stringify(last) === JSON.stringify(change)) continue;
     if (last && change.start <= last.end) return null;
-    result.push(...lines.slice(at, change.start), ...change.lines);
-    at = change.end;
+    result.push(...lines.slice(position, change.start), ...change.lines);
+    position = change.end;
     last = change;
   }
-  return [...result, ...lines.slice(at)].join('\n');
+  return [...result, ...lines.slice(position)].join('\n');
 }

@@ -41,16 +41,16 @@ export function refreshTimes() {
   for (const time of document.querySelectorAll('time[datetime]')) time.textContent = age(time.dateTime);
 }
 
-/** Returns a function that calls `work` at most once every `pause` milliseconds, and always after the last call. */
-export function throttle(work, pause) {
+/** Returns a function that runs `callback` at most every `interval` milliseconds, and always after the last call. */
+export function throttle(callback, interval) {
   let last = -Infinity;
   let timer = null;
   const run = () => {
     timer = null;
     last = performance.now();
-    work();
+    callback();
   };
   return () => {
-    timer ??= setTimeout(run, Math.max(0, last + pause - performance.now()));
+    timer ??= setTimeout(run, Math.max(0, last + interval - performance.now()));
   };
 }

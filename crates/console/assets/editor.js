@@ -13,7 +13,7 @@ const MARKS = { '+': 'added', '-': 'removed' };
 export function withoutManagedFields(yaml) {
   const lines = yaml.split('\n');
   const metadata = lines.indexOf('metadata:');
-  const start = lines.findIndex((line, at) => at > metadata && /^ +managedFields:/.test(line));
+  const start = lines.findIndex((line, index) => index > metadata && /^ +managedFields:/.test(line));
   if (metadata < 0 || start < 0 || lines.slice(metadata + 1, start).some((line) => /^\S/.test(line))) return yaml;
   const indent = lines[start].search(/\S/);
   const item = `${' '.repeat(indent)}-`;
@@ -28,15 +28,15 @@ export function withVersion(yaml, version) {
   return yaml.replace(/^( +resourceVersion: *).*$/m, (_, key) => `${key}"${version}"`);
 }
 
-export function showEditor({ main, found, object, signal }) {
+export function showEditor({ main, apiResource, object, signal }) {
   const { name, namespace } = object.metadata;
-  const path = apiPath(found, namespace, name);
-  const canEdit = found.verbs.includes('update');
+  const path = apiPath(apiResource, namespace, name);
+  const canEdit = apiResource.verbs.includes('update');
   const text = el('textarea', {
     class: 'yaml', spellcheck: 'false', wrap: 'off', 'aria-label': `YAML of ${name}`, readonly: !canEdit,
   });
   const message = el('div', { role: 'status' });
-  const changed = el('pre', { class: 'diff', 'aria-label': 'Changes' });
+  const preview = el('pre', { class: 'diff', 'aria-label': 'Changes' });
   const review = button('Review changes', () => run(check), { class: 'main' });
   const save = button('Save', () => run(store), { class: 'main', hidden: true });
   /** The server's version of the text, on which the user's changes are based. */
@@ -47,71 +47,72 @@ export function showEditor({ main, found, object, signal }) {
     try {
       await action();
     } catch (error) {
-      if (!signal.aborted) await explain(error).catch((next) => say(errorMessage(next)));
+      if (!signal.aborted) await handleError(error).catch((next) => showMessage(errorMessage(next)));
     }
     review.disabled = save.disabled = false;
   };
   const put = (dryRun) => {
-    const address = withQuery(path, { fieldValidation: 'Strict', fieldManager: FIELD_MANAGER, dryRun });
-    return send(address, { method: 'PUT', type: YAML, accept: YAML, body: text.value, signal });
+    const url = withQuery(path, { fieldValidation: 'Strict', fieldManager: FIELD_MANAGER, dryRun });
+    return send(url, { method: 'PUT', type: YAML, accept: YAML, body: text.value, signal });
   };
   const read = async () => withoutManagedFields(await (await send(path, { accept: YAML, signal })).text());
-  const say = (...parts) => message.replaceChildren(...parts);
+  const showMessage = (...parts) => message.replaceChildren(...parts);
 
   async function load() {
     base = await read();
     text.value = base;
-    forget();
-    say(canEdit ? '' : 'This resource cannot be changed.');
+    hidePreview();
+    showMessage(canEdit ? '' : 'This resource cannot be changed.');
   }
   /** Hides the diff preview when it no longer matches the text. */
-  function forget() {
-    changed.replaceChildren();
+  function hidePreview() {
+    preview.replaceChildren();
     save.hidden = true;
   }
   async function check() {
     const response = await put('All');
     const result = withoutManagedFields(await response.text());
     const lines = diff(base, result);
-    changed.replaceChildren(...lines.map(([mark, line]) => el('span', { class: MARKS[mark] }, `${mark} ${line}\n`)));
+    preview.replaceChildren(...lines.map(([mark, line]) => el('span', { class: MARKS[mark] }, `${mark} ${line}\n`)));
     save.hidden = lines.length === 0;
-    const accepted = 'The server accepts these changes. Nothing is stored yet.';
-    say(lines.length === 0 ? 'There is nothing to change.' : accepted, ...list(warnings(response)));
+    const acceptedText = 'The server accepts these changes. Nothing is stored yet.';
+    showMessage(lines.length === 0 ? 'There is nothing to change.' : acceptedText, ...bulletList(warnings(response)));
   }
   async function store() {
     const response = await put('');
     base = withoutManagedFields(await response.text());
     text.value = base;
-    forget();
-    say('Saved.', ...list(warnings(response)));
+    hidePreview();
+    showMessage('Saved.', ...bulletList(warnings(response)));
   }
   /** Shows an error. After a conflict, merges in the changes made by others. */
-  async function explain(error) {
-    forget();
-    if (error.reason !== 'Conflict') return say(errorMessage(error));
+  async function handleError(error) {
+    hidePreview();
+    if (error.reason !== 'Conflict') return showMessage(errorMessage(error));
     const newest = await read();
     const merged = merge(base, text.value, newest);
     const version = /^ +resourceVersion: *["']?([^"'\n]*)/m.exec(newest)?.[1] ?? '';
     if (merged !== null) {
       [base, text.value] = [newest, merged];
-      return say('Somebody else has changed this object. The text now has their changes, too. Review it again.');
+      const notice = 'Somebody else has changed this object. The text now has their changes, too. Review it again.';
+      return showMessage(notice);
     }
     const overwrite = button('Keep mine', () => {
       [base, text.value] = [newest, withVersion(text.value, version)];
-      say('Review your changes again: they undo those of others.');
+      showMessage('Review your changes again: they undo those of others.');
     });
     const discard = button('Discard mine', () => run(load));
-    return say('Somebody else has changed the same lines meanwhile. ', overwrite, discard);
+    return showMessage('Somebody else has changed the same lines meanwhile. ', overwrite, discard);
   }
 
-  text.addEventListener('input', forget);
+  text.addEventListener('input', hidePreview);
   main.append(
     el('div', { class: 'toolbar' }, canEdit && review, canEdit && save, button('Read again', () => run(load))),
-    message, changed, text,
+    message, preview, text,
   );
   run(load);
 }
 
-function list(texts) {
+function bulletList(texts) {
   return texts.length > 0 ? [el('ul', {}, ...texts.map((text) => el('li', {}, text)))] : [];
 }

@@ -16,7 +16,7 @@ export function lastSeen({ series, lastTimestamp, eventTime, firstTimestamp, met
 }
 
 function columns(hasObject, hasNamespace) {
-  const about = ({ involvedObject: { kind = '', name = '' } }) => `${kind} ${name}`;
+  const objectName = ({ involvedObject: { kind = '', name = '' } }) => `${kind} ${name}`;
   return [
     {
       title: 'Last seen',
@@ -31,8 +31,8 @@ function columns(hasObject, hasNamespace) {
     },
     ...(hasObject ? [{
       title: 'Object',
-      text: about,
-      cell: (event) => el('a', { href: href(referencePath(event.involvedObject)) }, about(event)),
+      text: objectName,
+      cell: (event) => el('a', { href: href(referencePath(event.involvedObject)) }, objectName(event)),
     }] : []),
     ...(hasNamespace ? [{ ...namespaceColumn(), isMinor: true }] : []),
     { title: 'Message', text: ({ message }) => message ?? '' },
@@ -49,7 +49,7 @@ export function showEvents(main, { query }, signal) {
 }
 
 /** Shows the events for an object. Events for cluster-scoped objects are in the `default` namespace. */
-export function showObjectEvents({ main, found: { kind }, object: { metadata: { name, namespace } }, signal }) {
+export function showObjectEvents({ main, apiResource: { kind }, object: { metadata: { name, namespace } }, signal }) {
   const view = tableView('Events', keyOf, '');
   view.table.setColumns(columns(false, false));
   const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${name}`;

@@ -5,9 +5,9 @@ import { href, objectPath } from './router.js';
 import { count, secondsSince } from './format.js';
 
 /** Seconds after which a pod that has not started needs attention. */
-const START_TIME = 60;
+const START_TIMEOUT = 60;
 /** Seconds after which a pod that is being deleted needs attention. */
-const DELETION_TIME = 120;
+const DELETION_TIMEOUT = 120;
 
 /** The sentences for a pod's status as kubectl shows it: severity, singular and plural. */
 const POD_PROBLEMS = {
@@ -76,8 +76,8 @@ export function isReady(node) {
 
 /** Returns the state of a node as a text and a tone. */
 export function nodeState(node) {
-  const isSilent = condition(node, 'Ready')?.status === 'Unknown';
-  if (!isReady(node)) return { text: isSilent ? 'Does not answer' : 'Not ready', tone: 'bad' };
+  const isUnreachable = condition(node, 'Ready')?.status === 'Unknown';
+  if (!isReady(node)) return { text: isUnreachable ? 'Does not answer' : 'Not ready', tone: 'bad' };
   const pressures = Object.entries(NODE_CONDITIONS).filter(([type]) => condition(node, type)?.status === 'True');
   if (pressures.length > 0) return { text: `Ready, but ${pressures[0][1]}`, tone: 'bad' };
   return node.spec?.unschedulable ? { text: 'Ready, takes no new pods', tone: '' } : { text: 'Ready', tone: 'good' };
@@ -89,7 +89,7 @@ function nodeProblems(node) {
   const problem = (severity, text) => ({ severity, text: `Node ${name} ${text}.`, link });
   const ready = condition(node, 'Ready');
   if (!isReady(node)) {
-    const message = ready?.status === 'Unknown' ? 'does not answer' : `is not ready${explain(ready?.message)}`;
+    const message = ready?.status === 'Unknown' ? 'does not answer' : `is not ready${messageSuffix(ready?.message)}`;
     return [problem('error', message)];
   }
   return Object.entries(NODE_CONDITIONS)
@@ -97,7 +97,7 @@ function nodeProblems(node) {
     .map(([, text]) => problem('error', text));
 }
 
-function explain(message) {
+function messageSuffix(message) {
   return message ? `: ${message.replace(/\.$/, '')}` : '';
 }
 
@@ -106,7 +106,7 @@ function deploymentProblems(deployment) {
   const link = href(objectPath({ group: 'apps', version: 'v1', plural: 'deployments' }, namespace, name));
   const problem = (text) => [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link }];
   const failure = condition(deployment, 'ReplicaFailure');
-  if (failure?.status === 'True') return problem(`cannot create pods${explain(failure.message)}`);
+  if (failure?.status === 'True') return problem(`cannot create pods${messageSuffix(failure.message)}`);
   return condition(deployment, 'Progressing')?.status === 'False' ? problem('has stopped rolling out') : [];
 }
 
@@ -115,7 +115,8 @@ function jobProblems(job) {
   const failed = condition(job, 'Failed');
   if (failed?.status !== 'True') return [];
   const link = href(objectPath({ group: 'batch', version: 'v1', plural: 'jobs' }, namespace, name));
-  return [{ severity: 'warning', text: `Job ${name} in ${namespace} has failed${explain(failed.message)}.`, link }];
+  const text = `Job ${name} in ${namespace} has failed${messageSuffix(failed.message)}.`;
+  return [{ severity: 'warning', text, link }];
 }
 
 /** Returns one problem for all pods of an owner that have the same status. */
@@ -134,14 +135,15 @@ function podProblems(pods, now) {
 }
 
 function podGroupProblem({ status, owner, pods }) {
-  const other = ['warning', `has the status ${status}`, `have the status ${status}`];
-  const [severity, one, many] = POD_PROBLEMS[status] ?? other;
+  const fallback = ['warning', `has the status ${status}`, `have the status ${status}`];
+  const [severity, singular, plural] = POD_PROBLEMS[status] ?? fallback;
   const [{ metadata: { name, namespace } }] = pods;
   const resource = { group: '', version: 'v1', plural: 'pods' };
   if (pods.length === 1) {
-    return { severity, text: `Pod ${name} in ${namespace} ${one}.`, link: href(objectPath(resource, namespace, name)) };
+    const link = href(objectPath(resource, namespace, name));
+    return { severity, text: `Pod ${name} in ${namespace} ${singular}.`, link };
   }
-  const text = `${count(pods.length, 'pod')} of ${owner} in ${namespace} ${many}.`;
+  const text = `${count(pods.length, 'pod')} of ${owner} in ${namespace} ${plural}.`;
   return { severity, text, link: href(['r', 'core', 'v1', 'pods'], { ns: namespace, q: owner }) };
 }
 
@@ -154,21 +156,21 @@ export function ownerOf({ metadata }) {
 
 /** Returns the status that makes a pod a problem, or null. The cells come from the pod table. */
 export function podProblem({ metadata, cells }, now = Date.now()) {
-  const [, ready, shown] = cells.map(String);
-  const status = shown.replace(/^Init:/, '');
+  const [, ready, displayStatus] = cells.map(String);
+  const status = displayStatus.replace(/^Init:/, '');
   const isStarting = /^\d+\/\d+$/.test(status);
-  const isOld = secondsSince(metadata.creationTimestamp, now) > START_TIME;
+  const isOld = secondsSince(metadata.creationTimestamp, now) > START_TIMEOUT;
   if (['Completed', 'Succeeded'].includes(status)) return null;
-  if (status === 'Terminating') return secondsSince(metadata.deletionTimestamp, now) > DELETION_TIME ? status : null;
+  if (status === 'Terminating') return secondsSince(metadata.deletionTimestamp, now) > DELETION_TIMEOUT ? status : null;
   if (isStarting) return isOld ? 'PodInitializing' : null;
-  if (status === 'Running' && isFull(ready)) return null;
+  if (status === 'Running' && isFullyReady(ready)) return null;
   return STARTING.has(status) && !isOld ? null : status;
 }
 
 /** Returns true for 2/2 and false for 1/2. */
-function isFull(ready) {
-  const [some, all] = ready.split('/');
-  return some === all;
+function isFullyReady(ready) {
+  const [readyCount, total] = ready.split('/');
+  return readyCount === total;
 }
 
 /** Returns the state of the cluster in a few sentences. */
@@ -199,8 +201,8 @@ export function workloadState(kind, { spec = {}, status = {} }) {
     if (done) return { text: 'complete', tone: 'good' };
     return { text: `${status.succeeded ?? 0} of ${spec.completions ?? 1} complete`, tone: '' };
   }
-  const wanted = kind === 'DaemonSet' ? status.desiredNumberScheduled ?? 0 : spec.replicas ?? 1;
+  const desired = kind === 'DaemonSet' ? status.desiredNumberScheduled ?? 0 : spec.replicas ?? 1;
   const ready = (kind === 'DaemonSet' ? status.numberReady : status.readyReplicas) ?? 0;
-  if (wanted === 0 && ready === 0) return { text: 'no pods wanted', tone: '' };
-  return { text: `${ready} of ${wanted} ready`, tone: ready >= wanted ? 'good' : 'bad' };
+  if (desired === 0 && ready === 0) return { text: 'no pods wanted', tone: '' };
+  return { text: `${ready} of ${desired} ready`, tone: ready >= desired ? 'good' : 'bad' };
 }

@@ -11,16 +11,16 @@ import { errorMessage, heading, objectLink, toned } from './ui.js';
 import { followList, keyOf } from './watch.js';
 
 /** Columns that kubectl only shows with `-o wide`, but which are useful here. */
-const MORE_COLUMNS = new Set(['pods Node', 'nodes Internal-IP']);
+const EXTRA_COLUMNS = new Set(['pods Node', 'nodes Internal-IP']);
 const TONES = { Running: 'good', Ready: 'good', Active: 'good', Bound: 'good', True: 'good' };
 
 export async function showList(main, { path, query }, signal) {
   const { resource } = parseObjectPath(path);
-  const found = await findResource(resource);
+  const apiResource = await findResource(resource);
   if (signal.aborted) return;
-  if (!found) throw unknownResource(resource);
-  const namespace = found.isNamespaced ? query.get('ns') ?? '' : '';
-  const view = tableView(found.kind, keyOf, query.get('q') ?? '');
+  if (!apiResource) throw unknownResource(resource);
+  const namespace = apiResource.isNamespaced ? query.get('ns') ?? '' : '';
+  const view = tableView(apiResource.kind, keyOf, query.get('q') ?? '');
   let columns = '';
   const list = followList(apiPath(resource, namespace), { table: true, signal, onchange: throttle(update, 250) });
 
@@ -28,11 +28,11 @@ export async function showList(main, { path, query }, signal) {
     const next = JSON.stringify(list.columns);
     if (next !== columns) {
       columns = next;
-      view.table.setColumns(tableColumns(found, list.columns, !namespace));
+      view.table.setColumns(tableColumns(apiResource, list.columns, !namespace));
     }
     view.update(list);
   }
-  main.append(heading(found.kind, ' ', view.count), view.toolbar, view.message, view.table.node);
+  main.append(heading(apiResource.kind, ' ', view.count), view.toolbar, view.message, view.table.node);
 }
 
 /**
@@ -44,8 +44,8 @@ export function tableView(label, identify, filter) {
   const number = el('small', { role: 'status' });
   const message = el('div');
   const input = el('input', { type: 'search', value: filter, placeholder: 'Filter', 'aria-label': `Filter ${label}` });
-  const showCount = (all) => {
-    const text = table.matches === all ? count(all, 'item') : `${table.matches} of ${count(all, 'item')}`;
+  const showCount = (total) => {
+    const text = table.matches === total ? count(total, 'item') : `${table.matches} of ${count(total, 'item')}`;
     if (number.textContent !== text) number.textContent = text;
   };
   let items = [];
@@ -75,9 +75,9 @@ export function tableView(label, identify, filter) {
 export function tableColumns({ plural, group, version }, definitions, hasNamespace) {
   const resource = { group, version, plural };
   const name = { title: 'Name', text: ({ metadata }) => metadata.name, cell: (item) => objectLink(resource, item) };
-  const shown = definitions.flatMap((definition, index) => {
+  const columns = definitions.flatMap((definition, index) => {
     const title = definition.name;
-    if (definition.priority > 0 && !MORE_COLUMNS.has(`${plural} ${title}`)) return [];
+    if (definition.priority > 0 && !EXTRA_COLUMNS.has(`${plural} ${title}`)) return [];
     if (index === 0 && title === 'Name') return [];
     if (title === 'Age') return [ageColumn()];
     const text = ({ cells }) => toText(cells?.[index]);
@@ -85,8 +85,8 @@ export function tableColumns({ plural, group, version }, definitions, hasNamespa
     const cell = isStatus ? (item) => toned(text(item), tone(plural, item, text(item))) : undefined;
     return [{ title, text, sort: (item) => toNumber(text(item)), cell, isMinor: definition.priority > 0 }];
   });
-  if (definitions.length === 0) shown.push(ageColumn());
-  return [name, ...(hasNamespace ? [namespaceColumn()] : []), ...shown];
+  if (definitions.length === 0) columns.push(ageColumn());
+  return [name, ...(hasNamespace ? [namespaceColumn()] : []), ...columns];
 }
 
 function toText(cell) {

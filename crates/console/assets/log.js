@@ -5,15 +5,15 @@ import { containersOf } from './describe.js';
 import { el } from './dom.js';
 import { plainText } from './format.js';
 import { button, errorMessage } from './ui.js';
-import { pause, presence, readLines, retryPause } from './watch.js';
+import { pause, visibility, readLines, retryDelay } from './watch.js';
 
 const PODS = { group: '', version: 'v1', plural: 'pods' };
 /** The number of lines to load at first. */
-const FIRST_LINES = 1000;
+const INITIAL_LINES = 1000;
 /** The maximum number of lines that are kept on the page. */
-const MOST_LINES = 10_000;
+const MAX_LINES = 10_000;
 /** Distance from the end in pixels within which new lines scroll into view. */
-const NEAR = 30;
+const AUTOSCROLL_DISTANCE = 30;
 
 /** Splits a line into its timestamp and its text. */
 export function splitLine(line) {
@@ -27,17 +27,17 @@ function fullTime(time) {
 }
 
 /** Drops the lines up to the time `last`, which the server repeats when the log is resumed from that time. */
-export function dropKnown(lines, last) {
+export function dropRepeatedLines(lines, last) {
   const first = lines.findIndex(([time]) => fullTime(time) > fullTime(last));
   return first < 0 ? [] : lines.slice(first);
 }
 
 export function showLog({ main, object, signal }) {
   const { name, namespace } = object.metadata;
-  const all = containersOf(object);
-  const failing = all.find(({ status }) => status.state?.waiting?.reason === 'CrashLoopBackOff');
-  const first = failing ?? all.find(({ isInit }) => !isInit) ?? all[0];
-  const container = el('select', { 'aria-label': 'Container' }, ...all.map(({ container: { name: option } }) => (
+  const containers = containersOf(object);
+  const failing = containers.find(({ status }) => status.state?.waiting?.reason === 'CrashLoopBackOff');
+  const first = failing ?? containers.find(({ isInit }) => !isInit) ?? containers[0];
+  const container = el('select', { 'aria-label': 'Container' }, ...containers.map(({ container: { name: option } }) => (
     el('option', { selected: option === first.container.name }, option)
   )));
   // A container that keeps crashing has usually logged the reason before it exited.
@@ -73,20 +73,20 @@ async function readLog(path, query, lines, state, signal) {
   let last = '';
   let failures = 0;
   while (!signal.aborted) {
-    await presence.visible(signal);
-    const visible = presence.whileVisible(signal);
-    const since = last ? { sinceTime: last } : { tailLines: FIRST_LINES };
+    await visibility.visible(signal);
+    const visible = visibility.whileVisible(signal);
+    const since = last ? { sinceTime: last } : { tailLines: INITIAL_LINES };
     const follow = !query.previous && 'true';
-    let known = last;
+    let resumeTime = last;
     state.replaceChildren(follow ? 'Following the log.' : '');
     try {
-      const address = withQuery(path, { ...query, ...since, follow, timestamps: 'true' });
-      for await (const batch of readLines(await send(address, { accept: '*/*', signal: visible }))) {
+      const url = withQuery(path, { ...query, ...since, follow, timestamps: 'true' });
+      for await (const batch of readLines(await send(url, { accept: '*/*', signal: visible }))) {
         const parts = batch.map(splitLine);
-        const found = known ? dropKnown(parts, known) : parts;
-        if (found.length === 0) continue;
-        [known, failures, last] = ['', 0, found.at(-1)[0]];
-        lines.append(found);
+        const newLines = resumeTime ? dropRepeatedLines(parts, resumeTime) : parts;
+        if (newLines.length === 0) continue;
+        [resumeTime, failures, last] = ['', 0, newLines.at(-1)[0]];
+        lines.append(newLines);
       }
       state.replaceChildren('The log ends here.');
       return;
@@ -97,7 +97,7 @@ async function readLog(path, query, lines, state, signal) {
       if (error.code > 0) return;
     }
     failures += 1;
-    await pause(retryPause(failures), visible);
+    await pause(retryDelay(failures), visible);
   }
 }
 
@@ -118,14 +118,14 @@ class LogLines {
 
   append(lines) {
     const { scrollHeight, scrollTop, clientHeight } = this.node;
-    const isAtEnd = scrollHeight - scrollTop - clientHeight < NEAR;
+    const isAtEnd = scrollHeight - scrollTop - clientHeight < AUTOSCROLL_DISTANCE;
     const batch = el('div', {}, ...lines.map(([time, text]) => (
       el('p', {}, el('time', {}, time), `${plainText(text)}\n`)
     )));
     this.node.append(batch);
     this.#batches.push([batch, lines.length]);
     this.#count += lines.length;
-    while (this.#count > MOST_LINES && this.#batches.length > 1) {
+    while (this.#count > MAX_LINES && this.#batches.length > 1) {
       const [oldest, length] = this.#batches.shift();
       oldest.remove();
       this.#count -= length;

@@ -5,8 +5,8 @@ import { el } from './dom.js';
 import { save } from './session.js';
 import { button, errorMessage, heading } from './ui.js';
 
-const TOKEN = 'kubectl create token ACCOUNT --duration=8h';
-const ACCOUNT = [
+const TOKEN_COMMAND = 'kubectl create token ACCOUNT --duration=8h';
+const ACCOUNT_COMMANDS = [
   'kubectl create serviceaccount ACCOUNT',
   'kubectl create clusterrolebinding ACCOUNT --clusterrole=view --serviceaccount=default:ACCOUNT',
 ].join('\n');
@@ -24,15 +24,15 @@ export async function showLogin(main, problem, enter) {
       fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
     });
   };
-  const service = el('div');
+  const oidcLogin = el('div');
   main.replaceChildren(el('div', { class: 'login' },
-    heading('Log in'), message, service,
+    heading('Log in'), message, oidcLogin,
     el('form', { onsubmit: submit },
       el('label', { for: 'token' }, 'Token'), token, el('button', { type: 'submit', class: 'main' }, 'Log in')),
-    el('p', {}, 'This command prints the token of a service account:'), el('pre', {}, TOKEN),
+    el('p', {}, 'This command prints the token of a service account:'), el('pre', {}, TOKEN_COMMAND),
     el('details', {}, el('summary', {}, 'I have no service account'),
       el('p', {}, 'An administrator creates one. With "cluster-admin" in place of "view" it may do everything:'),
-      el('pre', {}, ACCOUNT)),
+      el('pre', {}, ACCOUNT_COMMANDS)),
     el('details', {}, el('summary', {}, 'I have a kubeconfig'),
       el('p', {}, 'Run "kubectl proxy" and open http://127.0.0.1:8001/console. It needs no token.')),
   ));
@@ -41,5 +41,5 @@ export async function showLogin(main, problem, enter) {
   const { oidc } = await getJson('/console/settings.json').catch(() => ({}));
   if (!oidc) return;
   const logIn = () => import('./oidc.js').then(({ begin }) => begin(oidc)).catch(fail);
-  service.append(button(`Log in with ${new URL(oidc.issuer).host}`, logIn, { class: 'main' }));
+  oidcLogin.append(button(`Log in with ${new URL(oidc.issuer).host}`, logIn, { class: 'main' }));
 }

@@ -11,14 +11,14 @@ import { showOverview } from './overview.js';
 import { href, parseRoute } from './router.js';
 import { current, save } from './session.js';
 import { errorMessage, heading } from './ui.js';
-import { forgetSamples, sampleNodes } from './usage.js';
-import { observePresence, watches } from './watch.js';
+import { clearSamples, sampleNodes } from './usage.js';
+import { observeVisibility, watches } from './watch.js';
 import { showWorkloads } from './workloads.js';
 
 const TIME_INTERVAL = 10_000;
-const MOST_NAMESPACES = 1000;
+const MAX_NAMESPACES = 1000;
 /** The watch limit over HTTP/1.1, where browsers open only six connections per server and other requests need some. */
-const FEW_WATCHES = 3;
+const HTTP1_WATCH_LIMIT = 3;
 
 /** The views, keyed by the first segment of their route. */
 const VIEWS = {
@@ -31,8 +31,8 @@ const VIEWS = {
   kind: (main, route) => followReference(route),
 };
 
-const PARTS = ['main', 'menu', 'namespace', 'namespaces', 'user', 'logout'];
-const page = Object.fromEntries(PARTS.map((id) => [id, document.getElementById(id)]));
+const ELEMENT_IDS = ['main', 'menu', 'namespace', 'namespaces', 'user', 'logout'];
+const page = Object.fromEntries(ELEMENT_IDS.map((id) => [id, document.getElementById(id)]));
 
 /** Controllers that abort the tasks of the current view and of the current session. */
 let view = new AbortController();
@@ -63,8 +63,8 @@ function updateMenu({ path, query }) {
   for (const link of page.menu.querySelectorAll('a')) {
     const target = parseRoute(link.hash).path;
     link.href = href(target, { ns });
-    const isAbove = target.every((segment, index) => segment === path[index]);
-    const isCurrent = isAbove && (target.length > 0 || path.length === 0);
+    const isPrefix = target.every((segment, index) => segment === path[index]);
+    const isCurrent = isPrefix && (target.length > 0 || path.length === 0);
     if (isCurrent) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
   }
@@ -77,8 +77,8 @@ function chooseNamespace() {
   location.hash = href(path[0] === 'r' ? path.slice(0, 4) : path, parameters);
 }
 
-async function offerNamespaces() {
-  const path = withQuery(apiPath({ group: '', version: 'v1', plural: 'namespaces' }), { limit: MOST_NAMESPACES });
+async function suggestNamespaces() {
+  const path = withQuery(apiPath({ group: '', version: 'v1', plural: 'namespaces' }), { limit: MAX_NAMESPACES });
   // A user who may not list namespaces can still type a name.
   const { items } = await getJson(path).catch(() => ({ items: [] }));
   page.namespaces.replaceChildren(...items.map(({ metadata }) => el('option', { value: metadata.name })));
@@ -97,25 +97,26 @@ async function enter() {
 }
 
 /** Shows the login page. Credentials that were not rejected are kept, so that reloading the page is enough. */
-async function leave(problem, isRefused = true) {
+async function leave(problem, isRejected = true) {
   session?.abort();
   session = null;
   view.abort();
-  if (isRefused) save(null);
-  forgetSamples();
+  if (isRejected) save(null);
+  clearSamples();
   document.body.classList.remove('inside');
   const { showLogin } = await import('./login.js');
   await showLogin(page.main, problem, enter);
 }
 
 async function start() {
-  observePresence();
+  observeVisibility();
   const [navigation] = performance.getEntriesByType('navigation');
   // `kubectl proxy` speaks HTTP/1.1 without TLS.
-  if (location.protocol === 'http:' || navigation?.nextHopProtocol.startsWith('http/1')) watches.limit = FEW_WATCHES;
+  const isHttp1 = location.protocol === 'http:' || navigation?.nextHopProtocol.startsWith('http/1');
+  if (isHttp1) watches.limit = HTTP1_WATCH_LIMIT;
   addEventListener('hashchange', showView);
   page.namespace.addEventListener('change', chooseNamespace);
-  page.namespace.addEventListener('focus', offerNamespaces);
+  page.namespace.addEventListener('focus', suggestNamespaces);
   page.logout.addEventListener('click', () => leave(null));
   onUnauthorized(() => session && leave(new Error('Your login has expired. Log in again.')));
   setInterval(() => document.hidden || refreshTimes(), TIME_INTERVAL);
@@ -126,8 +127,8 @@ async function start() {
     }
     await enter();
   } catch (error) {
-    const isRefused = error.code === 401;
-    await leave(isRefused ? null : error, isRefused);
+    const isRejected = error.code === 401;
+    await leave(isRejected ? null : error, isRejected);
   }
 }
 

@@ -37,21 +37,22 @@ function roles({ metadata }) {
   return labels.map((label) => label.slice(ROLE.length)).join(', ');
 }
 
-/** Returns the column for the usage of a resource. `place` is the index of its value in a sample. */
-function usageColumn(title, resource, place, format) {
-  const share = (node) => {
-    const used = nodeSamples.latest(node.metadata.name)?.[place];
-    const all = parseQuantity(node.status?.allocatable?.[resource]);
-    return { used, all, text: used === undefined ? `${format(all)}` : `${format(used)} of ${format(all)}` };
+/** Returns the column for the usage of a resource. `index` is the index of its value in a sample. */
+function usageColumn(title, resource, index, format) {
+  const usageOf = (node) => {
+    const used = nodeSamples.latest(node.metadata.name)?.[index];
+    const allocatable = parseQuantity(node.status?.allocatable?.[resource]);
+    const text = used === undefined ? `${format(allocatable)}` : `${format(used)} of ${format(allocatable)}`;
+    return { used, allocatable, text };
   };
   return {
     title,
-    text: (node) => share(node).text,
-    sort: (node) => share(node).used ?? -1,
+    text: (node) => usageOf(node).text,
+    sort: (node) => usageOf(node).used ?? -1,
     cell: (node) => {
-      const { used, all, text } = share(node);
+      const { used, allocatable, text } = usageOf(node);
       // Hidden from screen readers, because the text next to it has the same information.
-      const level = { value: used, max: all, high: all * 0.9, 'aria-hidden': 'true' };
+      const level = { value: used, max: allocatable, high: allocatable * 0.9, 'aria-hidden': 'true' };
       return el('span', { class: 'usage' }, used !== undefined && el('meter', level), text);
     },
   };

@@ -33,53 +33,53 @@ function loadTab(file, name) {
 
 /** Resolves a reference, which has a kind instead of a resource, and redirects to the object. */
 export async function followReference({ path: [, apiVersion, kind, namespace, name] }) {
-  const found = await findKind(apiVersion, kind);
-  if (!found) throw new Error(`The cluster has no kind ${kind} in ${apiVersion}.`);
+  const apiResource = await findKind(apiVersion, kind);
+  if (!apiResource) throw new Error(`The cluster has no kind ${kind} in ${apiVersion}.`);
   // A namespaced object may be owned by a cluster-scoped one, such as a node.
-  location.replace(href(objectPath(found, found.isNamespaced ? namespace : '', name)));
+  location.replace(href(objectPath(apiResource, apiResource.isNamespaced ? namespace : '', name)));
 }
 
 export async function showObject(main, { path }, signal) {
   const { resource, namespace, name, tab } = parseObjectPath(path);
-  const found = await findResource(resource);
+  const apiResource = await findResource(resource);
   if (signal.aborted) return;
-  if (!found) throw unknownResource(resource);
-  const trouble = el('div');
+  if (!apiResource) throw unknownResource(resource);
+  const banner = el('div');
   const message = el('div');
   const actions = el('div', { class: 'actions' });
   const content = el('div', { class: 'content' });
   // The `observers` are called with the object whenever it changes.
-  const view = { main: content, found, object: null, observers: [], signal };
+  const view = { main: content, apiResource, object: null, observers: [], signal };
   const run = async (action) => {
     message.replaceChildren();
     await action().catch((error) => message.replaceChildren(errorMessage(error)));
   };
-  const leave = () => { location.hash = href(listPath(resource), { ns: namespace }); };
-  const title = heading(name, ' ', el('small', {}, found.kind, namespace && ` in ${namespace}`));
-  main.append(title, actions, tabs(found, namespace, name, tab), trouble, message, content);
+  const goToList = () => { location.hash = href(listPath(resource), { ns: namespace }); };
+  const title = heading(name, ' ', el('small', {}, apiResource.kind, namespace && ` in ${namespace}`));
+  main.append(title, actions, tabs(apiResource, namespace, name, tab), banner, message, content);
 
   let isDeleted = false;
   const onchange = (object) => {
     const first = view.object;
     isDeleted ||= first !== null && object?.metadata.uid !== first.metadata.uid;
     if (!object) {
-      trouble.replaceChildren(errorMessage({ message: `This ${found.kind} has been deleted.` }));
+      banner.replaceChildren(errorMessage({ message: `This ${apiResource.kind} has been deleted.` }));
       actions.replaceChildren();
     } else if (!first) {
       view.object = object;
-      actions.replaceChildren(...actionButtons(found, object, run, leave));
+      actions.replaceChildren(...actionButtons(apiResource, object, run, goToList));
       run(async () => (TABS[tab] ?? TABS['']).show(view));
     } else if (!isDeleted) {
       view.object = object;
       view.observers.forEach((observer) => observer(object));
     } else {
       // Keep showing the deleted object, such as the log of a failed pod, until the user leaves the page.
-      const text = `This ${found.kind} has been deleted. There is a new one with its name.`;
-      trouble.replaceChildren(errorMessage({ message: text }), button('Show the new one', reload));
+      const text = `This ${apiResource.kind} has been deleted. There is a new one with its name.`;
+      banner.replaceChildren(errorMessage({ message: text }), button('Show the new one', reload));
     }
   };
   const onerror = (error) => {
-    if (!isDeleted) trouble.replaceChildren(...(error ? [errorMessage(error)] : []));
+    if (!isDeleted) banner.replaceChildren(...(error ? [errorMessage(error)] : []));
   };
   followObject(apiPath(resource, namespace), name, { signal, onchange, onerror });
 }
@@ -88,20 +88,20 @@ function reload() {
   dispatchEvent(new HashChangeEvent('hashchange'));
 }
 
-function tabs(found, namespace, name, current) {
-  const shown = Object.entries(TABS).filter(([, { kind }]) => !kind || kind === found.knownKind);
-  return el('nav', { class: 'tabs', 'aria-label': 'Parts of this object' }, ...shown.map(([tab, { title }]) => {
-    const address = href(objectPath(found, namespace, name, tab));
-    return el('a', { href: address, 'aria-current': tab === current && 'page' }, title);
+function tabs(apiResource, namespace, name, current) {
+  const visibleTabs = Object.entries(TABS).filter(([, { kind }]) => !kind || kind === apiResource.knownKind);
+  return el('nav', { class: 'tabs', 'aria-label': 'Parts of this object' }, ...visibleTabs.map(([tab, { title }]) => {
+    const url = href(objectPath(apiResource, namespace, name, tab));
+    return el('a', { href: url, 'aria-current': tab === current && 'page' }, title);
   }));
 }
 
-function showSummary({ main, found, object, observers, signal }) {
+function showSummary({ main, apiResource, object, observers, signal }) {
   const description = el('div');
   const charts = el('div', { class: 'charts' });
   const update = (current) => {
     const open = [...description.querySelectorAll('details')].map((details) => details.open);
-    description.replaceChildren(...describe(found.knownKind, current));
+    description.replaceChildren(...describe(apiResource.knownKind, current));
     // Sections that the user has expanded stay open.
     const details = description.querySelectorAll('details');
     if (open.length === details.length) details.forEach((element, index) => { element.open = open[index]; });
@@ -114,8 +114,8 @@ function showSummary({ main, found, object, observers, signal }) {
   });
   update(object);
   main.append(charts, description);
-  showUsage(charts, found.knownKind, object, signal);
-  const query = podQuery(found.knownKind, object);
+  showUsage(charts, apiResource.knownKind, object, signal);
+  const query = podQuery(apiResource.knownKind, object);
   if (query) showPods(main, object.metadata.namespace, query, signal);
 }
 
@@ -137,16 +137,16 @@ function showUsage(charts, kind, { metadata: { name, namespace }, status, spec }
 /** Returns the sum of the containers' limits, or 0 if any container has no limit. */
 export function limitOf(containers, resource) {
   const limits = containers.map(({ resources }) => parseQuantity(resources?.limits?.[resource]));
-  return limits.reduce((all, limit) => all + limit, 0) || 0;
+  return limits.reduce((sum, limit) => sum + limit, 0) || 0;
 }
 
 /** Returns the parameters that select the pods of an object, or null if it has none. */
 export function podQuery(kind, { metadata, spec }) {
   if (kind === 'Node') return { fieldSelector: `spec.nodeName=${metadata.name}` };
   if (kind === 'Service') return spec.selector ? { labelSelector: selectorText({ matchLabels: spec.selector }) } : null;
-  const isSelector = spec?.selector?.matchLabels || spec?.selector?.matchExpressions;
-  const selects = ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job'].includes(kind);
-  return selects && isSelector ? { labelSelector: selectorText(spec.selector) } : null;
+  const hasSelector = spec?.selector?.matchLabels || spec?.selector?.matchExpressions;
+  const isWorkload = ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job'].includes(kind);
+  return isWorkload && hasSelector ? { labelSelector: selectorText(spec.selector) } : null;
 }
 
 function showPods(main, namespace, query, signal) {

@@ -23,8 +23,8 @@ export function readClaims(token) {
 
 /** Returns the issuer's discovery document. */
 async function discover(issuer) {
-  const address = `${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`;
-  const response = await fetch(address, { credentials: 'omit' });
+  const url = `${issuer.replace(/\/$/, '')}/.well-known/openid-configuration`;
+  const response = await fetch(url, { credentials: 'omit' });
   if (!response.ok) throw new Error(`The login service answered with the status ${response.status}.`);
   return response.json();
 }
@@ -35,10 +35,10 @@ function redirectUri() {
 
 /** Sends the browser to the issuer's login page. */
 export async function begin({ issuer, clientId }) {
-  const service = await discover(issuer);
+  const discovery = await discover(issuer);
   const login = { issuer, clientId, verifier: random(), state: random(), nonce: random(), view: location.hash };
   sessionStorage.setItem(PENDING, JSON.stringify(login));
-  const supported = service.scopes_supported ?? SCOPES.slice(0, 3);
+  const supported = discovery.scopes_supported ?? SCOPES.slice(0, 3);
   const parameters = {
     response_type: 'code',
     client_id: clientId,
@@ -49,10 +49,10 @@ export async function begin({ issuer, clientId }) {
     code_challenge: await challenge(login.verifier),
     code_challenge_method: 'S256',
   };
-  const address = new URL(service.authorization_endpoint);
-  if (address.protocol !== 'https:') throw new Error('The login service does not use HTTPS.');
-  for (const [name, value] of Object.entries(parameters)) address.searchParams.set(name, value);
-  location.assign(address);
+  const url = new URL(discovery.authorization_endpoint);
+  if (url.protocol !== 'https:') throw new Error('The login service does not use HTTPS.');
+  for (const [name, value] of Object.entries(parameters)) url.searchParams.set(name, value);
+  location.assign(url);
 }
 
 /** Completes the login after the redirect back from the issuer. Returns the credentials. */
@@ -66,36 +66,36 @@ export async function finish() {
   if (parameters.has('error')) {
     throw new Error(`The login service refused: ${parameters.get('error_description') ?? parameters.get('error')}`);
   }
-  const answer = await requestTokens(login, {
+  const tokens = await requestTokens(login, {
     grant_type: 'authorization_code',
     code: parameters.get('code'),
     redirect_uri: redirectUri(),
     code_verifier: login.verifier,
   });
-  const { nonce } = readClaims(answer.id_token);
+  const { nonce } = readClaims(tokens.id_token);
   if (nonce !== login.nonce) throw new Error('The token belongs to another login. Log in again.');
-  return toCredentials(login, answer);
+  return toCredentials(login, tokens);
 }
 
 /** Renews credentials that are about to expire. */
 export async function renew(credentials) {
   const { refreshToken } = credentials;
-  const answer = await requestTokens(credentials, { grant_type: 'refresh_token', refresh_token: refreshToken });
-  return toCredentials(credentials, { refresh_token: refreshToken, ...answer });
+  const tokens = await requestTokens(credentials, { grant_type: 'refresh_token', refresh_token: refreshToken });
+  return toCredentials(credentials, { refresh_token: refreshToken, ...tokens });
 }
 
 async function requestTokens({ issuer, clientId }, parameters) {
-  const service = await discover(issuer);
+  const discovery = await discover(issuer);
   const body = new URLSearchParams({ client_id: clientId, ...parameters });
-  const response = await fetch(service.token_endpoint, { method: 'POST', body, credentials: 'omit' });
-  const answer = await response.json().catch(() => ({}));
-  if (!answer.id_token) {
-    throw new Error(`The login service gave no token: ${answer.error_description ?? answer.error ?? response.status}`);
+  const response = await fetch(discovery.token_endpoint, { method: 'POST', body, credentials: 'omit' });
+  const tokens = await response.json().catch(() => ({}));
+  if (!tokens.id_token) {
+    throw new Error(`The login service gave no token: ${tokens.error_description ?? tokens.error ?? response.status}`);
   }
-  return answer;
+  return tokens;
 }
 
-function toCredentials({ issuer, clientId }, answer) {
-  const expires = readClaims(answer.id_token).exp * 1000;
-  return { token: answer.id_token, expires, refreshToken: answer.refresh_token ?? '', issuer, clientId };
+function toCredentials({ issuer, clientId }, tokens) {
+  const expires = readClaims(tokens.id_token).exp * 1000;
+  return { token: tokens.id_token, expires, refreshToken: tokens.refresh_token ?? '', issuer, clientId };
 }

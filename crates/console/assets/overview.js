@@ -9,7 +9,7 @@ import { errorMessage, heading } from './ui.js';
 import { ALL, nodeSamples, onNodeSample } from './usage.js';
 import { followList } from './watch.js';
 
-const MOST_SHOWN = 100;
+const MAX_PROBLEMS = 100;
 /** The lists by name. Pods are rows of their table, which contain the status that kubectl shows. */
 const LISTS = {
   nodes: { resource: { group: '', version: 'v1', plural: 'nodes' }, isCluster: true },
@@ -24,24 +24,24 @@ export function showOverview(main, { query }, signal) {
   const problems = el('ul', { class: 'problems' });
   const charts = el('section', { class: 'charts', 'aria-label': 'Usage of all nodes' });
   const lists = {};
-  let server = [];
-  let shown = '';
+  let readinessProblems = [];
+  let renderedState = '';
 
   const update = throttle(() => {
     if (signal.aborted) return;
     if (lists.pods.error) {
-      shown = '';
+      renderedState = '';
       summary.replaceChildren(errorMessage(lists.pods.error));
       return;
     }
     if (!lists.pods.isComplete) return;
     const objects = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, [...list.items.values()]]));
-    const found = [...server, ...findProblems(objects)];
+    const found = [...readinessProblems, ...findProblems(objects)];
     const sentences = summarize(objects, found).join(' ');
     // Replace elements only if their content changed, so that links keep focus and screen readers do not repeat it.
     const next = JSON.stringify([sentences, found]);
-    if (next === shown) return;
-    shown = next;
+    if (next === renderedState) return;
+    renderedState = next;
     summary.replaceChildren(sentences);
     problems.replaceChildren(...problemItems(found));
   }, 500);
@@ -52,7 +52,7 @@ export function showOverview(main, { query }, signal) {
     lists[name] = followList(path, { table, signal, onchange: update });
   }
   const checkServer = () => readServerProblems(signal).then((found) => {
-    server = found;
+    readinessProblems = found;
     update();
   });
   onNodeSample(() => {
@@ -65,7 +65,7 @@ export function showOverview(main, { query }, signal) {
 }
 
 function problemItems(found) {
-  const items = found.slice(0, MOST_SHOWN).map(({ severity, text, link }) => (
+  const items = found.slice(0, MAX_PROBLEMS).map(({ severity, text, link }) => (
     el('li', { class: severity }, link ? el('a', { href: link }, text) : text)
   ));
   const more = found.length - items.length;
@@ -84,6 +84,6 @@ async function readServerProblems(signal) {
 /** Returns the charts for the sum of all nodes, or none if there are no samples. */
 function clusterCharts(nodes) {
   const amount = ({ status }, resource) => parseQuantity(status?.allocatable?.[resource]) || 0;
-  const sum = (resource) => nodes.reduce((all, node) => all + amount(node, resource), 0);
+  const sum = (resource) => nodes.reduce((total, node) => total + amount(node, resource), 0);
   return usageCharts(nodeSamples.of(ALL), sum('cpu'), sum('memory'));
 }

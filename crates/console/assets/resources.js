@@ -7,17 +7,17 @@ const AGGREGATED = 'application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDisco
 /** Groups whose kinds the page knows. Custom resources in other groups may use the same kind names. */
 const KNOWN_GROUPS = ['', 'apps', 'batch'];
 
-let known = null;
+let cachedResources = null;
 
 /** Returns all resources. With `isFresh`, bypasses the cache to include newly defined custom resources. */
 export function allResources(isFresh = false) {
-  if (isFresh || !known) {
+  if (isFresh || !cachedResources) {
     const documents = ['/api', '/apis'].map((path) => getJson(path, { accept: AGGREGATED, cache: 'no-cache' }));
-    known = Promise.all(documents).then((found) => parseDiscovery(found.flatMap(({ items }) => items)));
+    cachedResources = Promise.all(documents).then((found) => parseDiscovery(found.flatMap(({ items }) => items)));
     // The next call tries again.
-    known.catch(() => { known = null; });
+    cachedResources.catch(() => { cachedResources = null; });
   }
-  return known;
+  return cachedResources;
 }
 
 /** Returns the resources in discovery documents. Each resource's preferred version comes first. */

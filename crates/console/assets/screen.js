@@ -3,17 +3,17 @@
 // the clipboard, are ignored, and replies never contain data that the program has sent.
 
 /** The maximum number of scrollback lines. */
-const MOST_PAST = 2000;
+const MAX_SCROLLBACK = 2000;
 const TAB = 8;
-const LONGEST_PARAMETERS = 256;
+const MAX_PARAMETERS_LENGTH = 256;
 
 const PLAIN = Object.freeze({ fg: null, bg: null, flags: '' });
 const BLANK = Object.freeze({ text: ' ', style: PLAIN });
 /** The second half of a wide character. */
-const REST = '';
+const CONTINUATION = '';
 
 /** The line-drawing characters that some programs use for frames, keyed by the ASCII character that selects them. */
-const FRAMES = Object.freeze({
+const LINE_DRAWING = Object.freeze({
   j: '┘', k: '┐', l: '┌', m: '└', n: '┼', q: '─', t: '├', u: '┤', v: '┴', w: '┬', x: '│',
   a: '▒', '`': '◆', '~': '·',
 });
@@ -47,13 +47,14 @@ export class Screen {
 
   reset() {
     this.lines = Array.from({ length: this.rows }, () => emptyLine(this.columns));
-    /** Lines that have scrolled off the top since the last call of `takePast`. */
-    this.past = [];
-    this.other = null;
+    /** Lines that have scrolled off the top since the last call of `takeScrollback`. */
+    this.scrollback = [];
+    /** The saved normal screen while the alternate screen is active. */
+    this.normalScreen = null;
     this.cursor = { row: 0, column: 0, isWrapping: false };
     this.saved = null;
     this.style = PLAIN;
-    this.hasFrames = false;
+    this.isLineDrawing = false;
     this.margins = [0, this.rows - 1];
     this.modes = { cursor: true, wrap: true, insert: false, applicationKeys: false, bracketedPaste: false };
     this.state = 'text';
@@ -64,25 +65,25 @@ export class Screen {
   resize(columns, rows) {
     const fit = (lines) => {
       const drop = Math.max(0, Math.min(lines.length - rows, this.cursor.row - rows + 1));
-      const kept = lines.slice(drop, drop + rows);
-      const resized = kept.map(({ cells }) => ({
+      const keptLines = lines.slice(drop, drop + rows);
+      const resized = keptLines.map(({ cells }) => ({
         cells: [...cells.slice(0, columns), ...Array(Math.max(0, columns - cells.length)).fill(BLANK)],
         isChanged: true,
       }));
       while (resized.length < rows) resized.push(emptyLine(columns));
       return [resized, lines.slice(0, drop)];
     };
-    if (this.other) [this.other.lines] = fit(this.other.lines);
+    if (this.normalScreen) [this.normalScreen.lines] = fit(this.normalScreen.lines);
     const [lines, dropped] = fit(this.lines);
-    if (!this.other) this.past.push(...dropped);
+    if (!this.normalScreen) this.scrollback.push(...dropped);
     this.cursor.row = Math.min(rows - 1, this.cursor.row - dropped.length);
     this.cursor.column = Math.min(columns - 1, this.cursor.column);
     Object.assign(this, { columns, rows, lines, margins: [0, rows - 1] });
   }
 
   /** Removes and returns the lines that have scrolled off the top of the screen. */
-  takePast() {
-    return this.past.splice(0);
+  takeScrollback() {
+    return this.scrollback.splice(0);
   }
 
   write(text) {
@@ -104,11 +105,11 @@ export class Screen {
           this.state = 'text';
           this.#sequence(character, this.parameters);
         } else if (code < 0x20) this.#control(character);
-        else if (this.parameters.length < LONGEST_PARAMETERS) this.parameters += character;
+        else if (this.parameters.length < MAX_PARAMETERS_LENGTH) this.parameters += character;
         return;
       case 'charset':
         this.state = 'text';
-        this.hasFrames = character === '0';
+        this.isLineDrawing = character === '0';
         return;
       case 'skip':
         this.state = 'text';
@@ -128,8 +129,8 @@ export class Screen {
       case '\n': case '\v': case '\f': this.#lineFeed(); break;
       case '\b': cursor.column = Math.max(0, cursor.column - 1); break;
       case '\t': cursor.column = Math.min(this.columns - 1, (Math.floor(cursor.column / TAB) + 1) * TAB); break;
-      case '\x0e': this.hasFrames = true; return;
-      case '\x0f': this.hasFrames = false; return;
+      case '\x0e': this.isLineDrawing = true; return;
+      case '\x0f': this.isLineDrawing = false; return;
       default: return;
     }
     cursor.isWrapping = false;
@@ -155,10 +156,10 @@ export class Screen {
   }
 
   #print(character) {
-    const shown = this.hasFrames ? FRAMES[character] ?? character : character;
-    const width = widthOf(shown);
+    const glyph = this.isLineDrawing ? LINE_DRAWING[character] ?? character : character;
+    const width = widthOf(glyph);
     const { cursor } = this;
-    if (width === 0) return this.#combine(shown);
+    if (width === 0) return this.#combine(glyph);
     if (cursor.isWrapping || cursor.column + width > this.columns) {
       if (this.modes.wrap) {
         cursor.column = 0;
@@ -167,7 +168,7 @@ export class Screen {
       cursor.isWrapping = false;
     }
     const line = this.lines[cursor.row];
-    const cells = [{ text: shown, style: this.style }, { text: REST, style: this.style }].slice(0, width);
+    const cells = [{ text: glyph, style: this.style }, { text: CONTINUATION, style: this.style }].slice(0, width);
     line.cells.splice(cursor.column, this.modes.insert ? 0 : width, ...cells);
     line.cells.length = this.columns;
     line.isChanged = true;
@@ -209,11 +210,13 @@ export class Screen {
     const lines = Math.min(Math.abs(count), height);
     const empty = Array.from({ length: lines }, () => emptyLine(this.columns));
     if (count > 0) {
-      const gone = this.lines.splice(from, lines);
+      const removedLines = this.lines.splice(from, lines);
       this.lines.splice(bottom - lines + 1, 0, ...empty);
-      if (from === 0 && !this.other && !isDeletion) this.past.push(...gone);
+      if (from === 0 && !this.normalScreen && !isDeletion) this.scrollback.push(...removedLines);
       // Trim only occasionally, because trimming moves all the lines.
-      if (this.past.length > 2 * MOST_PAST) this.past.splice(0, this.past.length - MOST_PAST);
+      if (this.scrollback.length > 2 * MAX_SCROLLBACK) {
+        this.scrollback.splice(0, this.scrollback.length - MAX_SCROLLBACK);
+      }
     } else {
       this.lines.splice(bottom - lines + 1, lines);
       this.lines.splice(from, 0, ...empty);
@@ -221,12 +224,12 @@ export class Screen {
   }
 
   #save() {
-    this.saved = { ...this.cursor, style: this.style, hasFrames: this.hasFrames };
+    this.saved = { ...this.cursor, style: this.style, isLineDrawing: this.isLineDrawing };
   }
 
   #restore() {
-    const { style = PLAIN, hasFrames = false, row = 0, column = 0, isWrapping = false } = this.saved ?? {};
-    Object.assign(this, { style, hasFrames });
+    const { style = PLAIN, isLineDrawing = false, row = 0, column = 0, isWrapping = false } = this.saved ?? {};
+    Object.assign(this, { style, isLineDrawing });
     this.#moveTo(row, column);
     this.cursor.isWrapping = isWrapping;
   }
@@ -304,7 +307,7 @@ export class Screen {
     if (part === 0) this.#eraseLine(row, column, this.columns);
     if (part === 1) this.#eraseLine(row, 0, column + 1);
     const [from, to] = [[row + 1, this.rows], [0, row], [0, this.rows]][part] ?? [0, 0];
-    for (let at = from; at < to; at += 1) this.#eraseLine(at, 0, this.columns);
+    for (let index = from; index < to; index += 1) this.#eraseLine(index, 0, this.columns);
   }
 
   /** Inserts blanks at the cursor, or removes characters there. */
@@ -331,25 +334,25 @@ export class Screen {
       case 7: this.modes.wrap = isOn; break;
       case 25: this.modes.cursor = isOn; break;
       case 2004: this.modes.bracketedPaste = isOn; break;
-      case 47: case 1047: case 1049: this.#useOther(isOn, mode === 1049); break;
+      case 47: case 1047: case 1049: this.#useAlternateScreen(isOn, mode === 1049); break;
       case 1048: if (isOn) this.#save(); else this.#restore(); break;
       default:
     }
   }
 
   /** Switches between the normal screen and the alternate screen that full-screen programs such as editors use. */
-  #useOther(isOn, savesCursor) {
-    if (isOn === (this.other !== null)) return;
+  #useAlternateScreen(isOn, savesCursor) {
+    if (isOn === (this.normalScreen !== null)) return;
     if (isOn) {
       if (savesCursor) this.#save();
-      this.other = { lines: this.lines, saved: this.saved };
+      this.normalScreen = { lines: this.lines, saved: this.saved };
       this.saved = null;
       this.lines = Array.from({ length: this.rows }, () => emptyLine(this.columns));
     } else {
-      this.lines = this.other.lines;
-      this.saved = this.other.saved;
+      this.lines = this.normalScreen.lines;
+      this.saved = this.normalScreen.saved;
       this.lines.forEach((line) => { line.isChanged = true; });
-      this.other = null;
+      this.normalScreen = null;
       if (savesCursor) this.#restore();
     }
     this.margins = [0, this.rows - 1];
@@ -388,6 +391,6 @@ export class Screen {
 function extendedColor([kind, ...rest]) {
   if (kind === 5) return [Math.min(255, rest[0] ?? 0), 2];
   if (kind !== 2) return [null, 1];
-  const hex = [0, 1, 2].map((place) => Math.min(255, rest[place] ?? 0).toString(16).padStart(2, '0'));
+  const hex = [0, 1, 2].map((index) => Math.min(255, rest[index] ?? 0).toString(16).padStart(2, '0'));
   return [`#${hex.join('')}`, 4];
 }

@@ -34,14 +34,14 @@ export function save(credentials) {
  * expire.
  */
 export async function currentToken() {
-  const known = current();
-  if (known?.refreshToken && known.expires - Date.now() < RENEWAL_TIME) {
+  const previous = current();
+  if (previous?.refreshToken && previous.expires - Date.now() < RENEWAL_TIME) {
     // The user may log out during the renewal. If the renewal fails, the server rejects the old token, and the user has
     // to log in again.
-    const replace = (credentials) => current() === known && save(credentials);
+    const replace = (credentials) => current() === previous && save(credentials);
     renewal ??= import('./oidc.js')
-      .then(({ renew }) => renew(known))
-      .then(replace, () => replace({ ...known, refreshToken: '' }))
+      .then(({ renew }) => renew(previous))
+      .then(replace, () => replace({ ...previous, refreshToken: '' }))
       .finally(() => { renewal = null; });
     await renewal;
   }

@@ -6,8 +6,8 @@ import { el } from './dom.js';
 const MARGIN = 10;
 /** The number of rows that are sampled to determine the column widths. */
 const SAMPLE = 200;
-const NARROWEST = 5;
-const WIDEST = 60;
+const MIN_WIDTH = 5;
+const MAX_WIDTH = 60;
 
 /** Returns the range of rows to render. The end is exclusive. */
 export function visibleRange(scrollTop, height, rowHeight, count) {
@@ -50,7 +50,7 @@ export class Table {
   #items = [];
   #sorted = [];
   #texts = new WeakMap();
-  #shown = new Map();
+  #rendered = new Map();
   #order = null;
   #filter = '';
   #rowHeight = 36;
@@ -97,7 +97,7 @@ export class Table {
   /** Renders the rows again, after a change to data that they show but that is not part of the items. */
   refresh() {
     this.#texts = new WeakMap();
-    for (const entry of this.#shown.values()) entry.item = null;
+    for (const entry of this.#rendered.values()) entry.item = null;
     this.#update();
   }
 
@@ -118,8 +118,8 @@ export class Table {
   }
 
   #clear() {
-    for (const { row } of this.#shown.values()) row.remove();
-    this.#shown.clear();
+    for (const { row } of this.#rendered.values()) row.remove();
+    this.#rendered.clear();
   }
 
   #textOf(item) {
@@ -133,11 +133,11 @@ export class Table {
 
   #update() {
     const { column, isDescending } = this.#order ?? {};
-    const by = this.#columns[column];
-    if (!by) return;
+    const sortColumn = this.#columns[column];
+    if (!sortColumn) return;
     const matches = matcher(this.#filter);
     const found = this.#filter ? this.#items.filter((item) => matches(this.#textOf(item))) : this.#items;
-    this.#sorted = sortItems(found, by.sort ?? by.text, isDescending);
+    this.#sorted = sortItems(found, sortColumn.sort ?? sortColumn.text, isDescending);
     [...this.#head.children].forEach((heading, index) => {
       const order = isDescending ? 'descending' : 'ascending';
       if (index === column) heading.setAttribute('aria-sort', order);
@@ -157,7 +157,7 @@ export class Table {
       });
     }
     this.#widths.forEach((width, index) => {
-      this.#sizes.children[index].style.width = `${Math.min(WIDEST, Math.max(NARROWEST, width))}ch`;
+      this.#sizes.children[index].style.width = `${Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, width))}ch`;
     });
   }
 
@@ -171,36 +171,36 @@ export class Table {
   #render() {
     const { scrollTop, clientHeight } = this.node;
     const [from, to] = visibleRange(scrollTop, clientHeight, this.#rowHeight, this.#sorted.length);
-    const shown = new Map();
+    const rendered = new Map();
     let focused = null;
     for (let i = from; i < to; i += 1) {
       const item = this.#sorted[i];
       const key = this.#keyOf(item);
-      const old = this.#shown.get(key);
+      const old = this.#rendered.get(key);
       const row = old?.item === item ? old.row : this.#createRow(item);
       if (old && old.row !== row && old.row.contains(document.activeElement)) focused = row;
       row.setAttribute('aria-rowindex', i + 2);
-      shown.set(key, { item, row });
+      rendered.set(key, { item, row });
     }
-    for (const [key, { row }] of this.#shown) {
-      if (shown.get(key)?.row !== row) row.remove();
+    for (const [key, { row }] of this.#rendered) {
+      if (rendered.get(key)?.row !== row) row.remove();
     }
     // Existing rows are not moved, because they would lose focus.
     let next = this.#above.nextSibling;
-    for (const { row } of shown.values()) {
+    for (const { row } of rendered.values()) {
       if (row === next) next = next.nextSibling;
       else this.#body.insertBefore(row, next);
     }
-    this.#shown = shown;
+    this.#rendered = rendered;
     this.#above.style.height = `${from * this.#rowHeight}px`;
     this.#below.style.height = `${(this.#sorted.length - to) * this.#rowHeight}px`;
     focused?.querySelector('a, button')?.focus({ preventScroll: true });
-    this.#measureRow(shown);
+    this.#measureRow(rendered);
   }
 
   /** The height of a row depends on the font and the zoom, so it can only be measured once a row exists. */
-  #measureRow(shown) {
-    const [first] = shown.values();
+  #measureRow(rendered) {
+    const [first] = rendered.values();
     const height = first?.row.getBoundingClientRect().height ?? 0;
     if (height > 0 && Math.abs(height - this.#rowHeight) > 0.1) {
       this.#rowHeight = height;

@@ -15,11 +15,11 @@ const BEARER = 'base64url.bearer.authorization.k8s.io.';
 const CHANNELS = { stdin: 0, stdout: 1, stderr: 2, error: 3, resize: 4 };
 /** Runs bash if it is available, otherwise sh. */
 const SHELL = ['/bin/sh', '-c', 'TERM=xterm-256color; export TERM; command -v bash >/dev/null && exec bash || exec sh'];
-const MOST_PAST = 2000;
+const MAX_SCROLLBACK = 2000;
 /** Keys that phones do not have. */
 const EXTRA_KEYS = { Esc: '\x1b', Tab: '\t', 'Ctrl+C': '\x03', 'Ctrl+D': '\x04', '↑': '\x1b[A', '↓': '\x1b[B' };
 /** Placeholder text in the input field, so that Backspace can be detected on keyboards that send no key events. */
-const MARK = ' ';
+const SENTINEL = ' ';
 
 /** Encodes a message for a channel. */
 export function frame(channel, text) {
@@ -50,7 +50,7 @@ export function showTerminal({ main, object, signal }) {
   }
   const options = running.map(({ container: { name: option } }) => el('option', {}, option));
   const container = el('select', { 'aria-label': 'Container' }, ...options);
-  const place = el('div');
+  const terminalSlot = el('div');
   let current = new AbortController();
   signal.addEventListener('abort', () => current.abort(), { once: true });
   const open = () => {
@@ -60,11 +60,11 @@ export function showTerminal({ main, object, signal }) {
     SHELL.forEach((word) => query.append('command', word));
     const path = `${apiPath(PODS, namespace, name, 'exec')}?${query}`;
     const view = new TerminalView();
-    place.replaceChildren(view.node);
+    terminalSlot.replaceChildren(view.node);
     connect(path, view, current.signal).catch((error) => view.end(errorMessage(error)));
   };
   container.addEventListener('change', open);
-  main.append(el('div', { class: 'toolbar' }, container, button('Open again', open)), place);
+  main.append(el('div', { class: 'toolbar' }, container, button('Open again', open)), terminalSlot);
   open();
 }
 
@@ -72,10 +72,10 @@ export function showTerminal({ main, object, signal }) {
 async function connect(path, view, signal) {
   const token = await currentToken();
   if (signal.aborted) return;
-  const address = new URL(path, location.href);
-  address.protocol = address.protocol.replace('http', 'ws');
+  const url = new URL(path, location.href);
+  url.protocol = url.protocol.replace('http', 'ws');
   const protocols = token ? [PROTOCOL, BEARER + base64url(new TextEncoder().encode(token))] : [PROTOCOL];
-  const socket = new WebSocket(address, protocols);
+  const socket = new WebSocket(url, protocols);
   socket.binaryType = 'arraybuffer';
   const write = (channel, text) => {
     if (socket.readyState === WebSocket.OPEN) socket.send(frame(channel, text));
@@ -117,30 +117,30 @@ async function explainRefusal(path) {
 /** The terminal on the page. */
 class TerminalView {
   #screen = new Screen(80, 24);
-  #past = el('div');
-  #present = el('div');
+  #scrollback = el('div');
+  #screenLines = el('div');
   #probe = el('span', { class: 'probe', 'aria-hidden': 'true' }, 'M'.repeat(10));
   #input = el('textarea', {
     'aria-label': 'Terminal input. Shift and F6 leave it.',
     autocapitalize: 'off', autocomplete: 'off', autocorrect: 'off', spellcheck: 'false', rows: 1,
   });
   #output = el('div', { class: 'terminal', role: 'log', 'aria-label': 'Terminal' },
-    this.#past, this.#present, this.#probe, this.#input);
+    this.#scrollback, this.#screenLines, this.#probe, this.#input);
   #state = el('p', { role: 'status' }, 'Connecting…');
   #send = () => {};
   #frame = 0;
 
   constructor() {
-    const key = (text, sent) => button(text, () => {
-      this.#send(sent);
+    const key = (text, input) => button(text, () => {
+      this.#send(input);
       this.#input.focus();
     });
-    const keys = Object.entries(EXTRA_KEYS).map(([text, sent]) => key(text, sent));
+    const keys = Object.entries(EXTRA_KEYS).map(([text, input]) => key(text, input));
     this.node = el('div', {}, this.#output, el('div', { class: 'keys' }, ...keys), this.#state);
-    this.#input.value = MARK;
+    this.#input.value = SENTINEL;
     this.#input.addEventListener('keydown', (event) => this.#keyDown(event));
-    this.#input.addEventListener('input', (event) => this.#typed(event));
-    this.#input.addEventListener('compositionend', (event) => this.#typed(event));
+    this.#input.addEventListener('input', (event) => this.#handleInput(event));
+    this.#input.addEventListener('compositionend', (event) => this.#handleInput(event));
     this.#input.addEventListener('paste', (event) => {
       event.preventDefault();
       this.#send(encodePaste(event.clipboardData.getData('text/plain'), this.#screen.modes.bracketedPaste));
@@ -198,12 +198,12 @@ class TerminalView {
     this.#send(text);
   }
 
-  #typed(event) {
+  #handleInput(event) {
     if (event.isComposing) return;
     const { value } = this.#input;
-    this.#input.value = MARK;
-    if (value === MARK) return;
-    this.#send(value.startsWith(MARK) ? value.slice(MARK.length).replaceAll('\n', '\r') : value || '\x7f');
+    this.#input.value = SENTINEL;
+    if (value === SENTINEL) return;
+    this.#send(value.startsWith(SENTINEL) ? value.slice(SENTINEL.length).replaceAll('\n', '\r') : value || '\x7f');
   }
 
   #schedule() {
@@ -215,11 +215,11 @@ class TerminalView {
 
   #render() {
     const screen = this.#screen;
-    this.#past.append(...screen.takePast().map((line) => renderLine(line, -1)));
-    while (this.#past.childElementCount > MOST_PAST) this.#past.firstChild.remove();
+    this.#scrollback.append(...screen.takeScrollback().map((line) => renderLine(line, -1)));
+    while (this.#scrollback.childElementCount > MAX_SCROLLBACK) this.#scrollback.firstChild.remove();
     const { row, column } = screen.cursor;
-    this.#present.replaceChildren(...screen.lines.map((line, at) => {
-      const cursor = screen.modes.cursor && at === row ? column : -1;
+    this.#screenLines.replaceChildren(...screen.lines.map((line, index) => {
+      const cursor = screen.modes.cursor && index === row ? column : -1;
       const isCurrent = !line.isChanged && line.element && line.cursor === cursor;
       if (!isCurrent) Object.assign(line, { element: renderLine(line, cursor), cursor, isChanged: false });
       return line.element;

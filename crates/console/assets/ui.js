@@ -11,8 +11,8 @@ export function heading(text, ...more) {
 
 /** Returns the message for an error, with the remedy if this page has one. */
 export function errorMessage({ code, message }) {
-  const isTooWide = code === 403 && message.includes('at the cluster scope');
-  const remedy = isTooWide && ' Choose a namespace at the top of this page.';
+  const needsNamespace = code === 403 && message.includes('at the cluster scope');
+  const remedy = needsNamespace && ' Choose a namespace at the top of this page.';
   return el('p', { class: 'error', role: 'alert' }, message, remedy);
 }
 
@@ -28,8 +28,8 @@ export function toned(text, tone) {
 
 /** Returns the names and values of an object as a definition list. Missing values are omitted. */
 export function facts(entries) {
-  const known = entries.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false);
-  return el('dl', {}, ...known.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value))));
+  const rows = entries.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false);
+  return el('dl', {}, ...rows.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value))));
 }
 
 /** Returns a small table of fixed content. Each row is a list of texts or elements. */
@@ -47,7 +47,7 @@ export function button(text, onclick, attributes = {}) {
  * Shows a confirmation dialog. Resolves to true if the user chooses `action`, which is enabled only while `isValid()`
  * is true.
  */
-export function ask({ title, action, isValid = () => true, isDangerous = false }, ...content) {
+export function confirmDialog({ title, action, isValid = () => true, isDangerous = false }, ...content) {
   return new Promise((resolve) => {
     const submit = el('button', { type: 'submit', class: isDangerous ? 'dangerous' : 'main' }, action);
     const check = () => { submit.disabled = !isValid(); };

@@ -3,7 +3,7 @@
 
 import { getJson } from './api.js';
 import { parseQuantity } from './format.js';
-import { pause, presence } from './watch.js';
+import { pause, visibility } from './watch.js';
 
 /** Milliseconds between two samples. */
 export const INTERVAL = 15_000;
@@ -13,16 +13,16 @@ export const PERIOD = 3_600_000;
 export const ALL = '';
 
 const METRICS = '/apis/metrics.k8s.io/v1beta1';
-const STORED = 'kybern-usage';
-const MOST_STORED = 1_000_000;
+const STORAGE_KEY = 'kybern-usage';
+const MAX_STORED_LENGTH = 1_000_000;
 
 /** Samples of CPU cores and bytes of memory by name, as `[time, cores, bytes]`. */
 export class Samples {
   #series = new Map();
 
   add(name, cores, bytes, time = Date.now()) {
-    const kept = this.of(name).filter(([at]) => at > time - PERIOD);
-    this.#series.set(name, [...kept, [time, cores, bytes]]);
+    const recent = this.of(name).filter(([sampleTime]) => sampleTime > time - PERIOD);
+    this.#series.set(name, [...recent, [time, cores, bytes]]);
   }
 
   /** Returns the samples for a name, oldest first. */
@@ -64,54 +64,54 @@ export function onNodeSample(observer, signal) {
 }
 
 /** Discards all samples, because the next user may not be allowed to see them. */
-export function forgetSamples() {
+export function clearSamples() {
   nodeSamples.clear();
   podSamples.clear();
-  sessionStorage.removeItem(STORED);
+  sessionStorage.removeItem(STORAGE_KEY);
 }
 
 /** Samples the nodes for as long as the page is open. */
 export async function sampleNodes(signal) {
   try {
-    nodeSamples.restore(JSON.parse(sessionStorage.getItem(STORED) ?? '[]'));
+    nodeSamples.restore(JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? '[]'));
   } catch {
-    sessionStorage.removeItem(STORED);
+    sessionStorage.removeItem(STORAGE_KEY);
   }
-  await repeat(`${METRICS}/nodes`, ({ items }) => {
+  await poll(`${METRICS}/nodes`, ({ items }) => {
     recordNodes(nodeSamples, items);
     observers.forEach((observer) => observer());
     // Store the samples so that they survive a page reload, which phones trigger on their own.
     const text = JSON.stringify(nodeSamples);
-    if (text.length < MOST_STORED) sessionStorage.setItem(STORED, text);
+    if (text.length < MAX_STORED_LENGTH) sessionStorage.setItem(STORAGE_KEY, text);
   }, signal);
 }
 
 /** Adds a sample for each node and for their sum. */
 export function recordNodes(samples, items, time = Date.now()) {
-  let [allCores, allBytes] = [0, 0];
+  let [totalCores, totalBytes] = [0, 0];
   for (const { metadata, usage } of items) {
     const [cores, bytes] = [parseQuantity(usage.cpu), parseQuantity(usage.memory)];
     samples.add(metadata.name, cores, bytes, time);
-    allCores += cores;
-    allBytes += bytes;
+    totalCores += cores;
+    totalBytes += bytes;
   }
-  samples.add(ALL, allCores, allBytes, time);
+  samples.add(ALL, totalCores, totalBytes, time);
 }
 
 /** Samples a pod, and calls `observer` after each sample, until `signal` is aborted. */
 export function samplePod(namespace, name, observer, signal) {
   const path = `${METRICS}/namespaces/${encodeURIComponent(namespace)}/pods/${encodeURIComponent(name)}`;
-  return repeat(path, ({ containers }) => {
-    const sum = (resource) => containers.reduce((all, { usage }) => all + parseQuantity(usage[resource]), 0);
+  return poll(path, ({ containers }) => {
+    const sum = (resource) => containers.reduce((total, { usage }) => total + parseQuantity(usage[resource]), 0);
     podSamples.add(`${namespace}/${name}`, sum('cpu'), sum('memory'));
     observer();
   }, signal);
 }
 
-async function repeat(path, record, signal) {
+async function poll(path, record, signal) {
   while (!signal.aborted) {
-    await presence.visible(signal);
-    const visible = presence.whileVisible(signal);
+    await visibility.visible(signal);
+    const visible = visibility.whileVisible(signal);
     try {
       record(await getJson(path, { signal: visible }));
     } catch (error) {

@@ -4,29 +4,29 @@
 import { ApiError, getJson, send, withQuery } from './api.js';
 
 /** Objects per page of a list. */
-const PAGE = 500;
+const PAGE_SIZE = 500;
 /** Interval in milliseconds at which a list that cannot be watched is read again. */
 const POLL_INTERVAL = 10_000;
-const LONGEST_PAUSE = 30_000;
+const MAX_RETRY_DELAY = 30_000;
 const TABLE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
 
 /** The number of open watches and their limit. Over HTTP/1.1, browsers open only six connections per server. */
 export const watches = { open: 0, limit: 100 };
 
-let look = new AbortController();
+let visiblePeriod = new AbortController();
 
 /** Detects when the page is hidden or the machine was offline. Called once, before the first list. */
-export function observePresence() {
-  const renewLook = () => {
-    look.abort();
-    look = new AbortController();
+export function observeVisibility() {
+  const startNewPeriod = () => {
+    visiblePeriod.abort();
+    visiblePeriod = new AbortController();
   };
-  document.addEventListener('visibilitychange', renewLook);
-  addEventListener('online', renewLook);
+  document.addEventListener('visibilitychange', startNewPeriod);
+  addEventListener('online', startNewPeriod);
 }
 
 /** Tracks whether the page is visible. */
-export const presence = {
+export const visibility = {
   /** Resolves when the page is visible, or when `signal` is aborted. */
   async visible(signal) {
     while (document.hidden && !signal.aborted) {
@@ -38,7 +38,7 @@ export const presence = {
   },
   /** Returns a signal that is aborted when the page is hidden, or when `signal` is. */
   whileVisible(signal) {
-    return AbortSignal.any([signal, look.signal]);
+    return AbortSignal.any([signal, visiblePeriod.signal]);
   },
 };
 
@@ -124,8 +124,8 @@ export function afterError({ code }, isWatching) {
  * Returns the delay in milliseconds after a number of consecutive failures. Jitter keeps pages that lost the same
  * server from reconnecting at the same time.
  */
-export function retryPause(failures, random = Math.random()) {
-  return Math.min(LONGEST_PAUSE, 500 * 2 ** failures) * (0.5 + random / 2);
+export function retryDelay(failures, random = Math.random()) {
+  return Math.min(MAX_RETRY_DELAY, 500 * 2 ** failures) * (0.5 + random / 2);
 }
 
 /**
@@ -135,18 +135,18 @@ export function retryPause(failures, random = Math.random()) {
  * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with null
  * once it works again.
  */
-export async function follow(source, report, signal, { present = presence, wait = pause } = {}) {
+export async function follow(source, report, signal, { pageVisibility = visibility, wait = pause } = {}) {
   let version = '';
   let failures = 0;
-  let polls = false;
+  let isPolling = false;
   while (!signal.aborted) {
-    await present.visible(signal);
-    const visible = present.whileVisible(signal);
+    await pageVisibility.visible(signal);
+    const visible = pageVisibility.whileVisible(signal);
     let isWatching = false;
     try {
       version ||= await source.list(visible);
       report(null);
-      if (!version || polls || watches.open >= watches.limit) {
+      if (!version || isPolling || watches.open >= watches.limit) {
         version = '';
         await wait(POLL_INTERVAL, visible);
         continue;
@@ -165,7 +165,7 @@ export async function follow(source, report, signal, { present = presence, wait 
         return;
       }
       if (next === 'list') version = '';
-      if (next === 'poll') polls = true;
+      if (next === 'poll') isPolling = true;
       if (next === 'retry') {
         failures += 1;
         report(error);
@@ -173,7 +173,7 @@ export async function follow(source, report, signal, { present = presence, wait 
     } finally {
       if (isWatching) watches.open -= 1;
     }
-    await wait(retryPause(failures), visible);
+    await wait(retryDelay(failures), visible);
   }
 }
 
@@ -194,8 +194,8 @@ export function followList(path, { query = {}, table = false, signal, onchange }
       let next = '';
       let version;
       do {
-        const address = withQuery(path, { ...query, limit: PAGE, continue: next });
-        const page = await getJson(address, { accept, signal: visible });
+        const url = withQuery(path, { ...query, limit: PAGE_SIZE, continue: next });
+        const page = await getJson(url, { accept, signal: visible });
         for (const item of listItems(page)) items.set(keyOf(item), item);
         if (page.columnDefinitions?.length) list.columns = page.columnDefinitions;
         version = page.metadata?.resourceVersion ?? '';
@@ -211,9 +211,9 @@ export function followList(path, { query = {}, table = false, signal, onchange }
       return version;
     },
     async *watch(version, visible) {
-      const address = withQuery(path, { ...query, ...watchParameters(version) });
+      const url = withQuery(path, { ...query, ...watchParameters(version) });
       let latest = version;
-      for await (const lines of readLines(await send(address, { accept, signal: visible }))) {
+      for await (const lines of readLines(await send(url, { accept, signal: visible }))) {
         latest = applyEvents(list.items, lines.map((line) => JSON.parse(line)), latest);
         onchange(list);
         yield latest;
@@ -241,10 +241,10 @@ export function followObject(path, name, { signal, onchange, onerror }) {
       return object.metadata.resourceVersion ?? '';
     },
     async *watch(version, visible) {
-      const address = withQuery(path, { ...watchParameters(version), fieldSelector: `metadata.name=${name}` });
+      const url = withQuery(path, { ...watchParameters(version), fieldSelector: `metadata.name=${name}` });
       const items = new Map();
       let latest = version;
-      for await (const lines of readLines(await send(address, { signal: visible }))) {
+      for await (const lines of readLines(await send(url, { signal: visible }))) {
         const events = lines.map((line) => JSON.parse(line));
         latest = applyEvents(items, events, latest);
         if (events.some(({ type }) => type !== 'BOOKMARK')) onchange([...items.values()][0] ?? null);

@@ -36,7 +36,7 @@ export function showWorkloads(main, { query }, signal) {
       for (const item of list.items.values()) {
         // The items of a list have no `kind` field.
         item.kind = kind;
-        if (!isOfCronJob(item)) items.set(`${kind}/${keyOf(item)}`, item);
+        if (!isOwnedByCronJob(item)) items.set(`${kind}/${keyOf(item)}`, item);
       }
     }
     view.update({ items, error });
@@ -47,7 +47,7 @@ export function showWorkloads(main, { query }, signal) {
   main.append(heading('Workloads', ' ', view.count), view.toolbar, view.message, view.table.node);
 }
 
-function isOfCronJob({ metadata }) {
+function isOwnedByCronJob({ metadata }) {
   return (metadata.ownerReferences ?? []).some(({ kind }) => kind === 'CronJob');
 }
 

@@ -238,7 +238,7 @@ cases:
       - patch: persistentvolumes v /status
         with: {status: {phase: Failed}}
       - {event: "Warning VolumeFailedDelete: error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched"}
-  - name: a manually created CSI volume can be deleted
+  - name: deleting a manually created CSI volume is left to its driver
     key: volume v
     objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, csi: {driver: d.io, volumeHandle: h}, claimRef: {namespace: shop, name: data, uid: older}}, status: {phase: Released}}]
     want: []

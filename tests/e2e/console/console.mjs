@@ -1,5 +1,6 @@
-// Uses the console in Chromium like its users: logs in, finds a crashing pod, reads its log, opens a terminal, scales
-// and edits. Writes screenshots for people to look at. tests/console.rs prepares the cluster and runs this program.
+// Drives the console in Chromium as a user would: logs in, finds a crashing pod, reads its log, opens a terminal, and
+// scales and edits a Deployment. Saves screenshots for manual review. tests/console.rs prepares the cluster and runs
+// this program.
 
 import assert from 'node:assert/strict';
 import { createRequire } from 'node:module';
@@ -8,8 +9,8 @@ import { join } from 'node:path';
 const { CONSOLE_URL: url, CONSOLE_TOKEN: token, CONSOLE_NAMESPACE: namespace } = process.env;
 const { chromium } = createRequire(join(process.env.KYBERN_PLAYWRIGHT, 'index.js'))('playwright-core');
 
-/** Bytes that the first page may need. */
-const MOST_BYTES = 150 * 1024;
+/** The maximum number of bytes that loading the first page may transfer. */
+const MAX_BYTES = 150 * 1024;
 const PHONE = { width: 390, height: 844 };
 
 const browser = await chromium.launch({
@@ -23,27 +24,27 @@ const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { 
 const page = await context.newPage();
 page.setDefaultTimeout(60_000);
 
-/** Requests to other hosts, and what the page's policy or its code refused. */
-const faults = [];
+/** Requests to other hosts, uncaught errors and violations of the content security policy. */
+const violations = [];
 page.on('request', (request) => {
   const { origin } = new URL(request.url());
-  if (origin !== url && request.url() !== 'about:blank') faults.push(`request to ${request.url()}`);
+  if (origin !== url && request.url() !== 'about:blank') violations.push(`request to ${request.url()}`);
 });
-page.on('pageerror', (error) => faults.push(`error: ${error.stack ?? error}`));
+page.on('pageerror', (error) => violations.push(`error: ${error.stack ?? error}`));
 page.on('console', (message) => {
   const text = message.text();
-  if (/Content Security Policy|Trusted/i.test(text)) faults.push(text);
+  if (/Content Security Policy|Trusted/i.test(text)) violations.push(text);
 });
 
 const button = (name) => page.getByRole('button', { name, exact: true });
 const link = (name) => page.getByRole('link', { name, exact: true });
-const shoot = (name) => page.screenshot({ path: join(process.env.CONSOLE_SCREENSHOTS, `${name}.png`) });
+const screenshot = (name) => page.screenshot({ path: join(process.env.CONSOLE_SCREENSHOTS, `${name}.png`) });
 const show = (fragment) => page.goto(`${url}/console#/${fragment}`);
-const step = async (name, work) => {
+const step = async (name, action) => {
   try {
-    await work();
+    await action();
   } catch (error) {
-    await shoot('failure').catch(() => {});
+    await screenshot('failure').catch(() => {});
     throw new Error(`${name}: ${error.message}`, { cause: error });
   }
   console.log(`ok ${name}`);
@@ -54,7 +55,7 @@ await step('logs in', async () => {
   await page.getByLabel('Token').fill('nonsense');
   await button('Log in').click();
   await page.getByText('does not accept this token').waitFor();
-  await shoot('login');
+  await screenshot('login');
   await page.getByLabel('Token').fill(token);
   await button('Log in').click();
   await page.getByRole('heading', { name: 'Overview' }).waitFor();
@@ -71,7 +72,7 @@ await step('stays logged in when the server does not respond', async () => {
   await page.getByRole('heading', { name: 'Overview' }).waitFor();
 });
 
-await step('loads little', async () => {
+await step('loads the first page within the size limit', async () => {
   const client = await context.newCDPSession(page);
   await client.send('Network.setCacheDisabled', { cacheDisabled: true });
   await page.reload({ waitUntil: 'load' });
@@ -82,7 +83,7 @@ await step('loads little', async () => {
     return { bytes: sum, time: navigation.loadEventEnd };
   });
   console.log(`first page: ${bytes} bytes in ${Math.round(time)} ms`);
-  assert.ok(bytes > 0 && bytes <= MOST_BYTES, `${bytes} bytes`);
+  assert.ok(bytes > 0 && bytes <= MAX_BYTES, `${bytes} bytes`);
 });
 
 await step('finds the crashing pod', async () => {
@@ -90,16 +91,16 @@ await step('finds the crashing pod', async () => {
   await page.getByLabel('Namespace').press('Enter');
   const problem = page.getByRole('link', { name: `Pod crash in ${namespace} keeps crashing.` });
   await problem.waitFor();
-  await shoot('overview');
+  await screenshot('overview');
   await problem.click();
   await page.getByRole('heading', { name: 'Containers' }).waitFor();
-  await shoot('pod');
+  await screenshot('pod');
 });
 
 await step('reads its log', async () => {
   await link('Log').click();
   await page.locator('.log', { hasText: 'there is no configuration' }).waitFor();
-  await shoot('log');
+  await screenshot('log');
 });
 
 await step('opens a terminal', async () => {
@@ -109,7 +110,7 @@ await step('opens a terminal', async () => {
   await page.locator('.terminal', { hasText: '#' }).waitFor();
   await page.keyboard.type('echo $((6 * 7)) is the answer\n');
   await page.locator('.terminal', { hasText: '42 is the answer' }).waitFor();
-  await shoot('terminal');
+  await screenshot('terminal');
 });
 
 await step('scales', async () => {
@@ -118,10 +119,10 @@ await step('scales', async () => {
   await link('web').click();
   await button('Scale').click();
   await page.getByLabel('Number of pods').fill('3');
-  await shoot('scale');
+  await screenshot('scale');
   await page.getByRole('dialog').getByRole('button', { name: 'Scale' }).click();
   await page.getByText('3 of 3 ready').waitFor();
-  await shoot('deployment');
+  await screenshot('deployment');
 });
 
 await step('edits with a dry run', async () => {
@@ -136,7 +137,7 @@ await step('edits with a dry run', async () => {
     await button('Review changes').click();
     await outcome.first().waitFor();
     if (!await button('Save').isVisible()) continue;
-    await shoot('edit');
+    await screenshot('edit');
     await button('Save').click();
     await page.getByText(/Saved\.|Review it again/).waitFor();
   }
@@ -149,7 +150,7 @@ await step('shows custom resources with their columns', async () => {
   await link('ConsoleTest').click();
   await page.getByRole('columnheader', { name: 'Colour' }).waitFor();
   await page.getByRole('cell', { name: 'green' }).waitFor();
-  await shoot('custom-resource');
+  await screenshot('custom-resource');
 });
 
 await step('deletes after a confirmation', async () => {
@@ -187,11 +188,11 @@ await step('scrolls through 10,000 rows', async () => {
     return { rows: found.length, last: found.at(-1).textContent, slowest: longest };
   });
   console.log(`10,000 rows: the slowest frame took ${Math.round(slowest)} ms`);
-  assert.ok(rows > 10 && rows < 100, `${rows} rows exist`);
+  assert.ok(rows > 10 && rows < 100, `${rows} rows are rendered`);
   assert.match(last, /^pod-09999/);
 });
 
-await step('works on a phone and in the dark', async () => {
+await step('works on a phone and in dark mode', async () => {
   await page.setViewportSize(PHONE);
   const views = { overview: '', pods: 'r/core/v1/pods', nodes: 'nodes', events: 'events' };
   for (const [name, fragment] of Object.entries(views)) {
@@ -200,10 +201,10 @@ await step('works on a phone and in the dark', async () => {
     await page.locator('.problems, td').first().waitFor({ state: 'attached' });
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     assert.ok(width <= PHONE.width, `${name} is ${width} pixels wide`);
-    await shoot(`phone-${name}`);
+    await screenshot(`phone-${name}`);
   }
   await page.emulateMedia({ colorScheme: 'dark' });
-  await shoot('phone-dark');
+  await screenshot('phone-dark');
 });
 
 await step('logs out', async () => {
@@ -213,4 +214,4 @@ await step('logs out', async () => {
 });
 
 await browser.close();
-assert.deepEqual(faults, []);
+assert.deepEqual(violations, []);

@@ -45,7 +45,7 @@ cases:
 - name: OnDelete with rollingUpdate
   set: [[/spec/updateStrategy, {type: OnDelete, rollingUpdate: {partition: 1}}]]
   expect: ["spec.updateStrategy.rollingUpdate: Invalid value: {\"Partition\":1,\"MaxUnavailable\":null}: only allowed for updateStrategy 'RollingUpdate'"]
-- name: a rolling update that cannot make progress
+- name: negative partition
   set: [[/spec/updateStrategy, {rollingUpdate: {partition: -1}}]]
   expect: ["spec.updateStrategy.rollingUpdate.partition: Invalid value: -1: must be greater than or equal to 0"]
 - name: a field of a disabled feature is dropped and not checked

@@ -2,11 +2,11 @@ import assert from 'node:assert/strict';
 import test from 'node:test';
 import { changes, diff, merge } from '../../assets/diff.js';
 import { withVersion, withoutManagedFields } from '../../assets/editor.js';
-import { dropKnown, splitLine } from '../../assets/log.js';
+import { dropRepeatedLines, splitLine } from '../../assets/log.js';
 
 const text = (letters) => [...letters].join('\n');
 
-test('differences are the changed lines with some around them', () => {
+test('a diff has the changed lines and their context', () => {
   assert.deepEqual(changes([...'abcde'], [...'abxde']), [{ start: 2, end: 3, lines: ['x'] }]);
   assert.deepEqual(changes([...'abc'], [...'abc']), []);
   assert.deepEqual(changes([...'ab'], [...'aXbY']), [
@@ -17,13 +17,13 @@ test('differences are the changed lines with some around them', () => {
   assert.deepEqual(diff('a', 'a'), []);
 });
 
-test('a difference of long texts is found in bounded time', () => {
+test('long texts are diffed in bounded time', () => {
   const long = (word) => Array.from({ length: 20_000 }, (_, index) => `${word} ${index}`);
   const [found, ...others] = changes(long('a'), long('b'));
   assert.deepEqual([found.start, found.end, found.lines.length, others.length], [0, 20_000, 20_000, 0]);
 });
 
-test('changes of two people are merged unless they meet', () => {
+test('concurrent changes are merged unless they overlap', () => {
   const base = text('abcdefgh');
   assert.equal(merge(base, text('aXcdefgh'), text('abcdefgY')), text('aXcdefgY'));
   assert.equal(merge(base, text('aXcdefgh'), text('aXcdefgh')), text('aXcdefgh'), 'the same change');
@@ -31,7 +31,7 @@ test('changes of two people are merged unless they meet', () => {
   assert.equal(merge(base, text('abcdefgh'), text('abdefgh')), text('abdefgh'));
 });
 
-test('the managed fields are left out, and nothing else', () => {
+test('only the managed fields are removed', () => {
   const rest = [
     'apiVersion: v1', 'metadata:', '  name: x', '  resourceVersion: "5"', 'data:', '  managedFields: mine', '',
   ];
@@ -44,10 +44,11 @@ test('the managed fields are left out, and nothing else', () => {
   assert.match(withVersion(rest.join('\n'), '9'), /^ {2}resourceVersion: "9"$/m);
 });
 
-test('a log that continues repeats no lines', () => {
-  const at = (fraction) => `2026-01-01T00:00:01${fraction}Z text ${fraction}`;
-  const lines = [at('.1'), at('.12'), at('.123456789'), at('.2')].map(splitLine);
+test('a resumed log repeats no lines', () => {
+  const lineAt = (fraction) => `2026-01-01T00:00:01${fraction}Z text ${fraction}`;
+  const lines = [lineAt('.1'), lineAt('.12'), lineAt('.123456789'), lineAt('.2')].map(splitLine);
   assert.deepEqual(lines[0], ['2026-01-01T00:00:01.1Z', 'text .1']);
-  assert.deepEqual(dropKnown(lines, '2026-01-01T00:00:01.12Z').map(([, line]) => line), ['text .123456789', 'text .2']);
-  assert.deepEqual(dropKnown(lines, '2026-01-01T00:00:02Z'), []);
+  const remaining = dropRepeatedLines(lines, '2026-01-01T00:00:01.12Z');
+  assert.deepEqual(remaining.map(([, line]) => line), ['text .123456789', 'text .2']);
+  assert.deepEqual(dropRepeatedLines(lines, '2026-01-01T00:00:02Z'), []);
 });

@@ -17,12 +17,12 @@ test('durations and quantities', () => {
   assert.deepEqual([0, 0.04217, 2, 12.34].map(formatCores), ['0', '0.042', '2', '12']);
 });
 
-test('texts of containers have no escape sequences', () => {
+test('escape sequences are removed from container output', () => {
   assert.equal(plainText('\x1b[1;31mred\x1b[0m \x1b]0;title\x07and\ttab\x1b(B'), 'red and\ttab');
   assert.equal(plainText('a\x1b]0;no end\nb\x07\r\x9b'), 'a\nb');
 });
 
-test('states of containers are phrases', () => {
+test('container states are described in words', () => {
   const now = Date.parse('2026-01-01T00:10:00Z');
   const waiting = { reason: 'CrashLoopBackOff', message: 'back-off 10s' };
   const terminated = { exitCode: 1, reason: 'Error', finishedAt: '2026-01-01T00:05:00Z' };
@@ -49,7 +49,7 @@ test('workloads select their pods', () => {
   assert.equal(limitOf([...limits, {}], 'cpu'), 0);
 });
 
-test('addresses lead back to what they were made from', () => {
+test('routes survive a round trip through a link', () => {
   const role = { group: 'rbac.authorization.k8s.io', version: 'v1', plural: 'clusterroles' };
   const link = href(objectPath(role, '', 'system:node/a?b', 'yaml'), { ns: '', q: 'a b' });
   assert.equal(link, '#/r/rbac.authorization.k8s.io/v1/clusterroles/-/system%3Anode%2Fa%3Fb/yaml?q=a+b');
@@ -60,7 +60,7 @@ test('addresses lead back to what they were made from', () => {
   assert.deepEqual(parseRoute('#/a/%zz').path, ['a', '%zz']);
 });
 
-test('requests have the paths of the API', () => {
+test('API paths are built, and errors and warnings are parsed', () => {
   const pods = { group: '', version: 'v1', plural: 'pods' };
   assert.equal(apiPath(pods, 'shop', 'web', 'log'), '/api/v1/namespaces/shop/pods/web/log');
   assert.equal(apiPath({ group: 'apps', version: 'v1', plural: 'deployments' }), '/apis/apps/v1/deployments');

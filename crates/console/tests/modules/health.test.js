@@ -18,7 +18,7 @@ const pod = (name, ready, status, { minutes = 10, owner, hash } = {}) => ({
   cells: [name, ready, status, 0],
 });
 
-test('pods are problems by their status and age', () => {
+test('a pod counts as a problem depending on its status and age', () => {
   const cases = [
     ['2/2', 'Running', 10, null],
     ['1/2', 'Running', 10, 'Running'],
@@ -35,12 +35,12 @@ test('pods are problems by their status and age', () => {
   for (const [ready, status, minutes, expected] of cases) {
     assert.equal(podProblem(pod('x', ready, status, { minutes }), NOW), expected, `${ready} ${status} ${minutes}`);
   }
-  const ending = pod('x', '1/1', 'Terminating');
-  ending.metadata.deletionTimestamp = minutesAgo(5);
-  assert.equal(podProblem(ending, NOW), 'Terminating');
+  const terminating = pod('x', '1/1', 'Terminating');
+  terminating.metadata.deletionTimestamp = minutesAgo(5);
+  assert.equal(podProblem(terminating, NOW), 'Terminating');
 });
 
-test('problems are sentences, the most severe first', () => {
+test('problems are described in sentences, most severe first', () => {
   const nodes = [node('n1', { Ready: 'True', DiskPressure: 'True' }), node('n2', { Ready: 'Unknown' })];
   const owned = { owner: 'web-5d9f', hash: '5d9f' };
   const pods = [
@@ -71,13 +71,13 @@ test('problems are sentences, the most severe first', () => {
   ]);
 });
 
-test('the checks that fail are named', () => {
+test('failed health checks are named', () => {
   const report = '[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed\n';
   assert.deepEqual(serverProblems(report).map(({ text }) => text), ["The server's health check etcd fails."]);
   assert.equal(serverProblems('The server cannot be reached.')[0].text, 'The server cannot be reached.');
 });
 
-test('workloads say how many pods are ready', () => {
+test('the state of a workload shows how many pods are ready', () => {
   const state = (kind, spec, status) => workloadState(kind, { spec, status }).text;
   assert.equal(state('Deployment', { replicas: 3 }, { readyReplicas: 1 }), '1 of 3 ready');
   assert.equal(state('Deployment', { replicas: 0 }, {}), 'no pods wanted');

@@ -12,10 +12,10 @@ globalThis.crypto ??= webcrypto;
 
 const idToken = (claims) => `e30.${Buffer.from(JSON.stringify(claims)).toString('base64url')}.signature`;
 
-/** Replaces the browser and the login service. Tests set `tokens`, the answer of the token endpoint. */
+/** Mocks the browser and the identity provider. Tests set `tokens`, the response of the token endpoint. */
 function setUp(discovery = {}) {
-  const stored = new Map();
-  const browser = { stored, forms: [], tokens: {}, address: null };
+  const storage = new Map();
+  const browser = { storage, forms: [], tokens: {}, url: null };
   const document = {
     authorization_endpoint: 'https://login.example/authorize?tenant=a',
     token_endpoint: 'https://login.example/token',
@@ -23,18 +23,18 @@ function setUp(discovery = {}) {
   };
   const globals = {
     sessionStorage: {
-      getItem: (key) => stored.get(key) ?? null,
-      setItem: (key, value) => stored.set(key, value),
-      removeItem: (key) => stored.delete(key),
+      getItem: (key) => storage.get(key) ?? null,
+      setItem: (key, value) => storage.set(key, value),
+      removeItem: (key) => storage.delete(key),
     },
-    location: { origin: CONSOLE, hash: '#/pods', search: '', assign: (address) => { browser.address = address; } },
-    history: { replaceState: (_state, _title, address) => { browser.address = address; } },
-    fetch: async (address, { body, credentials }) => {
+    location: { origin: CONSOLE, hash: '#/pods', search: '', assign: (url) => { browser.url = url; } },
+    history: { replaceState: (_state, _title, url) => { browser.url = url; } },
+    fetch: async (url, { body, credentials }) => {
       assert.equal(credentials, 'omit');
-      if (address === 'https://login.example/.well-known/openid-configuration') {
+      if (url === 'https://login.example/.well-known/openid-configuration') {
         return new Response(JSON.stringify(document));
       }
-      assert.equal(address, document.token_endpoint);
+      assert.equal(url, document.token_endpoint);
       browser.forms.push(Object.fromEntries(body));
       return new Response(JSON.stringify(browser.tokens), { status: browser.tokens.error ? 400 : 200 });
     },
@@ -45,36 +45,36 @@ function setUp(discovery = {}) {
   return browser;
 }
 
-/** Begins a login, and returns with this query and the login's state. Returns the parameters of the login page. */
+/** Begins a login and simulates the redirect back with `query` and the state. Returns the login page's parameters. */
 async function visitLoginPage(browser, query = 'code=abc') {
   await begin(SETTINGS);
-  const sent = Object.fromEntries(browser.address.searchParams);
-  location.search = `?${query}&state=${sent.state}`;
-  return sent;
+  const parameters = Object.fromEntries(browser.url.searchParams);
+  location.search = `?${query}&state=${parameters.state}`;
+  return parameters;
 }
 
-test('the challenge is that of RFC 7636', async () => {
+test('the code challenge matches the example in RFC 7636', async () => {
   const verifier = 'dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk';
   assert.equal(await challenge(verifier), 'E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM');
 });
 
 test('a login exchanges its code for a token, once', async () => {
   const browser = setUp({ scopes_supported: ['email', 'groups'] });
-  const sent = await visitLoginPage(browser);
-  const { tenant, response_type: type, scope, code_challenge_method: method } = sent;
+  const parameters = await visitLoginPage(browser);
+  const { tenant, response_type: type, scope, code_challenge_method: method } = parameters;
   assert.deepEqual([tenant, type, scope, method], ['a', 'code', 'openid email groups', 'S256']);
-  const token = idToken({ nonce: sent.nonce, exp: 100, name: 'Zoë' });
+  const token = idToken({ nonce: parameters.nonce, exp: 100, name: 'Zoë' });
   browser.tokens = { id_token: token, refresh_token: 'again' };
   assert.deepEqual(await finish(), { token, expires: 100_000, refreshToken: 'again', ...SETTINGS });
   const [{ code_verifier: verifier, ...form }] = browser.forms;
   const expected = { client_id: 'console', grant_type: 'authorization_code', code: 'abc' };
   assert.deepEqual(form, { ...expected, redirect_uri: `${CONSOLE}/console` });
-  assert.equal(createHash('sha256').update(verifier).digest('base64url'), sent.code_challenge);
-  assert.deepEqual([browser.address, browser.stored.size], ['/console#/pods', 0]);
+  assert.equal(createHash('sha256').update(verifier).digest('base64url'), parameters.code_challenge);
+  assert.deepEqual([browser.url, browser.storage.size], ['/console#/pods', 0]);
   await assert.rejects(finish(), /not started here/);
 });
 
-test('answers to other logins are refused', async () => {
+test('responses for other logins are rejected', async () => {
   const browser = setUp();
   location.search = '?code=abc';
   await assert.rejects(finish(), /not started here/);
@@ -87,7 +87,7 @@ test('answers to other logins are refused', async () => {
   await assert.rejects(finish(), /another login/);
 });
 
-test('errors of the login service are named', async () => {
+test('errors from the identity provider are reported', async () => {
   const browser = setUp();
   await visitLoginPage(browser, 'error=access_denied');
   await assert.rejects(finish(), /refused: access_denied/);
@@ -99,7 +99,7 @@ test('errors of the login service are named', async () => {
 test('the login page must use HTTPS', async () => {
   const browser = setUp({ authorization_endpoint: 'http://login.example/authorize' });
   await assert.rejects(begin(SETTINGS), /does not use HTTPS/);
-  assert.equal(browser.address, null);
+  assert.equal(browser.url, null);
 });
 
 test('an expired token is renewed once for all requests', async () => {
@@ -115,5 +115,5 @@ test('an expired token is renewed once for all requests', async () => {
   save(expired);
   browser.tokens = { error: 'invalid_grant' };
   assert.deepEqual([await currentToken(), await currentToken()], ['old', 'old']);
-  assert.equal(browser.forms.length, 2, 'a refused renewal is not repeated');
+  assert.equal(browser.forms.length, 2, 'a rejected renewal is not repeated');
 });

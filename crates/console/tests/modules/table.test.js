@@ -5,7 +5,7 @@ import { toNumber } from '../../assets/list.js';
 import { matcher, sortItems, visibleRange } from '../../assets/table.js';
 import { ALL, PERIOD, Samples, recordNodes } from '../../assets/usage.js';
 
-test('only rows in view and some around them exist', () => {
+test('only the visible rows and a margin are rendered', () => {
   assert.deepEqual(visibleRange(0, 360, 36, 10_000), [0, 20]);
   assert.deepEqual(visibleRange(3600, 360, 36, 10_000), [90, 120]);
   assert.deepEqual(visibleRange(360_000, 360, 36, 10_000), [9990, 10_000]);
@@ -13,7 +13,7 @@ test('only rows in view and some around them exist', () => {
   assert.deepEqual(visibleRange(0, 0, 36, 0), [0, 0]);
 });
 
-test('numbers are sorted before texts, and equal items keep their order', () => {
+test('numbers are sorted before strings, and equal items keep their order', () => {
   const items = [['b', 'x'], [10, 1], ['a', 2], [9, 3], [10, 4]];
   const names = (isDescending) => sortItems(items, ([value]) => value, isDescending).map(([, name]) => name);
   assert.deepEqual(names(false), [3, 1, 4, 2, 'x']);
@@ -45,7 +45,7 @@ test('usage is kept for an hour', () => {
   assert.deepEqual(restored.of('n2'), samples.of('n2'));
 });
 
-test('a line is interrupted where nobody looked', () => {
+test('a chart line has gaps where samples are missing', () => {
   const points = [[0, 0], [15_000, 5], [PERIOD / 2, 20], [PERIOD, 10]];
   assert.equal(linePath(points, 10, PERIOD), 'M0.0 80.0L2.5 40.0M300.0 0.0M600.0 0.0');
 });

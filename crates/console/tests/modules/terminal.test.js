@@ -23,8 +23,8 @@ test('text wraps and scrolls', () => {
   const screen = new Screen(10, 2);
   screen.write('1\r\n2\r\n3\r\n4');
   assert.deepEqual(lines(screen), ['3', '4']);
-  assert.deepEqual(screen.takePast().map(({ cells }) => cells[0].text), ['1', '2']);
-  assert.deepEqual(screen.takePast(), []);
+  assert.deepEqual(screen.takeScrollback().map(({ cells }) => cells[0].text), ['1', '2']);
+  assert.deepEqual(screen.takeScrollback(), []);
 });
 
 test('sequences move the cursor and erase', () => {
@@ -49,10 +49,10 @@ test('sequences move the cursor and erase', () => {
   for (const [output, expected] of cases) assert.deepEqual(show(output), expected, JSON.stringify(output));
 });
 
-test('a program that fills the screen leaves no trace', () => {
+test('leaving the alternate screen restores the normal screen', () => {
   const screen = new Screen(10, 2);
   screen.write('shell\x1b[?1049h\x1b[2J\x1b[Heditor\r\n\r\n\r\n');
-  assert.deepEqual([lines(screen), screen.takePast()], [['', ''], []]);
+  assert.deepEqual([lines(screen), screen.takeScrollback()], [['', ''], []]);
   screen.write('\x1b[?1049l$');
   assert.deepEqual(lines(screen), ['shell$', '']);
 });
@@ -75,11 +75,11 @@ test('styles', () => {
   assert.deepEqual([16, 196, 255].map(toCss), ['rgb(0 0 0)', 'rgb(255 0 0)', 'rgb(238 238 238)']);
 });
 
-test('answers contain nothing that the program has sent', () => {
-  const answers = [];
-  const screen = new Screen(10, 4, (text) => answers.push(text));
+test('replies contain nothing that the program has sent', () => {
+  const replies = [];
+  const screen = new Screen(10, 4, (text) => replies.push(text));
   screen.write('\x1b]0;rm -rf\x07\x1b[21t\x1b[6n\x1b[5n\x1b[c\x1b[>c\x1bP$qm\x1b\\');
-  assert.deepEqual(answers, ['\x1b[1;1R', '\x1b[0n', '\x1b[?1;2c', '\x1b[>0;0;0c']);
+  assert.deepEqual(replies, ['\x1b[1;1R', '\x1b[0n', '\x1b[?1;2c', '\x1b[>0;0;0c']);
 });
 
 test('a smaller screen keeps the cursor in view', () => {
@@ -87,7 +87,7 @@ test('a smaller screen keeps the cursor in view', () => {
   screen.write('1\r\n2\r\n3\r\n4');
   screen.resize(5, 2);
   assert.deepEqual([lines(screen), screen.cursor.row], [['3', '4'], 1]);
-  assert.equal(screen.takePast().length, 2);
+  assert.equal(screen.takeScrollback().length, 2);
   screen.resize(8, 3);
   screen.write('x');
   assert.deepEqual(lines(screen), ['3', '4x', '']);
@@ -108,7 +108,7 @@ test('keys send what xterm sends', () => {
   assert.equal(encodePaste('a\x1b[201~b', true), '\x1b[200~a[201~b\x1b[201~');
 });
 
-test('messages of the channels', () => {
+test('channel messages are encoded, and exit statuses are described', () => {
   assert.deepEqual([...frame(0, 'é')], [0, 0xc3, 0xa9]);
   assert.equal(endMessage('{"status":"Success"}'), 'The shell has ended.');
   const status = (message, causes = []) => JSON.stringify({ status: 'Failure', message, details: { causes } });

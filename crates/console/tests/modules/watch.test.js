@@ -1,14 +1,14 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { ApiError } from '../../assets/api.js';
-import { LineReader, afterError, applyEvents, follow, keyOf, listItems, retryPause } from '../../assets/watch.js';
+import { LineReader, afterError, applyEvents, follow, keyOf, listItems, retryDelay } from '../../assets/watch.js';
 
 const object = (name, resourceVersion, more = {}) => ({ metadata: { name, namespace: 'a', resourceVersion }, ...more });
 
-test('lines are complete, however they arrive', () => {
+test('lines are reassembled from arbitrary chunks', () => {
   const reader = new LineReader();
-  const arrived = ['{"a":', '1}\n{"b"', ':2}', '\n\n', '{"c":3}\n{"d":4}\n'].map((piece) => reader.push(piece));
-  assert.deepEqual(arrived, [[], ['{"a":1}'], [], ['{"b":2}'], ['{"c":3}', '{"d":4}']]);
+  const batches = ['{"a":', '1}\n{"b"', ':2}', '\n\n', '{"c":3}\n{"d":4}\n'].map((piece) => reader.push(piece));
+  assert.deepEqual(batches, [[], ['{"a":1}'], [], ['{"b":2}'], ['{"c":3}', '{"d":4}']]);
 });
 
 test('events change the items and the version', () => {
@@ -25,7 +25,7 @@ test('events change the items and the version', () => {
   assert.throws(() => applyEvents(items, expired, '9'), { code: 410, reason: 'Expired', message: 'too old' });
 });
 
-test('rows of tables are items, too', () => {
+test('table rows are treated as items', () => {
   const metadata = { name: 'x', namespace: 'a', managedFields: [{}] };
   const rows = [{ cells: ['x', 1], object: { metadata } }];
   const table = { kind: 'Table', apiVersion: 'meta.k8s.io/v1', metadata: { resourceVersion: '5' }, rows };
@@ -44,12 +44,12 @@ test('errors decide how to continue', () => {
     ['list', 'stop', 'stop', 'stop', 'stop', 'retry', 'retry']);
   assert.deepEqual([410, 401, 403, 405, 429].map((code) => next(code, true)),
     ['list', 'stop', 'poll', 'poll', 'retry']);
-  assert.equal(retryPause(0, 1), 500);
-  assert.equal(retryPause(50, 1), 30_000);
-  assert.equal(retryPause(1, 0), 500);
+  assert.equal(retryDelay(0, 1), 500);
+  assert.equal(retryDelay(50, 1), 30_000);
+  assert.equal(retryDelay(1, 0), 500);
 });
 
-/** Follows a source whose steps are the results of its requests, and returns the requests and the reported errors. */
+/** Follows a fake source that returns or throws `steps` in order. Returns the requests and the reported errors. */
 async function run(steps, isHidden = () => false) {
   const stop = new AbortController();
   const requests = [];
@@ -67,11 +67,12 @@ async function run(steps, isHidden = () => false) {
       yield* next(`watch ${version}`);
     },
   };
-  const present = {
+  const pageVisibility = {
     visible: async () => {},
     whileVisible: () => (isHidden(requests.length) ? AbortSignal.abort() : stop.signal),
   };
-  await follow(source, (error) => errors.push(error?.code ?? null), stop.signal, { present, wait: async () => {} });
+  const report = (error) => errors.push(error?.code ?? null);
+  await follow(source, report, stop.signal, { pageVisibility, wait: async () => {} });
   return { requests, errors };
 }
 
@@ -85,18 +86,18 @@ test('a list is read again when its version has expired', async () => {
   assert.deepEqual(requests, ['list', 'watch 5', 'list', 'watch 9']);
 });
 
-test('a list that cannot be watched is read regularly', async () => {
+test('a list that cannot be watched is polled', async () => {
   const { requests } = await run(['5', new ApiError(405), '6', '7']);
   assert.deepEqual(requests, ['list', 'watch 5', 'list', 'list']);
   assert.deepEqual((await run(['', '', ''])).requests, ['list', 'list', 'list'], 'without a version');
 });
 
-test('a refused list is reported, and not requested again', async () => {
+test('a rejected list is reported and not requested again', async () => {
   const { requests, errors } = await run([new ApiError(403), 'never', 'never']);
   assert.deepEqual([requests, errors], [['list'], [403]]);
 });
 
-test('a request that ends because the page is hidden is no failure', async () => {
+test('a request that ends because the page is hidden is not a failure', async () => {
   const { requests, errors } = await run([new Error('aborted'), '5', []], (count) => count === 0);
   assert.deepEqual(requests, ['list', 'list', 'watch 5']);
   assert.deepEqual(errors.filter((error) => error !== null), []);
