@@ -82,8 +82,8 @@ pub fn check() -> Result<()> {
         .iter()
         .filter_map(|p| Some((short_name(p["name"].as_str()?)?, p)))
         .flat_map(|(name, p)| {
-            dependencies(p)
-                .filter(|(to, dev)| !is_allowed(&table, name, to, *dev))
+            workspace_dependencies(p)
+                .filter(|(to, is_dev_dependency)| !is_allowed(&table, name, to, *is_dev_dependency))
                 .map(move |(to, _)| format!("{name} -> {to}"))
                 .collect::<Vec<_>>()
         })
@@ -94,14 +94,14 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, dev: bool) -> bool {
-    table.get(from).is_some_and(|t| t.contains(&to)) || (dev && DEV_DEPENDENCIES.contains(&to))
+fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, is_dev_dependency: bool) -> bool {
+    table.get(from).is_some_and(|t| t.contains(&to)) || (is_dev_dependency && DEV_DEPENDENCIES.contains(&to))
 }
 
-fn dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)> {
+fn workspace_dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)> {
     package["dependencies"].as_array().into_iter().flatten().filter_map(|d| {
-        let dev = d["kind"].as_str() == Some("dev");
-        d["source"].is_null().then(|| short_name(d["name"].as_str()?)).flatten().map(|n| (n, dev))
+        let is_dev_dependency = d["kind"].as_str() == Some("dev");
+        d["source"].is_null().then(|| short_name(d["name"].as_str()?)).flatten().map(|n| (n, is_dev_dependency))
     })
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_listed_edges_are_allowed() {
+    fn only_listed_dependencies_are_allowed() {
         let table: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
         assert!(is_allowed(&table, "apiserver", "raftstore", false));
         assert!(!is_allowed(&table, "scheduler", "raftstore", false));

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 const README: &str = "README.md";
-const REFERENCE: &str = "docs/configuration.md";
+const CONFIG_REFERENCE: &str = "docs/configuration.md";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 /// The list of all released flags, environment variables and configuration keys.
-const RELEASED: &str = "crates/kybern/src/released/names.txt";
+const RELEASED_NAMES: &str = "crates/kybern/src/released/names.txt";
 /// Minimum length of the literal parts of a quoted message; shorter ones match by chance.
-const SHORTEST_QUOTE: usize = 6;
+const MIN_QUOTE_LENGTH: usize = 6;
 
 /// Checks all pages.
 ///
@@ -30,8 +30,10 @@ pub fn check() -> Result<()> {
     let readme = read(README)?;
     let unlisted = pages.iter().filter(|page| page.starts_with("docs/") && !readme.contains(&format!("({page})")));
     problems.extend(unlisted.map(|page| format!("{README}: has no link to {page}")));
-    let reference = read(REFERENCE)?;
-    problems.extend(missing_names(&read(RELEASED)?, &reference).map(|name| format!("{REFERENCE}: lacks {name}")));
+    let reference = read(CONFIG_REFERENCE)?;
+    problems.extend(
+        missing_names(&read(RELEASED_NAMES)?, &reference).map(|name| format!("{CONFIG_REFERENCE}: lacks {name}")),
+    );
     let (page, sources) = (read(TROUBLESHOOTING)?, sources()?);
     let messages = missing_messages(&page, &sources);
     problems.extend(messages.map(|text| format!("{TROUBLESHOOTING}: no source file has the message {text:?}")));
@@ -129,7 +131,7 @@ fn missing_messages<'a>(page: &'a str, sources: &'a str) -> impl Iterator<Item =
     let cells = prose(page).filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0));
     let messages = cells.filter(|cell| !cell.contains('`'));
     let parts = messages.flat_map(|message| message.split('…').map(str::trim));
-    parts.filter(|part| part.len() >= SHORTEST_QUOTE && !sources.contains(part))
+    parts.filter(|part| part.len() >= MIN_QUOTE_LENGTH && !sources.contains(part))
 }
 
 #[cfg(test)]
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_messages_that_are_missing_are_found() {
+    fn missing_names_and_messages_are_reported() {
         let released = "KYBERN_LOG\nconfig.yaml vip\nkybern agent\nkybern agent --vip=\nkybern image rm [1]\n";
         assert_eq!(missing_names(released, "`vip` `KYBERN_LOG`").collect::<Vec<_>>(), ["kybern agent --vip="]);
         let page = "| `port … is in use` | x |\n| `gone away` | x |\n| `a` | x |\n";

@@ -70,8 +70,8 @@ fn parse_schema(text: &str) -> Schema<'_> {
             current = head.split(' ').next().unwrap_or_default();
             schema.entry(current).or_default();
         } else if let Some((name, rest)) = line.strip_prefix(' ').and_then(|l| l.split_once(' ')) {
-            let word = rest.split(' ').next().unwrap_or_default();
-            schema.entry(current).or_default().insert(name, word);
+            let field_type = rest.split(' ').next().unwrap_or_default();
+            schema.entry(current).or_default().insert(name, field_type);
         }
     }
     schema
@@ -186,8 +186,8 @@ fn field_line(
     } else if !field.go_type.starts_with('*') {
         // `omitempty` never omits a struct, and these types are structs.
         let is_struct = ty.starts_with(['@', 'q', 'x', 't', 'u']);
-        let always = if is_struct { !field.omit_zero } else { !field.omit_empty };
-        if always {
+        let is_always_in_json = if is_struct { !field.omit_zero } else { !field.omit_empty };
+        if is_always_in_json {
             line.push_str(" a");
         } else if field.omit_empty && matches!(*ty, "s" | "i" | "l" | "n" | "b" | "y") {
             line.push_str(" z");

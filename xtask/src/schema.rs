@@ -49,12 +49,12 @@ pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
 
 /// Returns all definitions that a generally available one refers to, including itself.
 fn reachable(definitions: &Map<String, Value>) -> BTreeSet<String> {
-    let stable = |name: &str| {
+    let is_stable = |name: &str| {
         let version = name.rsplit('.').nth(1).unwrap_or_default();
         !version.contains("alpha") && !version.contains("beta")
     };
     let mut seen = BTreeSet::new();
-    let mut todo: Vec<String> = definitions.keys().filter(|n| stable(n)).cloned().collect();
+    let mut todo: Vec<String> = definitions.keys().filter(|n| is_stable(n)).cloned().collect();
     while let Some(name) = todo.pop() {
         if let Some(schema) = definitions.get(&name).filter(|_| !seen.contains(&name)) {
             collect_refs(schema, &mut todo);
@@ -101,7 +101,7 @@ fn write_definition(text: &mut String, name: &str, schema: &Value) -> Result<()>
         if required.contains(field.as_str()) {
             text.push_str(" !");
         }
-        write_rules(text, schema)?;
+        write_merge_rules(text, schema)?;
         if let Some((.., default)) = KEY_DEFAULTS.iter().find(|(d, f, _)| *d == name && f == field) {
             write!(text, " d:{default}")?;
         }
@@ -148,7 +148,7 @@ fn type_of(schema: &Value) -> String {
     }
 }
 
-fn write_rules(text: &mut String, schema: &Value) -> Result<()> {
+fn write_merge_rules(text: &mut String, schema: &Value) -> Result<()> {
     match schema["x-kubernetes-list-type"].as_str() {
         Some("atomic") => text.push_str(" la"),
         Some("set") => text.push_str(" ls"),

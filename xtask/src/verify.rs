@@ -7,11 +7,11 @@ use std::time::Instant;
 
 type Check = (&'static str, fn() -> Result<()>);
 
-/// Runs all checks, including the tests if `tests` is true.
+/// Runs all checks, including the tests if `with_tests` is true.
 ///
 /// # Errors
 /// Fails at the first check that fails.
-pub fn run(tests: bool) -> Result<()> {
+pub fn run(with_tests: bool) -> Result<()> {
     let mut steps: Vec<Check> = vec![
         ("format", || cargo(&["fmt", "--all", "--check"], &[])),
         ("tidy", tidy::check),
@@ -21,7 +21,7 @@ pub fn run(tests: bool) -> Result<()> {
         ("clippy", || cargo(&["clippy", "--release", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])),
         ("docs", || cargo(&["doc", "--release", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])),
     ];
-    if tests {
+    if with_tests {
         steps.push(("tests", run_tests));
     }
     for (name, step) in steps {

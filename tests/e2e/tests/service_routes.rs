@@ -4,7 +4,7 @@ use kybern_e2e::{Namespace, call_eight_times, client_ip_daemon_set, client_ip_se
 use serde_json::{Value, json};
 
 /// Starts a pod on every node. Returns their names and addresses.
-fn pods(ns: &Namespace) -> Vec<(String, String)> {
+fn start_pod_on_each_node(ns: &Namespace) -> Vec<(String, String)> {
     ns.apply(&client_ip_daemon_set());
     ns.run(&["rollout", "status", "daemonset/who", "--timeout=60s"]);
     let path = "{range .items[*]}{.metadata.name}{' '}{.status.podIP}{'\\n'}{end}";
@@ -18,7 +18,7 @@ fn pods(ns: &Namespace) -> Vec<(String, String)> {
 #[test]
 fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
     let ns = Namespace::new("svc-near");
-    let pods = pods(&ns);
+    let pods = start_pod_on_each_node(&ns);
     ns.run(&["label", "pods", "-l", "app=who", "in=yes"]);
     let service = |name: &str, key: &str, value: &str| {
         let mut spec: Value = json!({"selector": {"app": "who", "in": "yes"}});
@@ -61,11 +61,11 @@ fn traffic_stays_on_the_node_if_the_service_requires_or_prefers_it() {
 #[test]
 fn replicas_see_each_others_pod_addresses_through_their_service() {
     let ns = Namespace::new("svc-peers");
-    let pods = pods(&ns);
+    let pods = start_pod_on_each_node(&ns);
     ns.apply(&client_ip_service("who", 80, json!({})));
-    let same = json!({"podSelector": {"matchLabels": {"app": "who"}}});
+    let same_app = json!({"podSelector": {"matchLabels": {"app": "who"}}});
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "same"},
-        "spec": {"podSelector": same["podSelector"], "policyTypes": ["Ingress"], "ingress": [{"from": [same]}]}});
+        "spec": {"podSelector": same_app["podSelector"], "policyTypes": ["Ingress"], "ingress": [{"from": [same_app]}]}});
     ns.apply(&policy.to_string());
     for (pod, address) in &pods {
         eventually("every replica answers the others", || {

@@ -21,7 +21,7 @@ fn node_addresses(ns: &Namespace) -> Vec<(String, String)> {
 }
 
 /// Returns the address of the node that runs the only pod, and the address of another node.
-fn near_and_far(ns: &Namespace) -> (String, String) {
+fn near_and_far_addresses(ns: &Namespace) -> (String, String) {
     let node = ns.jsonpath(&["pods", "-l", "app=who"], "{.items[0].spec.nodeName}").unwrap();
     let (near, far): (Vec<_>, Vec<_>) = node_addresses(ns).into_iter().partition(|(name, _)| *name == node);
     (near[0].1.clone(), far[0].1.clone())
@@ -31,7 +31,7 @@ fn node_port(ns: &Namespace, service: &str, field: &str) -> u16 {
     ns.jsonpath(&["service", service], field).unwrap().parse().unwrap()
 }
 
-fn sees_client(response: &HttpResponse) -> Result<()> {
+fn check_pod_saw_client_ip(response: &HttpResponse) -> Result<()> {
     ensure(unmap_ipv4(&response.text).contains(&format!("from {} at", response.source)), || format!("{response:?}"))
 }
 
@@ -41,23 +41,25 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
     ns.apply(&client_ip_deployment(1));
     ns.wait_for_rollout("who");
     ns.apply(&client_ip_service("who", 8123, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"})));
-    let (near, far) = near_and_far(&ns);
-    let ingress = || ns.jsonpath(&["service", "who"], "{.status.loadBalancer.ingress[*].ip}");
+    let (near, far) = near_and_far_addresses(&ns);
+    let ingress_ips = || ns.jsonpath(&["service", "who"], "{.status.loadBalancer.ingress[*].ip}");
     eventually("the node with the pod is the load balancer", || {
-        let ips = ingress()?;
+        let ips = ingress_ips()?;
         ensure(ips == near, || ips)
     });
-    eventually("the pod sees the client", || sees_client(&http_get(&near, 8123, CLIENT_IP_PATH)?));
+    eventually("the pod sees the client", || check_pod_saw_client_ip(&http_get(&near, 8123, CLIENT_IP_PATH)?));
     let port = node_port(&ns, "who", "{.spec.ports[0].nodePort}");
-    eventually("the node port keeps the client too", || sees_client(&http_get(&near, port, CLIENT_IP_PATH)?));
+    eventually("the node port keeps the client too", || {
+        check_pod_saw_client_ip(&http_get(&near, port, CLIENT_IP_PATH)?)
+    });
     http_get(&far, port, CLIENT_IP_PATH).expect_err("this node has no pod");
 
-    let health = node_port(&ns, "who", "{.spec.healthCheckNodePort}");
-    let wait_for_health = |node: &str, line: &str, count: u32| {
+    let health_port = node_port(&ns, "who", "{.spec.healthCheckNodePort}");
+    let wait_for_health = |node: &str, status_line: &str, count: u32| {
         eventually("the health check answers", || {
-            let text = http_get(node, health, "/")?.text;
+            let text = http_get(node, health_port, "/")?.text;
             let expected = format!("\"localEndpoints\": {count}");
-            ensure(text.contains(line) && text.contains(&expected), || text)
+            ensure(text.contains(status_line) && text.contains(&expected), || text)
         });
     };
     wait_for_health(&near, "200 OK", 1);
@@ -65,11 +67,11 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
 
     ns.run(&["patch", "service", "who", "-p", r#"{"spec":{"externalTrafficPolicy":"Cluster"}}"#]);
     eventually("every node is a load balancer", || {
-        let ips = ingress()?;
+        let ips = ingress_ips()?;
         ensure(ips.split(' ').count() == node_addresses(&ns).len(), || ips)
     });
     let response = eventually("the other node forwards to the pod", || http_get(&far, 8123, CLIENT_IP_PATH));
-    sees_client(&response).expect_err("the source is the node's address");
+    check_pod_saw_client_ip(&response).expect_err("the source is the node's address");
 }
 
 #[test]
@@ -78,7 +80,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
     ns.apply(&client_ip_deployment(1));
     ns.wait_for_rollout("who");
     ns.apply(&client_ip_service("who", 8124, json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"})));
-    let (near, _) = near_and_far(&ns);
+    let (near, _) = near_and_far_addresses(&ns);
     let source = eventually("the load balancer responds", || http_get(&near, 8124, CLIENT_IP_PATH)).source;
 
     let set_source_range = |range: &str| {
@@ -129,19 +131,22 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
         ns.kubectl(&["exec", "client", "--", "timeout", "3", "wget", "-q", "-O", "-", &url])
             .map(|text| unmap_ipv4(&text))
     };
-    let first = eventually("the service answers", || get("who"));
+    let first_response = eventually("the service answers", || get("who"));
     // With three endpoints, the probability of this result by chance is 1 in 59,049.
     for _ in 0..10 {
-        assert_eq!(get("who").unwrap(), first);
+        assert_eq!(get("who").unwrap(), first_response);
     }
     let client_ip = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
-    assert!(first.contains(&format!("from {client_ip} at")), "the source address is preserved: {first}");
+    assert!(
+        first_response.contains(&format!("from {client_ip} at")),
+        "the source address is preserved: {first_response}"
+    );
     let pod = |text: &str| text.split(" at ").nth(1).map(str::to_owned);
 
-    ns.run(&["delete", "pod", "--wait=false", pod(&first).unwrap().trim()]);
+    ns.run(&["delete", "pod", "--wait=false", pod(&first_response).unwrap().trim()]);
     eventually("another endpoint takes over", || {
         let text = get("who")?;
-        ensure(pod(&text) != pod(&first), || text)
+        ensure(pod(&text) != pod(&first_response), || text)
     });
 }
 
@@ -155,9 +160,9 @@ fn a_host_port_is_served_only_on_the_pods_node() {
     let (near, far) = eventually("one pod is left", || {
         let pods = ns.jsonpath(&["pods", "-l", "app=who"], "{.items[*].metadata.name}")?;
         ensure(!pods.contains(' '), || pods)?;
-        Ok(near_and_far(&ns))
+        Ok(near_and_far_addresses(&ns))
     });
-    eventually("the pod sees the client", || sees_client(&http_get(&near, 18_125, CLIENT_IP_PATH)?));
+    eventually("the pod sees the client", || check_pod_saw_client_ip(&http_get(&near, 18_125, CLIENT_IP_PATH)?));
     http_get(&far, 18_125, CLIENT_IP_PATH).expect_err("other nodes do not serve the port");
     ns.run(&["delete", "deployment", "who"]);
     eventually("the port is closed when the pod is gone", || {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const PODS_PER_ROUND: usize = 10;
 
-fn cycle_count(default: usize) -> usize {
+fn total_pod_count(default: usize) -> usize {
     std::env::var("CYCLES").ok().and_then(|c| c.parse().ok()).unwrap_or(default)
 }
 
@@ -30,7 +30,7 @@ impl Node {
 
     /// Counts the host's resources that pods use.
     fn count_resources(&self) -> BTreeMap<&'static str, usize> {
-        let entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
+        let count_entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
         let is_node_mount = |line: &&str| {
             [&self.data, &self.run].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
@@ -40,24 +40,24 @@ impl Node {
             Command::new("ip").args(["-o", "link"]).output().map_or(0, |o| o.stdout.split(|b| *b == b'\n').count());
         BTreeMap::from([
             ("mounts", mounts.lines().filter(is_node_mount).count()),
-            ("pod directories", entries(&self.data.join("pods"))),
-            ("log directories", entries(&self.data.join("logs"))),
-            ("network namespaces", entries(&self.run.join("containerd/io.containerd.grpc.v1.cri/netns"))),
-            ("addresses", self.addresses()),
-            ("shims", entries(&self.run.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
-            ("cgroups", self.cgroups()),
+            ("pod directories", count_entries(&self.data.join("pods"))),
+            ("log directories", count_entries(&self.data.join("logs"))),
+            ("network namespaces", count_entries(&self.run.join("containerd/io.containerd.grpc.v1.cri/netns"))),
+            ("addresses", self.count_addresses()),
+            ("shims", count_entries(&self.run.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
+            ("cgroups", self.count_pod_cgroups()),
             ("links of this machine", links),
         ])
     }
 
     /// Counts the allocated addresses. Skips the lock file and the file that records the last allocation.
-    fn addresses(&self) -> usize {
+    fn count_addresses(&self) -> usize {
         let entries = std::fs::read_dir(self.data.join("cni/addresses/addresses")).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.parse::<Ipv4Addr>().is_ok()).count()
     }
 
-    fn cgroups(&self) -> usize {
+    fn count_pod_cgroups(&self) -> usize {
         let count_below = |root: &Path| {
             let kubepods = root.join("kybern").join(&self.cluster).join("node-1/kubepods");
             ["", "burstable", "besteffort"]
@@ -70,12 +70,12 @@ impl Node {
         roots.chain([PathBuf::from("/sys/fs/cgroup")]).map(|r| count_below(&r)).sum()
     }
 
-    fn containerd(&self) -> Option<i32> {
+    fn containerd_pid(&self) -> Option<i32> {
         std::fs::read_to_string(self.run.join("containerd.pid")).ok()?.trim().parse().ok()
     }
 
     /// Returns the process IDs of the node's shims.
-    fn shims(&self) -> Vec<i32> {
+    fn shim_pids(&self) -> Vec<i32> {
         let socket = self.run.join("containerd.sock").display().to_string();
         let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
         let is_shim = |pid: &i32| {
@@ -100,7 +100,7 @@ fn pods_that_come_and_go_leave_nothing() {
     ns.apply(&shell_pod("warm-up", "exit 0"));
     ns.run(&["delete", "pod", "warm-up"]);
     let before = node.count_resources();
-    for round in 0..cycle_count(200) / PODS_PER_ROUND {
+    for round in 0..total_pod_count(200) / PODS_PER_ROUND {
         let pod = |n: usize| {
             let volumes = "  volumes: [{ name: v, emptyDir: { medium: Memory } }, { name: w, emptyDir: {} }]\n";
             let mounts = "\n    volumeMounts: [{ name: v, mountPath: /v }, { name: w, mountPath: /w }]\n";
@@ -134,7 +134,7 @@ fn pods_terminate_correctly_while_processes_are_killed() {
     let mut seed = u64::from(std::process::id()) | 1;
     println!("seed {seed}");
     let ns = Namespace::new("killed");
-    let count = cycle_count(200);
+    let count = total_pod_count(200);
     for round in 0..count / PODS_PER_ROUND {
         // OnFailure: a container whose shim is killed is restarted, and must succeed in the end.
         let pod = |n: usize| {
@@ -148,9 +148,9 @@ fn pods_terminate_correctly_while_processes_are_killed() {
                 let args = ["dev", "kill", "node-1", "--name", node.cluster.as_str()];
                 assert!(Command::new(&program).args(args).status().expect("kybern dev kill").success());
             }
-            1 => node.containerd().into_iter().for_each(kill),
+            1 => node.containerd_pid().into_iter().for_each(kill),
             _ => {
-                let shims = node.shims();
+                let shims = node.shim_pids();
                 if !shims.is_empty() {
                     kill(shims[next_random(&mut seed) % shims.len()]);
                 }
@@ -158,8 +158,8 @@ fn pods_terminate_correctly_while_processes_are_killed() {
         }
         eventually_within("every pod has succeeded", Duration::from_secs(240), || {
             let phases = ns.jsonpath(&["pods"], "{range .items[*]}{.metadata.name}={.status.phase} {end}")?;
-            let bad: Vec<&str> = phases.split_whitespace().filter(|p| !p.ends_with("=Succeeded")).collect();
-            ensure(bad.is_empty(), || format!("{bad:?}"))
+            let not_succeeded: Vec<&str> = phases.split_whitespace().filter(|p| !p.ends_with("=Succeeded")).collect();
+            ensure(not_succeeded.is_empty(), || format!("{not_succeeded:?}"))
         });
         ns.run(&["delete", "pod", "--all"]);
     }

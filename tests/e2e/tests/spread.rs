@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 
 /// Returns a Deployment for two nodes of the cluster with these lines in its pods' spec, or `None` if there is
 /// only one node.
-fn on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
+fn deployment_on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
     let nodes = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).expect("nodes");
-    let (one, rest) = nodes.split_once(' ')?;
-    let two = rest.split(' ').next()?;
-    let terms =
-        format!("[{{ matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{one}, {two}] }}] }}]");
+    let (first_node, rest) = nodes.split_once(' ')?;
+    let second_node = rest.split(' ').next()?;
+    let terms = format!(
+        "[{{ matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{first_node}, {second_node}] }}] }}]"
+    );
     let affinity = format!(
         "      affinity:\n        nodeAffinity: {{ requiredDuringSchedulingIgnoredDuringExecution: {{ nodeSelectorTerms: {terms} }} }}\n"
     );
@@ -21,10 +22,10 @@ fn on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
 /// Returns the number of pods on each node. Unscheduled pods are counted under the empty name.
 fn pods_by_node(ns: &Namespace) -> anyhow::Result<BTreeMap<String, usize>> {
     let nodes = ns.jsonpath(&["pods"], "{range .items[*]}{.spec.nodeName},{end}")?;
-    let mut count = BTreeMap::new();
+    let mut pod_counts = BTreeMap::new();
     let names = nodes.strip_suffix(',').unwrap_or(&nodes);
-    names.split(',').for_each(|node| *count.entry(node.to_owned()).or_default() += 1);
-    Ok(count)
+    names.split(',').for_each(|node| *pod_counts.entry(node.to_owned()).or_default() += 1);
+    Ok(pod_counts)
 }
 
 #[test]
@@ -32,11 +33,13 @@ fn pods_are_spread_evenly() {
     let ns = Namespace::new("spread");
     let rule = "      topologySpreadConstraints:\n      - { maxSkew: 1, topologyKey: kubernetes.io/hostname, \
                 whenUnsatisfiable: DoNotSchedule, labelSelector: { matchLabels: { app: even } } }\n";
-    let Some(manifest) = on_two_nodes("even", 4, rule) else { return eprintln!("skipped: the cluster has one node") };
+    let Some(manifest) = deployment_on_two_nodes("even", 4, rule) else {
+        return eprintln!("skipped: the cluster has one node");
+    };
     ns.apply(&manifest);
     ns.wait_for_rollout("even");
-    let count = pods_by_node(&ns).unwrap();
-    assert_eq!(count.values().collect::<Vec<_>>(), [&2, &2], "{count:?}");
+    let pod_counts = pods_by_node(&ns).unwrap();
+    assert_eq!(pod_counts.values().collect::<Vec<_>>(), [&2, &2], "{pod_counts:?}");
 }
 
 #[test]
@@ -44,11 +47,13 @@ fn pods_with_anti_affinity_wait_for_a_separate_node() {
     let ns = Namespace::new("apart");
     let rule = "        podAntiAffinity:\n          requiredDuringSchedulingIgnoredDuringExecution:\n          \
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: lone } } }\n";
-    let Some(manifest) = on_two_nodes("lone", 3, rule) else { return eprintln!("skipped: the cluster has one node") };
+    let Some(manifest) = deployment_on_two_nodes("lone", 3, rule) else {
+        return eprintln!("skipped: the cluster has one node");
+    };
     ns.apply(&manifest);
     eventually("two pods have a node each, and the third has none", || {
-        let count = pods_by_node(&ns)?;
-        ensure(count.len() == 3 && count.contains_key(""), || format!("{count:?}"))
+        let pod_counts = pods_by_node(&ns)?;
+        ensure(pod_counts.len() == 3 && pod_counts.contains_key(""), || format!("{pod_counts:?}"))
     });
     eventually("the third pod's condition reports the reason", || {
         let message =

@@ -25,22 +25,22 @@ fn error_line(out: &Output) -> String {
 }
 
 /// Returns the data directory of the first server of the tested cluster.
-fn first_server() -> String {
+fn first_server_dir() -> String {
     format!("/var/lib/kybern/dev/{}/server-1", std::env::var("KYBERN_NAME").expect("KYBERN_NAME"))
 }
 
 /// Creates a join token of the tested cluster.
-fn token(program: &Path, role: &str) -> String {
+fn create_token(program: &Path, role: &str) -> String {
     let config = std::env::var("KUBECONFIG").expect("KUBECONFIG");
     let args =
-        ["token", "create", "--role", role, "--ttl", "10m", "--kubeconfig", &config, "--data-dir", &first_server()];
+        ["token", "create", "--role", role, "--ttl", "10m", "--kubeconfig", &config, "--data-dir", &first_server_dir()];
     let out = Command::new(program).args(args).output().expect("kybern");
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
 /// Returns `https://ADDRESS:PORT` of one server of the tested cluster.
-fn address() -> String {
+fn server_url() -> String {
     let path = "jsonpath=https://{.endpoints[0].addresses[0]}:{.ports[0].port}";
     run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice")
 }
@@ -49,19 +49,19 @@ fn address() -> String {
 struct Server {
     dir: TempDir,
     program: PathBuf,
-    api: u16,
-    peer: u16,
+    api_port: u16,
+    peer_port: u16,
 }
 
 impl Server {
     fn new(program: &Path, name: &str) -> Self {
-        Self { dir: TempDir::new(name), program: program.to_path_buf(), api: free_port(), peer: free_port() }
+        Self { dir: TempDir::new(name), program: program.to_path_buf(), api_port: free_port(), peer_port: free_port() }
     }
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command.args(["server", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", "lonely"]);
         command.args(["--data-dir", &self.dir.path("data"), "--write-kubeconfig", &self.kubeconfig()]);
-        command.args(["--https-listen-port", &self.api.to_string(), "--peer-port", &self.peer.to_string()]);
+        command.args(["--https-listen-port", &self.api_port.to_string(), "--peer-port", &self.peer_port.to_string()]);
         command
     }
     fn kubeconfig(&self) -> String {
@@ -95,20 +95,23 @@ impl Drop for KillOnDrop {
 fn a_server_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let server = Server::new(&program, "refusals");
-    let taken = TcpListener::bind(("0.0.0.0", server.api)).expect("a port");
+    let port_blocker = TcpListener::bind(("0.0.0.0", server.api_port)).expect("a port");
     let error = server.expect_error(&[]);
-    assert!(error.contains(&format!("cannot listen on port {}", server.api)) && error.contains("ss -ltnp"), "{error}");
-    drop(taken);
+    assert!(
+        error.contains(&format!("cannot listen on port {}", server.api_port)) && error.contains("ss -ltnp"),
+        "{error}"
+    );
+    drop(port_blocker);
 
-    let error = server.expect_error(&["--server", &address(), "--token", &token(&program, "agent")]);
+    let error = server.expect_error(&["--server", &server_url(), "--token", &create_token(&program, "agent")]);
     assert!(error.contains("this token is for nodes") && error.contains("--role server"), "{error}");
-    let mut wrong = token(&program, "server");
-    wrong.replace_range(wrong.len() - 6.., "zzzzzz");
-    let error = server.expect_error(&["--server", &address(), "--token", &wrong]);
+    let mut wrong_token = create_token(&program, "server");
+    wrong_token.replace_range(wrong_token.len() - 6.., "zzzzzz");
+    let error = server.expect_error(&["--server", &server_url(), "--token", &wrong_token]);
     assert!(error.contains("rejected the token") && error.contains("kybern token create"), "{error}");
 
     drop(server.start_and_wait());
-    let error = server.expect_error(&["--server", &address(), "--token", &token(&program, "server")]);
+    let error = server.expect_error(&["--server", &server_url(), "--token", &create_token(&program, "server")]);
     assert!(error.contains("holds the data of cluster") && error.contains("--data-dir"), "{error}");
     std::fs::remove_dir_all(server.dir.path("data/server/tls")).expect("keys");
     let error = server.expect_error(&[]);
@@ -118,19 +121,19 @@ fn a_server_reports_why_it_cannot_start() {
 #[test]
 fn an_agent_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
-    let (dir, valid_token) = (TempDir::new("agent-refusals"), token(&program, "agent"));
-    let agent = |wrapper: &[&str], server: &str, token: &str, data: &str| {
-        let mut words: Vec<&str> = wrapper.to_vec();
-        words.push(program.to_str().expect("UTF-8"));
-        words.extend(["agent", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", "lonely"]);
-        let (data, state) = (dir.path(data), dir.path("run"));
-        words.extend(["--server", server, "--token", token, "--data-dir", &data, "--run-dir", &state]);
-        error_line(&Command::new(words[0]).args(&words[1..]).output().expect("kybern"))
+    let (dir, valid_token) = (TempDir::new("agent-refusals"), create_token(&program, "agent"));
+    let agent_error = |wrapper: &[&str], server: &str, token: &str, data: &str| {
+        let mut command_line: Vec<&str> = wrapper.to_vec();
+        command_line.push(program.to_str().expect("UTF-8"));
+        command_line.extend(["agent", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", "lonely"]);
+        let (data, run_dir) = (dir.path(data), dir.path("run"));
+        command_line.extend(["--server", server, "--token", token, "--data-dir", &data, "--run-dir", &run_dir]);
+        error_line(&Command::new(command_line[0]).args(&command_line[1..]).output().expect("kybern"))
     };
-    let nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
-    let error = agent(&nobody, &address(), &valid_token, "nobody");
+    let as_nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
+    let error = agent_error(&as_nobody, &server_url(), &valid_token, "nobody");
     assert!(error.contains("needs root"), "{error}");
-    let error = agent(&["env"], &address(), "K10nonsense", "a");
+    let error = agent_error(&["env"], &server_url(), "K10nonsense", "a");
     assert!(error.contains("--token can't be used"), "{error}");
 
     // A token of another cluster, and data of another cluster.
@@ -139,22 +142,22 @@ fn an_agent_reports_why_it_cannot_start() {
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];
     let other_token = Command::new(&program).args(args).output().expect("kybern");
     let other_token = String::from_utf8_lossy(&other_token.stdout).trim().to_owned();
-    let error = agent(&["env"], &address(), &other_token, "a");
+    let error = agent_error(&["env"], &server_url(), &other_token, "a");
     assert!(error.contains("is not a server of the cluster that created this token"), "{error}");
     drop(running);
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", other.dir.path("data"))).expect("the other CA");
     std::fs::create_dir_all(dir.path("b/agent")).expect("a directory");
     std::fs::write(dir.path("b/agent/server-ca.crt"), pem).expect("written");
-    let error = agent(&["env"], &address(), &valid_token, "b");
+    let error = agent_error(&["env"], &server_url(), &valid_token, "b");
     assert!(error.contains("belongs to a different cluster") && error.contains("--data-dir"), "{error}");
 
     // A machine without containerd. The agent runs in separate network and mount namespaces, so that it changes nothing
     // if it starts unexpectedly.
-    let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", first_server())).expect("the CA");
+    let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", first_server_dir())).expect("the CA");
     std::fs::create_dir_all(dir.path("c/agent")).expect("a directory");
     std::fs::write(dir.path("c/agent/server-ca.crt"), pem).expect("written");
-    let hide = "mount --bind /dev/null /usr/bin/containerd && exec \"$@\"";
-    let without_containerd = ["unshare", "--net", "--mount", "sh", "-c", hide, "sh"];
-    let error = agent(&without_containerd, "https://127.0.0.1:9", &valid_token, "c");
+    let hide_containerd = "mount --bind /dev/null /usr/bin/containerd && exec \"$@\"";
+    let without_containerd = ["unshare", "--net", "--mount", "sh", "-c", hide_containerd, "sh"];
+    let error = agent_error(&without_containerd, "https://127.0.0.1:9", &valid_token, "c");
     assert!(error.contains("containerd is not installed: install the package"), "{error}");
 }

@@ -54,18 +54,18 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
         wait_for_rollout(&ns, "statefulset/db").contains("partitioned roll out complete: 2 new pods have been updated")
     );
     let ready = ns.jsonpath(&["pod", "db-0"], "{.status.conditions[?(@.type==\"Ready\")].lastTransitionTime}").unwrap();
-    let next = ns.jsonpath(&["pod", "db-1"], "{.metadata.creationTimestamp}").unwrap();
-    assert!(ready <= next, "the second pod waits for the first: {ready} {next}");
+    let second_created_at = ns.jsonpath(&["pod", "db-1"], "{.metadata.creationTimestamp}").unwrap();
+    assert!(ready <= second_created_at, "the second pod waits for the first: {ready} {second_created_at}");
     let identity = "{.spec.hostname} {.metadata.labels.apps\\.kubernetes\\.io/pod-index}";
     assert_eq!(ns.jsonpath(&["pod", "db-1"], identity).unwrap(), "db-1 1");
     assert_eq!(ns.run(&["scale", "statefulset/db", "--replicas=3"]), "statefulset.apps/db scaled");
     wait_for_rollout(&ns, "statefulset/db");
 
-    let partition = |n: u32| {
+    let set_partition = |n: u32| {
         let patch = format!(r#"{{"spec":{{"updateStrategy":{{"rollingUpdate":{{"partition":{n}}}}}}}}}"#);
         ns.run(&["patch", "statefulset", "db", "-p", &patch]);
     };
-    partition(2);
+    set_partition(2);
     ns.run(&["set", "env", "statefulset/db", "COLOUR=blue"]);
     assert!(
         wait_for_rollout(&ns, "statefulset/db").contains("partitioned roll out complete: 1 new pods have been updated")
@@ -76,7 +76,7 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
             (pod_colours(&ns, "db")?, ns.jsonpath(&["statefulset", "db"], "{.status.readyReplicas}")?);
         ensure(colours == ",,blue," && ready == "3", || format!("{colours} {ready}"))
     });
-    partition(0);
+    set_partition(0);
     wait_for_rollout(&ns, "statefulset/db");
     assert_eq!(pod_colours(&ns, "db").unwrap(), "blue,blue,blue,");
 
@@ -148,8 +148,8 @@ fn a_replication_controller_is_exposed_scaled_and_adopts_orphaned_pods() {
     ns.run(&["delete", "rc", "web", "--cascade=orphan"]);
     ns.apply(&workload("ReplicationController", "web", "replicas: 2"));
     eventually("the pods are adopted", || {
-        let owned = ns.jsonpath(&["rc", "web"], "{.status.readyReplicas}")?;
-        ensure(owned == "2", || owned.clone())
+        let ready_replicas = ns.jsonpath(&["rc", "web"], "{.status.readyReplicas}")?;
+        ensure(ready_replicas == "2", || ready_replicas.clone())
     });
     assert_eq!(uids().unwrap(), before);
 }

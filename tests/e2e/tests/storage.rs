@@ -17,7 +17,7 @@ spec:
 }
 
 /// Returns a pod that runs a command with the claim `data` at /data.
-fn pod(name: &str, command: &str) -> String {
+fn pod_with_claim(name: &str, command: &str) -> String {
     let volume = "  volumes: [{ name: data, persistentVolumeClaim: { claimName: data } }]\n";
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
     shell_pod(name, command) + mount + volume
@@ -40,17 +40,17 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
         "local-path/Pending"
     );
 
-    ns.apply(&pod("writer", "echo kept > /data/file"));
+    ns.apply(&pod_with_claim("writer", "echo kept > /data/file"));
     wait_for_success(&ns, "writer");
     let row = ns.run(&["get", "pvc", "data", "--no-headers"]);
     assert!(row.contains("Bound") && row.contains("RWO") && row.contains("1Mi"), "{row}");
     let volume = ns.jsonpath(&["pvc", "data"], "{.spec.volumeName}").unwrap();
     ns.run(&["delete", "pod", "writer"]);
-    ns.apply(&pod("reader", "cat /data/file; sleep 600"));
+    ns.apply(&pod_with_claim("reader", "cat /data/file; sleep 600"));
     ns.wait_until_ready("reader");
     assert_eq!(ns.run(&["logs", "reader"]), "kept");
-    let node = "{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]}";
-    let volume_node = run(&["get", "pv", &volume, "-o", &format!("jsonpath={node}")], None).unwrap();
+    let node_path = "{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]}";
+    let volume_node = run(&["get", "pv", &volume, "-o", &format!("jsonpath={node_path}")], None).unwrap();
     assert_eq!(
         ns.jsonpath(&["pod", "reader"], "{.spec.nodeName}").unwrap(),
         volume_node,
@@ -92,14 +92,14 @@ fn a_claim_is_bound_to_the_smallest_static_volume_that_fits() {
         claim("data").replace("1Mi", "2Gi").replace("spec:\n", &format!("spec:\n  storageClassName: {name}\n"));
     ns.apply(&manifest);
     ns.run(&["wait", "pvc/data", "--for=jsonpath={.status.phase}=Bound", "--timeout=30s"]);
-    let fits = format!("{name}-fits");
+    let fitting_volume = format!("{name}-fits");
     assert_eq!(
         ns.jsonpath(&["pvc", "data"], "{.spec.volumeName} {.status.capacity.storage}").unwrap(),
-        format!("{fits} 3Gi")
+        format!("{fitting_volume} 3Gi")
     );
     ns.run(&["delete", "pvc", "data"]);
     eventually("the volume is retained, and released", || {
-        let phase = run(&["get", "pv", &fits, "-o", "jsonpath={.status.phase}"], None)?;
+        let phase = run(&["get", "pv", &fitting_volume, "-o", "jsonpath={.status.phase}"], None)?;
         ensure(phase == "Released", || phase.clone())
     });
     for suffix in ["small", "fits", "large"] {
@@ -140,7 +140,7 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
 fn a_claim_can_be_mounted_read_only() {
     let ns = Namespace::new("readonly");
     ns.apply(&claim("data"));
-    let manifest = pod("p", "touch /data/f || echo refused; sleep 600");
+    let manifest = pod_with_claim("p", "touch /data/f || echo refused; sleep 600");
     ns.apply(&manifest.replace("claimName: data", "claimName: data, readOnly: true"));
     ns.wait_until_ready("p");
     eventually("a write is refused", || {
@@ -185,15 +185,15 @@ spec:
 fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     let ns = Namespace::new("claims");
     ns.apply(&database());
-    let rolled_out = || ns.run(&["rollout", "status", "statefulset/db", "--timeout=60s"]);
+    let wait_for_rollout = || ns.run(&["rollout", "status", "statefulset/db", "--timeout=60s"]);
     let read = |pod: &str, file: &str| ns.run(&["exec", pod, "--", "cat", &format!("/data/{file}")]);
     let claims = || ns.kubectl(&["get", "pvc", "-o", "jsonpath={.items[*].metadata.name}"]);
-    rolled_out();
+    wait_for_rollout();
     assert_eq!(claims().unwrap(), "data-db-0 data-db-1");
     assert_eq!((read("db-0", "name"), read("db-1", "name")), ("db-0".into(), "db-1".into()));
 
     ns.run(&["delete", "pod", "db-1"]);
-    rolled_out();
+    wait_for_rollout();
     eventually("the pod is back with its data", || {
         let starts = ns.kubectl(&["exec", "db-1", "--", "cat", "/data/starts"])?;
         ensure(starts.lines().count() == 2, || starts.clone())
@@ -207,7 +207,7 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     });
     assert_eq!(claims().unwrap(), "data-db-0 data-db-1", "claims stay when the set shrinks");
     ns.run(&["scale", "statefulset/db", "--replicas=2"]);
-    rolled_out();
+    wait_for_rollout();
     assert_eq!(read("db-1", "starts").lines().count(), 3, "the claim is reused");
 
     ns.run(&["delete", "statefulset", "db"]);
@@ -219,11 +219,11 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
 
 /// Acts as a volume populator: fills the volume of a temporary claim, then rebinds that volume to the real claim.
 #[test]
-fn a_claim_with_a_custom_data_source_gets_the_volume_of_its_populator() {
+fn a_claim_with_a_custom_data_source_is_bound_to_the_populated_volume() {
     let ns = Namespace::new("populator");
     let source = "spec:\n  dataSourceRef: { apiGroup: example.com, kind: Backup, name: monday }\n";
     ns.apply(&claim("data").replace("spec:\n", source));
-    ns.apply(&pod("reader", "cat /data/file"));
+    ns.apply(&pod_with_claim("reader", "cat /data/file"));
     let selected_node = r"{.metadata.annotations.volume\.kubernetes\.io/selected-node}";
     let node = eventually("the scheduler selects a node", || {
         let node = ns.jsonpath(&["pvc", "data"], selected_node)?;
@@ -233,7 +233,7 @@ fn a_claim_with_a_custom_data_source_gets_the_volume_of_its_populator() {
     ns.apply(&claim("prime"));
     ns.run(&["annotate", "pvc", "prime", &format!("volume.kubernetes.io/selected-node={node}")]);
     ns.run(&["wait", "pvc/prime", "--for=jsonpath={.status.phase}=Bound", "--timeout=60s"]);
-    ns.apply(&pod("writer", "echo restored > /data/file").replace("claimName: data", "claimName: prime"));
+    ns.apply(&pod_with_claim("writer", "echo restored > /data/file").replace("claimName: data", "claimName: prime"));
     wait_for_success(&ns, "writer");
     ns.run(&["delete", "pod", "writer"]);
     assert_eq!(ns.jsonpath(&["pvc", "data"], "{.status.phase}").unwrap(), "Pending");

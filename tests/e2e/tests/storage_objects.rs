@@ -59,19 +59,19 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
 
 /// "CSIDriver, lifecycle"
 #[test]
-fn csi_drivers_have_all_verbs() {
+fn csi_drivers_support_all_verbs() {
     check_verbs("CSIDriver", "csidrivers", json!({"spec": {"attachRequired": false}}));
 }
 
 /// "CSINode, lifecycle"
 #[test]
-fn csi_nodes_have_all_verbs() {
+fn csi_nodes_support_all_verbs() {
     check_verbs("CSINode", "csinodes", json!({"spec": {"drivers": []}}));
 }
 
 /// "CSIStorageCapacity API"
 #[test]
-fn csi_storage_capacities_have_all_verbs() {
+fn csi_storage_capacities_support_all_verbs() {
     let fields = json!({"storageClassName": "none", "nodeTopology": {}, "capacity": "1Gi"});
     check_verbs("CSIStorageCapacity", "csistoragecapacities", fields);
 }
@@ -98,13 +98,13 @@ fn csi_storage_capacities_are_discovered_and_watched() {
 
 /// "StorageClass, lifecycle"
 #[test]
-fn storage_classes_have_all_verbs() {
+fn storage_classes_support_all_verbs() {
     check_verbs("StorageClass", "storageclasses", json!({"provisioner": "none.example.com"}));
 }
 
 /// "VolumeAttributesClass, lifecycle"
 #[test]
-fn volume_attributes_classes_have_all_verbs() {
+fn volume_attributes_classes_support_all_verbs() {
     let fields = json!({"driverName": "none.example.com", "parameters": {"speed": "high"}});
     check_verbs("VolumeAttributesClass", "volumeattributesclasses", fields);
 }
@@ -123,13 +123,13 @@ fn claim_fields() -> Value {
 
 /// "PersistentVolumes(Claims), lifecycle"
 #[test]
-fn persistent_volumes_have_all_verbs() {
+fn persistent_volumes_support_all_verbs() {
     check_verbs("PersistentVolume", "persistentvolumes", volume_fields());
 }
 
 /// "PersistentVolumes(Claims), lifecycle"
 #[test]
-fn persistent_volume_claims_have_all_verbs() {
+fn persistent_volume_claims_support_all_verbs() {
     check_verbs("PersistentVolumeClaim", "persistentvolumeclaims", claim_fields());
 }
 
@@ -137,7 +137,7 @@ fn persistent_volume_claims_have_all_verbs() {
 ///
 /// The pods stay unscheduled, because no node has their driver.
 #[test]
-fn pods_with_inline_csi_volumes_have_all_verbs() {
+fn pods_with_inline_csi_volumes_support_all_verbs() {
     let container = json!({"name": "main", "image": "kybern.local/web:1"});
     let volume = json!({"name": "inline", "csi": {"driver": "none.example.com"}});
     let spec = json!({"containers": [container], "volumes": [volume], "nodeSelector": {"none": "none"}});
@@ -152,33 +152,33 @@ fn check_status(kind: &str, (phase, fields): (&str, &Value), pointer: &str, stat
     let in_phase = format!("--for=jsonpath={{.status.phase}}={phase}");
     ns.run(&["wait", kind, ns.name(), &in_phase, "--timeout=30s"]);
     let path = [kind, ns.name(), "--subresource=status"];
-    let text = || ns.object_json(&path).unwrap().pointer(pointer).cloned();
+    let stored_message = || ns.object_json(&path).unwrap().pointer(pointer).cloned();
 
     let patch = json!({"status": status("patched")}).to_string();
     ns.run(&[&["patch"][..], &path, &["--type=merge", "-p", &patch]].concat());
-    assert_eq!(text(), Some("patched".into()));
+    assert_eq!(stored_message(), Some("patched".into()));
     eventually("the status is updated", || {
         let mut stored = ns.object_json(&path)?;
         stored["status"] = status("updated");
         stored["status"]["phase"] = phase.into();
         ns.kubectl_with(&["replace", "--subresource=status", "-f", "-"], &stored.to_string())
     });
-    assert_eq!(text(), Some("updated".into()));
+    assert_eq!(stored_message(), Some("updated".into()));
     ns.run(&["delete", kind, ns.name(), "--timeout=30s"]);
 }
 
 /// "PersistentVolumes(Claims), apply changes to a pv/pvc status"
 #[test]
 fn the_status_of_a_persistent_volume_is_patched_and_updated() {
-    let status = |text: &str| json!({"reason": "Test", "message": text});
+    let status = |message: &str| json!({"reason": "Test", "message": message});
     check_status("PersistentVolume", ("Available", &volume_fields()), "/status/message", status);
 }
 
 /// "PersistentVolumes(Claims), apply changes to a pv/pvc status"
 #[test]
 fn the_status_of_a_persistent_volume_claim_is_patched_and_updated() {
-    let condition = |text: &str| json!({"type": "Test", "status": "True", "reason": "Test", "message": text});
-    let status = |text: &str| json!({"conditions": [condition(text)]});
+    let condition = |message: &str| json!({"type": "Test", "status": "True", "reason": "Test", "message": message});
+    let status = |message: &str| json!({"conditions": [condition(message)]});
     check_status("PersistentVolumeClaim", ("Pending", &claim_fields()), "/status/conditions/0/message", status);
 }
 
@@ -189,7 +189,7 @@ fn attachment_fields() -> Value {
 
 /// "VolumeAttachment, lifecycle"
 #[test]
-fn volume_attachments_have_all_verbs() {
+fn volume_attachments_support_all_verbs() {
     check_verbs("VolumeAttachment", "volumeattachments", attachment_fields());
 }
 

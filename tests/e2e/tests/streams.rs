@@ -62,8 +62,8 @@ fn exec_carries_input_output_and_exit_code() {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("out\n", Some(7)));
     assert!(text(&output.stderr).starts_with("err\n"), "{}", text(&output.stderr));
-    let missing = ns.run_expecting_error(&["exec", "p", "--", "no-such-program"]);
-    assert!(missing.contains("no-such-program"), "{missing}");
+    let error = ns.run_expecting_error(&["exec", "p", "--", "no-such-program"]);
+    assert!(error.contains("no-such-program"), "{error}");
 }
 
 /// As in `kubectl exec … | less`: no output is lost when the runtime or the server closes its connection early.
@@ -87,7 +87,7 @@ fn slow_readers_receive_all_output_of_a_command() {
 }
 
 #[test]
-fn exec_on_a_terminal_has_its_size_and_its_exit_code() {
+fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
     let ns = Namespace::new("terminal");
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
@@ -99,7 +99,7 @@ fn exec_on_a_terminal_has_its_size_and_its_exit_code() {
 }
 
 #[test]
-fn attach_joins_the_main_process() {
+fn attach_connects_to_the_main_process() {
     let ns = Namespace::new("attach");
     let manifest = shell_pod("p", "read word; echo heard $word; sleep 3600");
     ns.apply(&manifest.replace("    image:", "    stdin: true\n    image:"));

@@ -31,21 +31,21 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
         return;
     }
     let dir = TempDir::new("upgrade");
-    let new = changed_program(&dir);
+    let new_program = changed_program(&dir);
     let ns = Namespace::new("upgrade");
     ns.apply(&shell_pod("busy", "sleep 3600"));
     ns.wait_until_ready("busy");
-    let container = || ns.jsonpath(&["pod", "busy"], "{.status.containerStatuses[0].containerID}").expect("the pod");
-    let before = container();
+    let container_id = || ns.jsonpath(&["pod", "busy"], "{.status.containerStatuses[0].containerID}").expect("the pod");
+    let before = container_id();
 
-    let planned = run_kybern(&["upgrade", "--to", &new, "--dry-run"]).expect("a plan");
+    let planned = run_kybern(&["upgrade", "--to", &new_program, "--dry-run"]).expect("a plan");
     assert_eq!(planned.lines().filter(|line| line.ends_with(" upgrade")).count(), 5, "{planned}");
     ns.run(&["create", "configmap", "counter"]);
     let (stop, start) = (AtomicBool::new(false), Instant::now());
     let (output, (requests, errors)) = std::thread::scope(|threads| {
         let client = threads.spawn(|| send_requests(&ns, &stop));
         // A panic must not leave the client running.
-        let output = threads.spawn(|| run_kybern(&["upgrade", "--to", &new])).join();
+        let output = threads.spawn(|| run_kybern(&["upgrade", "--to", &new_program])).join();
         stop.store(true, Ordering::Relaxed);
         (output.expect("the command"), client.join().expect("the client"))
     });
@@ -57,10 +57,10 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
     assert_eq!(hosts[3..], ["node node-1", "node node-2"]);
 
     assert!(errors.is_empty(), "requests failed during the upgrade: {errors:#?}");
-    assert_eq!(container(), before, "the container was restarted");
+    assert_eq!(container_id(), before, "the container was restarted");
     eventually("the node answers requests", || {
         ns.kubectl(&["exec", "busy", "--", "echo", "here"]).and_then(|text| ensure(text == "here\n", || text.clone()))
     });
-    let second_run = run_kybern(&["upgrade", "--to", &new]).expect("nothing to do");
+    let second_run = run_kybern(&["upgrade", "--to", &new_program]).expect("nothing to do");
     assert!(upgraded_hosts(&second_run).is_empty(), "{second_run}");
 }

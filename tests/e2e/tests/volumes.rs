@@ -22,16 +22,16 @@ fn wait_for_logs(ns: &Namespace, pod: &str, container: &str, expected: &str) {
 fn fs_group_changes_the_group_of_a_claims_files() {
     let ns = Namespace::new("fsgroup");
     ns.apply(CLAIM);
-    let data = "    volumeMounts: [{ name: data, mountPath: /data }]\n  \
+    let claim_fields = "    volumeMounts: [{ name: data, mountPath: /data }]\n  \
                 volumes: [{ name: data, persistentVolumeClaim: { claimName: data } }]\n";
-    ns.apply(&(shell_pod("root", "umask 077; mkdir /data/sub; echo kept > /data/sub/file") + data));
+    ns.apply(&(shell_pod("root", "umask 077; mkdir /data/sub; echo kept > /data/sub/file") + claim_fields));
     ns.run(&["wait", "pod/root", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"]);
     ns.run(&["delete", "pod", "root"]);
 
-    let user = "  securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000 }\n";
+    let security_context = "  securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000 }\n";
     let script = "cat /data/sub/file; echo more > /data/sub/new; cd /data/sub; stat -c '%g %a' . file; \
                   stat -c %g new; sleep 600";
-    ns.apply(&(shell_pod("user", script) + data + user));
+    ns.apply(&(shell_pod("user", script) + claim_fields + security_context));
     wait_for_logs(&ns, "user", "main", "kept\n2000 2770\n2000 660\n2000");
 }
 

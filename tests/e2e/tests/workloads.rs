@@ -30,8 +30,8 @@ fn a_deployment_rolls_out_scales_updates_and_rolls_back() {
     let history = ns.run(&["rollout", "history", "deployment/web"]);
     let rows: Vec<_> = history.lines().skip(1).map(table_cells).collect();
     assert_eq!(rows, [["REVISION", "CHANGE-CAUSE"], ["1", "<none>"], ["2", "<none>"]]);
-    let second = ns.run(&["rollout", "history", "deployment/web", "--revision=2"]);
-    assert!(second.contains("kybern.local/nowhere:1"), "{second}");
+    let second_revision = ns.run(&["rollout", "history", "deployment/web", "--revision=2"]);
+    assert!(second_revision.contains("kybern.local/nowhere:1"), "{second_revision}");
 
     assert_eq!(ns.run(&["rollout", "undo", "deployment/web"]), "deployment.apps/web rolled back");
     ns.wait_for_rollout("web");
@@ -63,17 +63,17 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     });
     assert_eq!(ns.run(&["rollout", "pause", "deployment/web"]), "deployment.apps/web paused");
     ns.run(&["set", "env", "deployment/web", "COLOUR=blue"]);
-    let observed = || {
+    let check_generation_observed = || {
         let generations = ns.jsonpath(&["deployment", "web"], "{.metadata.generation} {.status.observedGeneration}")?;
         ensure(generations.split(' ').next() == generations.split(' ').nth(1), || generations.clone())
     };
-    eventually("the controller has seen the change", observed);
+    eventually("the controller has seen the change", check_generation_observed);
     assert_eq!(ns.run(&["get", "replicasets", "-o", "name"]).lines().count(), 2, "no new ReplicaSet while paused");
     assert_eq!(ns.run(&["rollout", "resume", "deployment/web"]), "deployment.apps/web resumed");
     ns.wait_for_rollout("web");
-    let colours = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
+    let colours_path = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
     eventually("every pod has the change", || {
-        let current = ns.jsonpath(&["pods", "-l", "app=web"], colours)?;
+        let current = ns.jsonpath(&["pods", "-l", "app=web"], colours_path)?;
         ensure(current == "blue blue" && uids().split(' ').count() == 2, || current.clone())
     });
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-const NAME: &str = "bench";
+const CLUSTER_NAME: &str = "bench";
 
 /// The program from `--program`, which is measured instead of the one that cargo has built.
 static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
@@ -42,7 +42,7 @@ impl Cluster {
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = PROGRAM.get().cloned().map_or_else(|| program_path("kybern"), Ok)?;
         let kybern = |args: &[&str]| -> Result<String> {
-            let out = Command::new(&program).args(args).args(["--name", NAME]).output().context("kybern")?;
+            let out = Command::new(&program).args(args).args(["--name", CLUSTER_NAME]).output().context("kybern")?;
             if !out.status.success() {
                 bail!("kybern {}: {}", args.join(" "), String::from_utf8_lossy(&out.stderr));
             }
@@ -61,7 +61,7 @@ impl Cluster {
             kybern(&["image", "import", String::from_utf8_lossy(&image.stdout).trim()])?;
         }
         let kubeconfig = PathBuf::from(kybern(&["dev", "kubeconfig"])?.trim());
-        let servers = (11..11 + servers).map(|i| format!("10.89.{}.{i}", subnet(&output))).collect();
+        let servers = (11..11 + servers).map(|i| format!("10.89.{}.{i}", subnet_octet(&output))).collect();
         Ok(Self { program, kubeconfig, servers })
     }
 
@@ -76,7 +76,7 @@ impl Cluster {
 
     /// Copies an image archive to all nodes.
     pub(crate) fn import_image(&self, archive: &str) -> Result<()> {
-        self.kybern(&["image", "import", archive, "--name", NAME]).map(drop)
+        self.kybern(&["image", "import", archive, "--name", CLUSTER_NAME]).map(drop)
     }
 
     /// Returns a command for `kybern`, so that the caller can run it concurrently with the benchmark.
@@ -86,24 +86,25 @@ impl Cluster {
 
     /// Returns the network namespace of a host.
     pub(crate) fn netns(host: &str) -> PathBuf {
-        PathBuf::from(format!("/run/netns/kybern-{NAME}-{host}"))
+        PathBuf::from(format!("/run/netns/kybern-{CLUSTER_NAME}-{host}"))
     }
 
     /// Runs a `kybern dev` command, such as stop or start, for one of the cluster's hosts.
     pub(crate) fn host(&self, verb: &str, host: &str) -> Result<()> {
-        self.kybern(&["dev", verb, host, "--name", NAME]).map(drop)
+        self.kybern(&["dev", verb, host, "--name", CLUSTER_NAME]).map(drop)
     }
 
     /// Returns the directory with a host's disk, and the one with its sockets and mounts.
     pub(crate) fn directories(host: &str) -> (PathBuf, PathBuf) {
-        let host_dir = |root: &str| PathBuf::from(root).join(NAME).join(host);
+        let host_dir = |root: &str| PathBuf::from(root).join(CLUSTER_NAME).join(host);
         (host_dir("/var/lib/kybern/dev"), host_dir("/run/kybern"))
     }
 
     /// Returns the process IDs by host name.
     pub(crate) fn processes(&self) -> Result<Vec<(String, u32)>> {
         let text = self.kybern(&["dev", "list"])?;
-        let host_lines = text.lines().skip_while(|l| !l.starts_with(NAME)).skip(1).take_while(|l| l.starts_with("  "));
+        let host_lines =
+            text.lines().skip_while(|l| !l.starts_with(CLUSTER_NAME)).skip(1).take_while(|l| l.starts_with("  "));
         Ok(host_lines
             .filter_map(|l| {
                 let mut words = l.split_whitespace();
@@ -155,12 +156,12 @@ impl Drop for Hollow {
     }
 }
 
-fn subnet(output: &str) -> String {
+fn subnet_octet(output: &str) -> String {
     output.split("10.89.").nth(1).and_then(|t| t.split('.').next()).unwrap_or("0").to_owned()
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let _ = Command::new(&self.program).args(["dev", "delete", "--name", NAME]).output();
+        let _ = Command::new(&self.program).args(["dev", "delete", "--name", CLUSTER_NAME]).output();
     }
 }

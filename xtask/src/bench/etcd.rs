@@ -81,8 +81,8 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     };
     let _members = start(&program, None)?;
     ready(open).await?;
-    let put = measure_rate(duration, "Put", |i| message(i, VALUE_SIZE)).await?;
-    let get = measure_rate(duration, "Range", |i| message(i % 1_000, 0)).await?;
+    let put = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
+    let get = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
     let speed = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
     let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the reference machine's {reference:.0}/s");
     print_row(
@@ -170,7 +170,7 @@ pub(super) fn client_tls(certificate: &CertifiedKey<KeyPair>) -> Result<rustls::
 pub(super) async fn ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
     let start_time = Instant::now();
     for member in 0..PORTS.len() {
-        while let Err(e) = probe(open(member).await).await {
+        while let Err(e) = try_put(open(member).await).await {
             ensure!(
                 start_time.elapsed() < READY_TIMEOUT,
                 "etcd is not ready after {} s: {e:#}",
@@ -182,8 +182,8 @@ pub(super) async fn ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Re
     Ok(())
 }
 
-async fn probe(connection: Result<Connection>) -> Result<()> {
-    call(&mut connection?, "Put", message(0, VALUE_SIZE)).await
+async fn try_put(connection: Result<Connection>) -> Result<()> {
+    call(&mut connection?, "Put", encode_request(0, VALUE_SIZE)).await
 }
 
 /// Returns the requests per second of all clients together.
@@ -236,7 +236,7 @@ pub(super) async fn call(connection: &mut Connection, method: &str, body: Bytes)
 }
 
 /// Encodes a gRPC frame with a key as field 1 and, unless `value_size` is zero, a value as field 2.
-fn message(key: u64, value_size: usize) -> Bytes {
+fn encode_request(key: u64, value_size: usize) -> Bytes {
     let (key, mut fields) = (format!("/registry/bench/{key:010}"), BytesMut::new());
     for (tag, bytes) in [(0x0a, key.into_bytes()), (0x12, vec![b'v'; value_size])] {
         if bytes.is_empty() {

@@ -40,7 +40,7 @@ impl Kubernetes {
             ensure!(
                 !has_exited && start_time.elapsed() < READY_TIMEOUT,
                 "kube-apiserver is not ready: {error:#}\n{}",
-                log()
+                log_tail()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -79,7 +79,7 @@ fn path(name: &str) -> PathBuf {
 }
 
 /// Returns the last lines that the programs have written.
-fn log() -> String {
+fn log_tail() -> String {
     let text = std::fs::read_to_string(path("log")).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(10)..].join("\n")

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use std::time::{Duration, Instant};
 
 /// Number of concurrent lists whose clients stop reading after the first bytes.
-const IN_FLIGHT: usize = 32;
+const STALLED_LISTS: usize = 32;
 const SEARCHES: usize = 20;
 const FORMATS: [(&str, &str, &str); 3] = [
     ("JSON", "application/json", ">= 22/s of 10,000"),
@@ -40,7 +40,7 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
 /// Returns lists per second, the size of one, and the milliseconds to the first byte.
 async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) -> Result<(f64, usize, f64)> {
     let mut connection = api.connect(0).await?;
-    let (start_time, mut n, mut size, mut first_byte) = (Instant::now(), 0u32, 0, Duration::ZERO);
+    let (start_time, mut list_count, mut size, mut first_byte) = (Instant::now(), 0u32, 0, Duration::ZERO);
     while start_time.elapsed() < duration {
         let sent_at = Instant::now();
         let mut body = connection.send("GET", &format!("{PODS}?limit={LISTED_PODS}"), media_type, Bytes::new()).await?;
@@ -51,23 +51,23 @@ async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) 
             }
             size += frame?.data_ref().map_or(0, Bytes::len);
         }
-        n += 1;
+        list_count += 1;
     }
-    let count = f64::from(n.max(1));
+    let count = f64::from(list_count.max(1));
     Ok((count / start_time.elapsed().as_secs_f64(), size.max(1), first_byte.as_secs_f64() * 1e3 / count))
 }
 
 async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let memory_before = process::servers_mb(cluster)?;
-    let mut stalled_lists = Vec::with_capacity(IN_FLIGHT);
-    for _ in 0..IN_FLIGHT {
+    let mut stalled_lists = Vec::with_capacity(STALLED_LISTS);
+    for _ in 0..STALLED_LISTS {
         let mut connection = api.connect(0).await?;
         let mut body = connection.send("GET", PODS, "", Bytes::new()).await?;
         body.frame().await.transpose()?;
         stalled_lists.push((connection, body));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mb_per_list = (process::servers_mb(cluster)? - memory_before) / IN_FLIGHT as f64;
+    let mb_per_list = (process::servers_mb(cluster)? - memory_before) / STALLED_LISTS as f64;
     drop(stalled_lists);
     print_row("memory of a list whose client stopped reading", format!("{mb_per_list:.2} MB"), "<= 2 MB");
     Ok(())

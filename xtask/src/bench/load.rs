@@ -31,11 +31,11 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_900));
     measure_applies(cluster, api).await?;
     create_pods_up_to(api, &created, LISTED_PODS).await?;
-    let bytes = lists::measure_lists(cluster, api, duration).await?;
+    let list_size = lists::measure_lists(cluster, api, duration).await?;
     watches::run(cluster, api).await?;
     create_pods_up_to(api, &created, SEARCHED_PODS).await?;
     lists::measure_searches(api, SEARCHED_PODS).await?;
-    let stored_mb = bytes as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
+    let stored_mb = list_size as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
     let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects + 60 MB)", stored_mb * 1.5 + 60.0);
     for (host, pid) in cluster.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")) {
         process::print_process_memory(&format!("{host} with {SEARCHED_PODS} pods"), pid, &target);
@@ -51,8 +51,8 @@ pub(crate) async fn measure_cpu_time(cluster: &Cluster, api: &ApiClient, duratio
     for (label, load, target) in
         [("pod create", creates, "<= 150 us"), ("pod get", gets, "<= 50 us"), ("merge-patch", patches, "<= 150 us")]
     {
-        let rate = format!("{target}   at {:.0}/s", load.rate);
-        print_row(&format!("CPU time of a {label}, kernel included"), format!("{:.0} us", load.cpu_time), &rate);
+        let details = format!("{target}   at {:.0}/s", load.rate);
+        print_row(&format!("CPU time of a {label}, kernel included"), format!("{:.0} us", load.cpu_time), &details);
     }
     Ok(())
 }

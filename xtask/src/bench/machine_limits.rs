@@ -76,13 +76,13 @@ fn measure_round_trip() -> Result<Duration> {
     });
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
-    let (start_time, mut n, mut byte) = (Instant::now(), 0u32, [0]);
+    let (start_time, mut round_trips, mut byte) = (Instant::now(), 0u32, [0]);
     while start_time.elapsed() < DURATION {
         stream.write_all(&byte)?;
         stream.read_exact(&mut byte)?;
-        n += 1;
+        round_trips += 1;
     }
-    let mean = start_time.elapsed() / n.max(1);
+    let mean = start_time.elapsed() / round_trips.max(1);
     drop(stream);
     echo.join().map_err(|_| anyhow::anyhow!("echo thread"))??;
     print_row("loopback round trip", format!("{} us", mean.as_micros()), "");
@@ -138,10 +138,10 @@ fn measure_encryption() -> Result<()> {
 pub(crate) const RECORD: usize = 16 << 10;
 
 /// Returns the watch events per second that this machine could deliver if the only work for each were to copy
-/// its frame, encrypt it, send it over loopback, receive and decrypt it. Each write contains `events` frames of
-/// `frame` bytes, at least one.
-pub(crate) fn max_deliveries(frame: usize, events: usize) -> Result<f64> {
-    let (size, cipher) = (frame * events, Cipher::new()?);
+/// its frame, encrypt it, send it over loopback, receive and decrypt it. Each write contains `events_per_write` frames of
+/// `event_size` bytes, at least one.
+pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Result<f64> {
+    let (size, cipher) = (event_size * events_per_write, Cipher::new()?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut out = TcpStream::connect(listener.local_addr()?)?;
     out.set_nodelay(true)?;
@@ -158,7 +158,7 @@ pub(crate) fn max_deliveries(frame: usize, events: usize) -> Result<f64> {
             let mut offset = 0;
             while let Some(length) = complete_record_length(&buffer[offset..filled]) {
                 let (typ, version) = (rustls::ContentType::ApplicationData, rustls::ProtocolVersion::TLSv1_2);
-                let payload = &mut buffer[offset + HEADER..offset + length];
+                let payload = &mut buffer[offset + RECORD_HEADER_SIZE..offset + length];
                 let plain = decrypter.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
                 bytes += plain.payload.len();
                 sequence += 1;
@@ -181,14 +181,14 @@ pub(crate) fn max_deliveries(frame: usize, events: usize) -> Result<f64> {
     }
     drop(out);
     let bytes = receiver.join().map_err(|_| anyhow::anyhow!("receiving thread"))??;
-    Ok(bytes as f64 / frame as f64 / start_time.elapsed().as_secs_f64())
+    Ok(bytes as f64 / event_size as f64 / start_time.elapsed().as_secs_f64())
 }
 
 /// Size of a record's header in bytes.
-const HEADER: usize = 5;
+const RECORD_HEADER_SIZE: usize = 5;
 
 /// Returns the length of the first record, if it is complete.
 fn complete_record_length(bytes: &[u8]) -> Option<usize> {
-    let length = HEADER + usize::from(u16::from_be_bytes([*bytes.get(3)?, *bytes.get(4)?]));
+    let length = RECORD_HEADER_SIZE + usize::from(u16::from_be_bytes([*bytes.get(3)?, *bytes.get(4)?]));
     (bytes.len() >= length).then_some(length)
 }

@@ -43,8 +43,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Returns the median of a value that is derived from each run.
-fn median_of<R>(runs: &[R], figure: impl Fn(&R) -> f64) -> f64 {
-    median(runs.iter().map(figure).collect())
+fn median_of<R>(runs: &[R], metric: impl Fn(&R) -> f64) -> f64 {
+    median(runs.iter().map(metric).collect())
 }
 
 /// The benchmark to run.
@@ -105,7 +105,7 @@ pub fn api(seconds: u64) -> Result<()> {
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
 pub fn node() -> Result<()> {
-    let (runtime, driver) = (runtime()?, csi_driver::build_image()?);
+    let (runtime, driver_image) = (runtime()?, csi_driver::build_image()?);
     let cluster = Cluster::create(1, 1)?;
     let api = ApiClient::from_cluster(&cluster)?;
     node::run(&runtime, &cluster, &api)?;
@@ -113,7 +113,7 @@ pub fn node() -> Result<()> {
     println!("\nCSI volumes on one node");
     let cluster = Cluster::create(1, 1)?;
     let api = ApiClient::from_cluster(&cluster)?;
-    runtime.block_on(volumes::run(&cluster, &api, &driver))
+    runtime.block_on(volumes::run(&cluster, &api, &driver_image))
 }
 
 /// Measures authentication, authorisation, handshakes and quotas, in one process.

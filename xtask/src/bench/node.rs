@@ -17,27 +17,27 @@ const SEQUENTIAL_PODS: usize = 40;
 /// Number of pods that are started together.
 const CONCURRENT_PODS: usize = 100;
 /// Number of changes of a ConfigMap.
-const CHANGES: usize = 50;
+const CONFIG_MAP_CHANGES: usize = 50;
 
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let runtime_only = measure_runtime(cluster)?;
+    let container_runtime = measure_container_runtime(cluster)?;
     println!("\npods on one node (image present), vs. its runtime alone");
     for (step, call) in [("sandbox", "RunPodSandbox"), ("create", "CreateContainer"), ("start", "StartContainer")] {
-        print_row(&format!("{call} alone, p50"), format!("{:.0} ms", runtime_only[step]), "");
+        print_row(&format!("{call} alone, p50"), format!("{:.0} ms", container_runtime[step]), "");
     }
     let times = runtime.block_on(start_sequentially(api))?;
-    let (p50, runtime_total) = (quantile(&times, 0.5), runtime_only["whole"]);
+    let (p50, runtime_total) = (quantile(&times, 0.5), container_runtime["whole"]);
     print_row("pod created to Running, one at a time, p50", format!("{p50:.0} ms"), "<= 250 ms");
     print_row("pod created to Running, one at a time, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 800 ms");
     print_row("the same minus the runtime's time, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
     let rate = runtime.block_on(start_concurrently(api))?;
-    let share = rate / runtime_only["rate"] * 100.0;
+    let percentage = rate / container_runtime["rate"] * 100.0;
     print_row(&format!("{CONCURRENT_PODS} concurrent pods"), format!("{rate:.1}/s"), "");
     print_row(
         "relative to the runtime alone",
-        format!("{share:.0} %"),
-        &format!(">= 80 % of {:.1}/s", runtime_only["rate"]),
+        format!("{percentage:.0} %"),
+        &format!(">= 80 % of {:.1}/s", container_runtime["rate"]),
     );
     process::print_idle_usage_of(cluster, |host| (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods"))?;
     let times = runtime.block_on(measure_config_map(api))?;
@@ -46,11 +46,11 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
 }
 
 /// Measures the runtime alone, while the agent is stopped: milliseconds per call, pods per second.
-fn measure_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
+fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
     cluster.host("stop", NODE)?;
     let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
-    let (alone, many) = (SEQUENTIAL_PODS.to_string(), CONCURRENT_PODS.to_string());
-    let args = ["--socket", &socket, "--image", "kybern.local/web:1", "--alone", &alone, "--many", &many];
+    let (sequential, concurrent) = (SEQUENTIAL_PODS.to_string(), CONCURRENT_PODS.to_string());
+    let args = ["--socket", &socket, "--image", "kybern.local/web:1", "--alone", &sequential, "--many", &concurrent];
     let output = cluster.kybern(&[&["bench", "runtime"][..], &args].concat())?;
     cluster.host("start", NODE)?;
     Ok(serde_json::from_str(output.trim())?)
@@ -146,7 +146,7 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     }
     let file = pod_directory(&response)?.join("volumes/v/k");
     let mut times = Vec::new();
-    for i in 1..=CHANGES {
+    for i in 1..=CONFIG_MAP_CHANGES {
         let start_time = Instant::now();
         let patch = json!({ "data": { "k": i.to_string() } }).to_string();
         let media_type = "application/merge-patch+json";

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// Number of simulated nodes, whose Leases are renewed every ten seconds.
 pub(super) const NODES: usize = 200;
-const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Number and size in bytes of the objects that every client lists.
 const OBJECTS: (usize, usize) = (500, 2_000);
 /// Numbers of clients: a few as a reference, and ten times more than the API has seats for.
@@ -43,7 +43,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     for i in 0..OBJECTS.0 {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("load-{i}")},
             "data": {"text": "x".repeat(OBJECTS.1)}});
-        admin.call("POST", MAPS, "application/json", map.to_string().into()).await?;
+        admin.call("POST", CONFIG_MAPS, "application/json", map.to_string().into()).await?;
     }
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "load"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
@@ -113,7 +113,7 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
                     continue;
                 };
                 // Rejected clients retry immediately, which is what keeps up the overload.
-                match open_connection.call("GET", MAPS, "", Bytes::new()).await {
+                match open_connection.call("GET", CONFIG_MAPS, "", Bytes::new()).await {
                     Ok(_) => counts.succeeded.fetch_add(1, Ordering::Relaxed),
                     Err(_) => counts.rejected.fetch_add(1, Ordering::Relaxed),
                 };

@@ -27,19 +27,19 @@ fn status_kb(pid: u32, field: &str) -> Option<f64> {
 
 /// Returns the CPU seconds that a process has used.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
-    stat_ticks(pid).iter().skip(11).take(2).sum::<f64>() / TICKS_PER_SECOND
+    stat_fields(pid).iter().skip(11).take(2).sum::<f64>() / TICKS_PER_SECOND
 }
 
 /// Returns the seconds since the start of a process.
 pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
     let uptime = std::fs::read_to_string("/proc/uptime")?;
     let uptime: f64 = uptime.split_whitespace().next().context("/proc/uptime is empty")?.parse()?;
-    let started = stat_ticks(pid).get(19).copied().with_context(|| format!("process {pid} has ended"))?;
+    let started = stat_fields(pid).get(19).copied().with_context(|| format!("process {pid} has ended"))?;
     Ok(uptime - started / TICKS_PER_SECOND)
 }
 
 /// Returns the fields of /proc/PID/stat after the program's name. The first one is not a number and becomes 0.
-fn stat_ticks(pid: u32) -> Vec<f64> {
+fn stat_fields(pid: u32) -> Vec<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = text.rsplit(')').next().unwrap_or_default();
     fields.split_whitespace().map(|field| field.parse().unwrap_or(0.0)).collect()
@@ -93,9 +93,9 @@ pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Op
     let cpu_before: Vec<f64> = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect();
     std::thread::sleep(IDLE_TIME);
     for ((host, pid), cpu_before) in processes.iter().zip(cpu_before) {
-        let share = (cpu_seconds(*pid) - cpu_before) / IDLE_TIME.as_secs_f64() * 100.0;
+        let cpu_percent = (cpu_seconds(*pid) - cpu_before) / IDLE_TIME.as_secs_f64() * 100.0;
         if let Some(target) = target(host) {
-            print_row(&format!("idle {host}"), format!("{:.1} MB {share:.1} %", rss_mb(*pid)), target);
+            print_row(&format!("idle {host}"), format!("{:.1} MB {cpu_percent:.1} %", rss_mb(*pid)), target);
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ const NAMESPACE: &str = "scale";
 /// Number of pods per Deployment while the cluster is filled.
 const PODS_PER_DEPLOYMENT: usize = 3_000;
 /// Number of pods in the measured Deployment, and also the number of pods that are created one by one.
-const PODS: usize = 10_000;
+const MEASURED_PODS: usize = 10_000;
 /// Capacity of a simulated node in pods.
 const PODS_PER_NODE: usize = 110;
 /// Number of clients that create pods.
@@ -30,7 +30,7 @@ const STEADY_LOAD: (u32, usize) = (100, 1_000);
 
 /// Runs all measurements in order.
 pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods: usize) -> Result<()> {
-    let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * PODS + STEADY_LOAD.1);
+    let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * MEASURED_PODS + STEADY_LOAD.1);
     ensure!(
         capacity >= needed,
         "{nodes} nodes hold {capacity} pods, but {needed} are needed: use more --nodes or fewer --pods"
@@ -50,7 +50,7 @@ pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods
         format!("{rate:.0}/s"),
         "",
     );
-    measure_single_pods(api, speed).await?;
+    measure_standalone_pods(api, speed).await?;
     measure_steady_load(api).await?;
     measure_scale_up(api, speed).await
 }
@@ -80,7 +80,7 @@ async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
     Ok(())
 }
 
-fn template(app: &str) -> Value {
+fn pod_template(app: &str) -> Value {
     json!({
         "metadata": {"labels": {"app": app}},
         "spec": {"automountServiceAccountToken": false, "containers": [
@@ -89,16 +89,16 @@ fn template(app: &str) -> Value {
     })
 }
 
-/// Creates a Deployment and waits until `ready` of its pods are Ready.
-async fn deploy(api: &ApiClient, name: &str, replicas: usize, ready: usize) -> Result<()> {
+/// Creates a Deployment and waits until `min_ready` of its pods are Ready.
+async fn deploy(api: &ApiClient, name: &str, replicas: usize, min_ready: usize) -> Result<()> {
     let mut connection = api.connect(0).await?;
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
-        "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template(name)},
+        "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": pod_template(name)},
     });
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
     connection.call("POST", &path, "application/json", to_bytes(&deployment)).await?;
-    wait_for_ready_replicas(api, name, ready).await
+    wait_for_ready_replicas(api, name, min_ready).await
 }
 
 async fn wait_for_ready_replicas(api: &ApiClient, name: &str, count: usize) -> Result<()> {
@@ -112,23 +112,27 @@ async fn wait_for_ready_replicas(api: &ApiClient, name: &str, count: usize) -> R
 async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
     deploy(api, "scaled", 0, 0).await?;
     let is_done = Arc::new(AtomicBool::new(false));
-    let probe = tokio::spawn(probe(api.clone(), is_done.clone()));
+    let probe = tokio::spawn(patch_periodically(api.clone(), is_done.clone()));
     let mut connection = api.connect(1).await?;
     let start_time = Instant::now();
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/scaled");
-    let patch = json!({"spec": {"replicas": PODS}});
+    let patch = json!({"spec": {"replicas": MEASURED_PODS}});
     connection.call("PATCH", &path, "application/merge-patch+json", to_bytes(&patch)).await?;
-    wait_for_ready_replicas(api, "scaled", PODS).await?;
+    wait_for_ready_replicas(api, "scaled", MEASURED_PODS).await?;
     let seconds = start_time.elapsed().as_secs_f64();
     is_done.store(true, Ordering::Relaxed);
-    print_row(&format!("Deployment scaled from 0 to {PODS} Ready"), format!("{seconds:.1} s"), &speed.target_time(15));
+    print_row(
+        &format!("Deployment scaled from 0 to {MEASURED_PODS} Ready"),
+        format!("{seconds:.1} s"),
+        &speed.target_time(15),
+    );
     let times = probe.await??;
-    print_row("another client's mutating calls meanwhile", quantiles(&times), "p99 <= 100 ms");
+    print_row("another client's mutating calls meanwhile", format_quantiles(&times), "p99 <= 100 ms");
     Ok(())
 }
 
 /// Patches an object twenty times per second; returns the duration of each request.
-async fn probe(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
+async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
     let mut connection = api.connect(2).await?;
     let maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
@@ -146,7 +150,7 @@ async fn probe(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>
     Ok(times)
 }
 
-fn quantiles(times: &[Duration]) -> String {
+fn format_quantiles(times: &[Duration]) -> String {
     let mut times = times.to_vec();
     times.sort_unstable();
     let ms = |q: f64| times.get((times.len() as f64 * q) as usize).map_or(0.0, |d| d.as_secs_f64() * 1e3);
@@ -154,14 +158,14 @@ fn quantiles(times: &[Duration]) -> String {
 }
 
 fn pod(name: &str) -> Bytes {
-    let mut pod = template("single");
+    let mut pod = pod_template("single");
     pod["apiVersion"] = "v1".into();
     pod["kind"] = "Pod".into();
     pod["metadata"]["name"] = name.into();
     to_bytes(&pod)
 }
 
-fn pods() -> String {
+fn pods_path() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods")
 }
 
@@ -184,12 +188,12 @@ async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
     Ok(pod_times)
 }
 
-async fn watch_single(api: &ApiClient) -> Result<Watch> {
-    Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle", pods())).await
+async fn watch_standalone_pods(api: &ApiClient) -> Result<Watch> {
+    Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle", pods_path())).await
 }
 
-async fn measure_single_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
-    let watcher = tokio::spawn(wait_until_bound(watch_single(api).await?, PODS));
+async fn measure_standalone_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
+    let watcher = tokio::spawn(wait_until_bound(watch_standalone_pods(api).await?, MEASURED_PODS));
     let next = Arc::new(AtomicUsize::new(0));
     let start_time = Instant::now();
     let clients = (0..CLIENTS).map(|c| {
@@ -198,21 +202,21 @@ async fn measure_single_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()>
             let mut connection = api.connect(c).await?;
             loop {
                 let i = next.fetch_add(1, Ordering::Relaxed);
-                if i >= PODS {
+                if i >= MEASURED_PODS {
                     return anyhow::Ok(());
                 }
-                connection.call("POST", &pods(), "application/json", pod(&format!("single-{i}"))).await?;
+                connection.call("POST", &pods_path(), "application/json", pod(&format!("single-{i}"))).await?;
             }
         })
     });
     for result in try_join_all(clients).await? {
         result?;
     }
-    let create_rate = PODS as f64 / start_time.elapsed().as_secs_f64();
+    let create_rate = MEASURED_PODS as f64 / start_time.elapsed().as_secs_f64();
     watcher.await??;
-    let rate = PODS as f64 / start_time.elapsed().as_secs_f64();
+    let rate = MEASURED_PODS as f64 / start_time.elapsed().as_secs_f64();
     print_row(
-        &format!("{PODS} pods created one by one and bound"),
+        &format!("{MEASURED_PODS} pods created one by one and bound"),
         format!("{rate:.0}/s"),
         &MachineSpeed::target_rate(speed.writes, 2_000),
     );
@@ -222,18 +226,23 @@ async fn measure_single_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()>
 
 async fn measure_steady_load(api: &ApiClient) -> Result<()> {
     let (rate, count) = STEADY_LOAD;
-    let watch = Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle&resourceVersion=0", pods())).await?;
-    let watcher = tokio::spawn(wait_until_bound(watch, PODS + count));
+    let watch =
+        Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle&resourceVersion=0", pods_path())).await?;
+    let watcher = tokio::spawn(wait_until_bound(watch, MEASURED_PODS + count));
     let mut ticker = tokio::time::interval(Duration::from_secs(1) / rate);
     let mut connection = api.connect(0).await?;
     for i in 0..count {
         ticker.tick().await;
-        connection.call("POST", &pods(), "application/json", pod(&format!("steady-{i}"))).await?;
+        connection.call("POST", &pods_path(), "application/json", pod(&format!("steady-{i}"))).await?;
     }
     let pod_times = watcher.await??;
     let steady = pod_times.iter().filter(|(name, _)| name.starts_with("steady-"));
     let times: Vec<Duration> =
         steady.filter_map(|(_, (first_seen, bound))| Some(bound.as_ref()?.duration_since(*first_seen))).collect();
-    print_row(&format!("pod seen in a watch until seen as bound, at {rate}/s"), quantiles(&times), "p99 <= 50 ms");
+    print_row(
+        &format!("pod seen in a watch until seen as bound, at {rate}/s"),
+        format_quantiles(&times),
+        "p99 <= 50 ms",
+    );
     Ok(())
 }

@@ -94,15 +94,15 @@ async fn create_volume(connection: &mut Connection, number: usize) -> Result<()>
 }
 
 /// Returns a pod with these volumes.
-fn pod_with(name: &str, volumes: impl Iterator<Item = Value>) -> Value {
-    let (mut pod, mut mounts, mut list) = (pod(name), Vec::new(), Vec::new());
+fn pod_with_volumes(name: &str, volumes: impl Iterator<Item = Value>) -> Value {
+    let (mut pod, mut mounts, mut named_volumes) = (pod(name), Vec::new(), Vec::new());
     for (number, mut volume) in volumes.enumerate() {
         volume["name"] = volume_name(number).into();
         mounts.push(json!({ "name": volume["name"], "mountPath": format!("/volumes/{number}") }));
-        list.push(volume);
+        named_volumes.push(volume);
     }
     pod["spec"]["containers"][0]["volumeMounts"] = mounts.into();
-    pod["spec"]["volumes"] = list.into();
+    pod["spec"]["volumes"] = named_volumes.into();
     pod
 }
 
@@ -138,7 +138,7 @@ async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<(
 
 /// Alternately starts pods with and without a volume. Another pod keeps the volume attached.
 async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<()> {
-    let mut holder = pod_with("holder", [claim_volume(0)].into_iter());
+    let mut holder = pod_with_volumes("holder", [claim_volume(0)].into_iter());
     holder["metadata"]["labels"]["app"] = "holder".into();
     post(connection, PODS, &holder).await?;
     attach(connection, 1).await?;
@@ -147,7 +147,7 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
     let (mut events, mut without_volume, mut with_volume) = (watch(api).await?, Vec::new(), Vec::new());
     for pair in 0..PAIRS {
         without_volume.push(start_alone(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
-        let pod = pod_with(&format!("with-{pair}"), [claim_volume(0)].into_iter());
+        let pod = pod_with_volumes(&format!("with-{pair}"), [claim_volume(0)].into_iter());
         with_volume.push(start_alone(connection, &mut events, &pod).await?);
     }
     let milliseconds = |time: &Duration| time.as_secs_f64() * 1e3;
@@ -155,12 +155,12 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
         .iter()
         .zip(&with_volume)
         .map(|(without_volume, with_volume)| milliseconds(with_volume) - milliseconds(without_volume));
-    let (extra_time, driver) = (median(extra_time.collect()), driver_time(connection).await?);
+    let (extra_time, driver_ms) = (median(extra_time.collect()), driver_time(connection).await?);
     let row = |label: &str, time: f64, target: &str| print_row(label, format!("{time:.1} ms"), target);
     row("pod without a volume to Running, p50", quantile(&without_volume, 0.5), "");
     row("pod with an attached CSI volume, p50", quantile(&with_volume, 0.5), "");
-    row("NodePublishVolume in the driver, p50", driver, "");
-    row("added by the volume, excluding the driver, p50", extra_time - driver, "<= 20 ms");
+    row("NodePublishVolume in the driver, p50", driver_ms, "");
+    row("added by the volume, excluding the driver, p50", extra_time - driver_ms, "<= 20 ms");
     Ok(())
 }
 
@@ -179,17 +179,18 @@ async fn driver_time(connection: &mut Connection) -> Result<f64> {
 
 /// Returns the bytes by which the agent grows with a pod that has many volumes.
 async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: bool) -> Result<f64> {
-    let agent = cluster.processes()?.into_iter().find(|(host, _)| host == NODE).context("the agent does not run")?.1;
+    let agent_pid =
+        cluster.processes()?.into_iter().find(|(host, _)| host == NODE).context("the agent does not run")?.1;
     let volume = |number| if is_csi { claim_volume(number) } else { json!({ "emptyDir": {} }) };
     let name = if is_csi { "csi" } else { "empty" };
     tokio::time::sleep(SETTLE_TIME).await;
-    let memory_before = process::anonymous_bytes(agent)?;
-    post(connection, PODS, &pod_with(name, (1..=VOLUMES).map(volume))).await?;
+    let memory_before = process::anonymous_bytes(agent_pid)?;
+    post(connection, PODS, &pod_with_volumes(name, (1..=VOLUMES).map(volume))).await?;
     if is_csi {
         // The extra attachment belongs to the holder pod of the first measurement.
         attach(connection, VOLUMES + 1).await?;
     }
     wait_until_running(connection, name).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    Ok(process::anonymous_bytes(agent)? - memory_before)
+    Ok(process::anonymous_bytes(agent_pid)? - memory_before)
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Barrier;
 
-const MAPS: &str = "/api/v1/namespaces/bench-watch/configmaps";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/bench-watch/configmaps";
 /// Number of watchers and events for the delivery rate.
 pub(super) const DELIVERY_LOAD: (usize, usize) = (500, 1_000);
 /// Number of watchers and events for the latency of the last delivery.
@@ -41,9 +41,9 @@ async fn open(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Con
 }
 
 /// Reads the next chunk of a watch. Returns its size in bytes and its number of events.
-async fn next_frame(body: &mut Incoming) -> Result<Option<(usize, usize)>> {
-    let Some(frame) = body.frame().await.transpose()? else { return Ok(None) };
-    let data = frame.data_ref().map_or(&[][..], |d| d);
+async fn next_chunk(body: &mut Incoming) -> Result<Option<(usize, usize)>> {
+    let Some(event_size) = body.event_size().await.transpose()? else { return Ok(None) };
+    let data = event_size.data_ref().map_or(&[][..], |d| d);
     Ok(Some((data.len(), memchr::memchr_iter(b'\n', data).count())))
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Deliveries {
     /// Number of events that arrived, over all watchers.
     pub(super) events: usize,
     /// Mean size of an event in bytes.
-    frame: usize,
+    event_size: usize,
     /// Mean number of events that arrived together.
     batch_size: usize,
 }
@@ -105,7 +105,7 @@ impl WatchLoad {
                 ready.wait().await;
                 let (mut received, mut bytes, mut chunks) = (0, 0, 0);
                 while received < events {
-                    let Some((size, lines)) = next_frame(&mut body).await? else { break };
+                    let Some((size, lines)) = next_chunk(&mut body).await? else { break };
                     (received, bytes, chunks) = (received + lines, bytes + size, chunks + 1);
                 }
                 anyhow::Ok((received, bytes, chunks))
@@ -136,7 +136,7 @@ impl WatchLoad {
         Ok(Deliveries {
             rate,
             events: received,
-            frame: bytes / received.max(1),
+            event_size: bytes / received.max(1),
             batch_size: received.div_ceil(chunks.max(1)),
         })
     }
@@ -145,24 +145,25 @@ impl WatchLoad {
 /// Creates ConfigMaps with `label`, which must be unused, while many clients watch them. The server may end watches
 /// early.
 pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> {
-    let load = WatchLoad { path: MAPS.into(), label: label.into(), size: DELIVERY_LOAD };
+    let load = WatchLoad { path: CONFIG_MAPS.into(), label: label.into(), size: DELIVERY_LOAD };
     let label = label.to_owned();
     load.deliver(api, move |i| config_map(&label, i)).await
 }
 
 async fn measure_deliveries(api: &ApiClient) -> Result<()> {
-    let load = WatchLoad { path: MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
-    let Deliveries { rate, frame, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
+    let load = WatchLoad { path: CONFIG_MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
+    let Deliveries { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
     let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
     print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the limit");
-    for (label, batch_size) in [("of one event", 1), ("as measured", batch_size), ("of 16 KB", (16 << 10) / frame)] {
-        let limit =
-            tokio::task::spawn_blocking(move || machine_limits::max_deliveries(frame, batch_size.max(1))).await??;
-        let share = format!("{:.0} % reached", rate / limit * 100.0);
+    for (label, batch_size) in [("of one event", 1), ("as measured", batch_size), ("of 16 KB", (16 << 10) / event_size)]
+    {
+        let limit = tokio::task::spawn_blocking(move || machine_limits::max_deliveries(event_size, batch_size.max(1)))
+            .await??;
+        let reached = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
-            &format!("  limit: frames of {frame} B, {batch_size} in a write ({label})"),
+            &format!("  limit: frames of {event_size} B, {batch_size} in a write ({label})"),
             format!("{limit:.0}/s"),
-            &share,
+            &reached,
         );
     }
     Ok(())
@@ -182,11 +183,11 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     let watcher_tasks = (0..watchers).map(|i| {
         let (api, ready, arrivals) = (api.clone(), ready.clone(), arrivals.clone());
         tokio::spawn(async move {
-            let (_connection, mut body) = open(&api, i, MAPS, "last").await?;
+            let (_connection, mut body) = open(&api, i, CONFIG_MAPS, "last").await?;
             ready.wait().await;
             let mut pending = arrivals.iter();
             while !pending.as_slice().is_empty() {
-                let Some((_, lines)) = next_frame(&mut body).await? else { break };
+                let Some((_, lines)) = next_chunk(&mut body).await? else { break };
                 let now = u64::try_from(start_time.elapsed().as_micros())?;
                 for arrival in pending.by_ref().take(lines) {
                     arrival.micros.fetch_max(now, Ordering::Relaxed);
@@ -200,7 +201,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     ready.wait().await;
     let (mut connection, mut committed) = (api.connect(0).await?, Vec::with_capacity(events));
     for i in 0..events {
-        connection.call("POST", MAPS, "application/json", config_map("last", i)).await?;
+        connection.call("POST", CONFIG_MAPS, "application/json", config_map("last", i)).await?;
         committed.push(u64::try_from(start_time.elapsed().as_micros())?);
         tokio::time::sleep(PAUSE).await;
     }
@@ -227,7 +228,7 @@ async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
         tokio::spawn(async move {
             let mut watches = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT + 1);
             for i in (first..IDLE_WATCHES).step_by(MAX_CONCURRENT) {
-                watches.push(open(&api, i, MAPS, "nobody").await?);
+                watches.push(open(&api, i, CONFIG_MAPS, "nobody").await?);
             }
             anyhow::Ok(watches)
         })

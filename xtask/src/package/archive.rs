@@ -53,37 +53,37 @@ impl Tree {
     }
 
     /// Returns an archive in which everything belongs to root.
-    pub(super) fn to_tar(&self, time: u64) -> Result<Vec<u8>> {
-        self.write_tar(time, Vec::new())
+    pub(super) fn to_tar(&self, mtime: u64) -> Result<Vec<u8>> {
+        self.write_tar(mtime, Vec::new())
     }
 
     /// Returns the same archive compressed.
-    pub(super) fn to_tar_gz(&self, time: u64) -> Result<Vec<u8>> {
+    pub(super) fn to_tar_gz(&self, mtime: u64) -> Result<Vec<u8>> {
         // The gzip header has no timestamp and no file name, so the output is reproducible.
-        Ok(self.write_tar(time, GzEncoder::new(Vec::new(), Compression::best()))?.finish()?)
+        Ok(self.write_tar(mtime, GzEncoder::new(Vec::new(), Compression::best()))?.finish()?)
     }
 
-    fn write_tar<W: Write>(&self, time: u64, output: W) -> Result<W> {
+    fn write_tar<W: Write>(&self, mtime: u64, output: W) -> Result<W> {
         let mut archive = Builder::new(output);
         for directory in self.directories() {
             let mode = if self.private.iter().any(|private| private == directory) { 0o700 } else { 0o755 };
-            let mut header = header(EntryType::Directory, mode, 0, time)?;
+            let mut header = header(EntryType::Directory, mode, 0, mtime)?;
             archive.append_data(&mut header, format!("{directory}/"), std::io::empty())?;
         }
         for (path, file) in &self.files {
-            let mut header = header(EntryType::Regular, file.mode, file.content.len(), time)?;
+            let mut header = header(EntryType::Regular, file.mode, file.content.len(), mtime)?;
             archive.append_data(&mut header, path, file.content.as_slice())?;
         }
         Ok(archive.into_inner()?)
     }
 }
 
-fn header(kind: EntryType, mode: u32, size: usize, time: u64) -> Result<Header> {
+fn header(kind: EntryType, mode: u32, size: usize, mtime: u64) -> Result<Header> {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(mode);
     header.set_size(u64::try_from(size)?);
-    header.set_mtime(time);
+    header.set_mtime(mtime);
     header.set_uid(0);
     header.set_gid(0);
     header.set_username("root")?;
@@ -92,16 +92,16 @@ fn header(kind: EntryType, mode: u32, size: usize, time: u64) -> Result<Header> 
 }
 
 /// Returns a Debian package as deb(5) describes it.
-pub(super) fn debian_package(control: &Tree, data: &Tree, time: u64) -> Result<Vec<u8>> {
+pub(super) fn debian_package(control: &Tree, data: &Tree, mtime: u64) -> Result<Vec<u8>> {
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),
-        ("control.tar.gz", control.to_tar_gz(time)?),
-        ("data.tar.gz", data.to_tar_gz(time)?),
+        ("control.tar.gz", control.to_tar_gz(mtime)?),
+        ("data.tar.gz", data.to_tar_gz(mtime)?),
     ];
     let mut package = b"!<arch>\n".to_vec();
     for (name, content) in members {
         // Name, time, owner, group, mode and size.
-        writeln!(package, "{name:<16}{time:<12}{:<6}{:<6}{:<8}{:<10}`", 0, 0, "100644", content.len())?;
+        writeln!(package, "{name:<16}{mtime:<12}{:<6}{:<6}{:<8}{:<10}`", 0, 0, "100644", content.len())?;
         package.extend(&content);
         if content.len() % 2 == 1 {
             package.push(b'\n');

@@ -52,7 +52,7 @@ pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree>
         tree.add(format!("usr/lib/systemd/system/{unit}"), sources.get(&format!("deploy/systemd/{unit}")));
     }
     tree.add(format!("usr/lib/systemd/system-preset/{PRESET}"), sources.get(&format!("deploy/systemd/{PRESET}")));
-    add_settings(&mut tree, sources);
+    add_config_and_copyright(&mut tree, sources);
     Ok(tree)
 }
 
@@ -61,12 +61,12 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
     let mut tree = Tree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
     tree.add_program("usr/libexec/kybern-entrypoint", sources.get(ENTRYPOINT));
-    add_settings(&mut tree, sources);
+    add_config_and_copyright(&mut tree, sources);
     tree
 }
 
 /// Adds the configuration file and the copyright.
-fn add_settings(tree: &mut Tree, sources: &Sources) {
+fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
     tree.add("usr/share/doc/kybern/copyright", sources.get("deploy/debian/copyright"));
     // The configuration file may contain a token, so only root can read it.
     tree.add(CONFIG_FILE, sources.get("deploy/debian/config.yaml"));

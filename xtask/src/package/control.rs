@@ -17,7 +17,7 @@ const DEPENDS: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | cont
 /// Returns the control files.
 pub(super) fn control_files(program: &Program, sources: &Sources, data: &Tree) -> Tree {
     let mut tree = Tree::default();
-    tree.add("control", control(program, data));
+    tree.add("control", control_text(program, data));
     tree.add("conffiles", format!("/{CONFIG_FILE}\n"));
     for script in MAINTAINER_SCRIPTS {
         tree.add_program(script, sources.get(&format!("deploy/debian/{script}")));
@@ -25,7 +25,7 @@ pub(super) fn control_files(program: &Program, sources: &Sources, data: &Tree) -
     tree
 }
 
-fn control(program: &Program, data: &Tree) -> String {
+fn control_text(program: &Program, data: &Tree) -> String {
     let bytes: usize = data.files.values().map(|file| file.content.len()).sum();
     format!(
         "Package: kybern\n\
@@ -45,15 +45,15 @@ fn control(program: &Program, data: &Tree) -> String {
         program.version,
         program.architecture,
         bytes.div_ceil(1024),
-        libraries(&program.binary),
+        library_dependencies(&program.binary),
     )
 }
 
 /// Returns the libraries that the program is linked to, with the versions that it needs.
-fn libraries(binary: &[u8]) -> String {
+fn library_dependencies(binary: &[u8]) -> String {
     let libc = highest_version(binary, b"GLIBC_2.").unwrap_or_default();
-    let symbols = highest_version(binary, b"GLIBCXX_3.4.").unwrap_or_default();
-    let entry = LIBSTDCXX_VERSIONS.iter().find(|(version, _)| symbols <= *version).or(LIBSTDCXX_VERSIONS.last());
+    let glibcxx = highest_version(binary, b"GLIBCXX_3.4.").unwrap_or_default();
+    let entry = LIBSTDCXX_VERSIONS.iter().find(|(version, _)| glibcxx <= *version).or(LIBSTDCXX_VERSIONS.last());
     let libstdcxx = entry.map_or("", |(_, version)| version);
     format!("libc6 (>= 2.{libc}), libgcc-s1, libstdc++6 (>= {libstdcxx})")
 }
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn library_dependencies_are_derived_from_symbol_versions() {
         let binary = b"\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GLIBCXX_3.4.11\0GLIBCXX_3.4.30\0GLIBC_PRIVATE\0GLIBC_2.";
-        assert_eq!(libraries(binary), "libc6 (>= 2.34), libgcc-s1, libstdc++6 (>= 12)");
-        assert!(libraries(b"GLIBCXX_3.4.99").ends_with("libstdc++6 (>= 15)"));
+        assert_eq!(library_dependencies(binary), "libc6 (>= 2.34), libgcc-s1, libstdc++6 (>= 12)");
+        assert!(library_dependencies(b"GLIBCXX_3.4.99").ends_with("libstdc++6 (>= 15)"));
     }
 }

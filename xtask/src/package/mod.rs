@@ -81,7 +81,7 @@ pub fn run(args: PackageArgs) -> Result<()> {
     std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
     let (sources, time) = (contents::Sources::read(Path::new("."))?, source_date()?);
     let kinds = if args.kinds.is_empty() { Kind::value_variants() } else { args.kinds.as_slice() };
-    let mut packages = BTreeMap::new();
+    let mut checksums = BTreeMap::new();
     for kind in kinds {
         let (name, content) = match kind {
             Kind::Deb => debian_package(&program, &sources, time)?,
@@ -90,9 +90,9 @@ pub fn run(args: PackageArgs) -> Result<()> {
         };
         std::fs::write(out.join(&name), &content).with_context(|| out.join(&name).display().to_string())?;
         println!("{} ({:.1} MB)", out.join(&name).display(), megabytes(&content));
-        packages.insert(name, hex::encode(Sha256::digest(&content)));
+        checksums.insert(name, hex::encode(Sha256::digest(&content)));
     }
-    write_checksums(&out.join("SHA256SUMS"), packages, &program.version)?;
+    write_checksums(&out.join("SHA256SUMS"), checksums, &program.version)?;
     std::fs::copy(contents::INSTALL_SCRIPT, out.join("install.sh"))?;
     Ok(())
 }
@@ -102,14 +102,14 @@ fn megabytes(content: &[u8]) -> f64 {
 }
 
 /// Writes the checksums of new packages, and keeps those of other packages of the same version.
-fn write_checksums(path: &Path, mut packages: BTreeMap<String, String>, version: &str) -> Result<()> {
+fn write_checksums(path: &Path, mut checksums: BTreeMap<String, String>, version: &str) -> Result<()> {
     let existing = std::fs::read_to_string(path).unwrap_or_default();
     let same_version =
         existing.lines().filter_map(|line| line.split_once("  ")).filter(|(_, name)| name.contains(version));
     for (sum, name) in same_version {
-        packages.entry(name.to_owned()).or_insert_with(|| sum.to_owned());
+        checksums.entry(name.to_owned()).or_insert_with(|| sum.to_owned());
     }
-    let lines: String = packages.iter().map(|(name, sum)| format!("{sum}  {name}\n")).collect();
+    let lines: String = checksums.iter().map(|(name, sum)| format!("{sum}  {name}\n")).collect();
     std::fs::write(path, lines).with_context(|| path.display().to_string())
 }
 
@@ -123,9 +123,9 @@ fn debian_package(program: &Program, sources: &contents::Sources, time: u64) -> 
 
 /// Returns the name and content of the archive with `install.sh`.
 fn archive_package(program: &Program, sources: &contents::Sources, time: u64) -> Result<(String, Vec<u8>)> {
-    let top = format!("kybern-{}", program.version);
-    let name = format!("{top}-linux-{}.tar.gz", program.architecture);
-    Ok((name, contents::archive_files(program, sources)?.with_prefix(&top).to_tar_gz(time)?))
+    let top_directory = format!("kybern-{}", program.version);
+    let name = format!("{top_directory}-linux-{}.tar.gz", program.architecture);
+    Ok((name, contents::archive_files(program, sources)?.with_prefix(&top_directory).to_tar_gz(time)?))
 }
 
 /// Returns the name and content of the image's archive.

@@ -40,7 +40,7 @@ fn unpack(archive: &[u8]) -> Vec<(String, u32, Vec<u8>)> {
 }
 
 /// Returns the members of an `ar` archive.
-fn members(mut package: &[u8]) -> BTreeMap<String, Vec<u8>> {
+fn ar_members(mut package: &[u8]) -> BTreeMap<String, Vec<u8>> {
     package = package.strip_prefix(b"!<arch>\n").expect("an ar archive");
     let mut members = BTreeMap::new();
     while let Some((header, rest)) = package.split_at_checked(60) {
@@ -105,7 +105,7 @@ fn packages_are_reproducible_and_well_formed() {
     assert_eq!(debian, debian_package(&program, &sources, TIME).unwrap());
     assert_eq!(archive, archive_package(&program, &sources, TIME).unwrap());
     assert_eq!([&*debian.0, &*archive.0], ["kybern_1.2.3_amd64.deb", "kybern-1.2.3-linux-amd64.tar.gz"]);
-    let members = members(&debian.1);
+    let members = ar_members(&debian.1);
     assert_eq!(members.keys().collect::<Vec<_>>(), ["control.tar.gz", "data.tar.gz", "debian-binary"]);
     assert_eq!(members["debian-binary"], b"2.0\n");
     assert_eq!(members["data.tar.gz"], debian_files(&program, &sources).unwrap().to_tar_gz(TIME).unwrap());
@@ -154,7 +154,7 @@ fn both_image_manifests_refer_to_the_same_blobs() {
 }
 
 #[test]
-fn checksums_of_the_same_version_are_kept() {
+fn checksums_of_other_packages_with_the_same_version_are_kept() {
     let directory = std::env::temp_dir().join(format!("kybern-sums-{}", std::process::id()));
     std::fs::create_dir_all(&directory).unwrap();
     let path = directory.join("SHA256SUMS");

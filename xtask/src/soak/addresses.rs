@@ -46,17 +46,17 @@ pub(super) fn run() -> Result<()> {
     let nodes = cluster.get(&["nodes"])?;
     let node = nodes["items"][0]["status"]["addresses"][0]["address"].as_str().context("a node's address")?;
     let network = node.rsplit_once('.').context("an IPv4 address")?.0;
-    let (balancer, api): (IpAddr, IpAddr) = (format!("{network}.200").parse()?, format!("{network}.10").parse()?);
-    let pool = format!("--from-literal=default={balancer}");
+    let (balancer_ip, api_ip): (IpAddr, IpAddr) = (format!("{network}.200").parse()?, format!("{network}.10").parse()?);
+    let pool = format!("--from-literal=default={balancer_ip}");
     cluster.kubectl(&["-n", "kube-system", "create", "configmap", "kybern-load-balancer", &pool])?;
     cluster.apply(WORKLOADS)?;
-    cluster.retry("the load balancer responds", || fetch_page(balancer))?;
+    cluster.retry("the load balancer responds", || fetch_page(balancer_ip))?;
     for _ in 0..ROUNDS {
         // The new owner of the address has it a moment before the old one releases it.
-        let owner = cluster.retry("exactly one node has the address", || self::find_owner(balancer))?;
+        let owner = cluster.retry("exactly one node has the address", || self::find_owner(balancer_ip))?;
         cluster.kybern(&["dev", "poweroff", owner])?;
         let powered_off_at = Instant::now();
-        cluster.retry("another node responds", || fetch_page(balancer))?;
+        cluster.retry("another node responds", || fetch_page(balancer_ip))?;
         println!(
             "    {owner} is off: the load balancer responds after {:.1} s",
             powered_off_at.elapsed().as_secs_f64()
@@ -70,7 +70,7 @@ pub(super) fn run() -> Result<()> {
         let leader = cluster.leader()?;
         cluster.kybern(&["dev", "poweroff", &leader])?;
         let powered_off_at = Instant::now();
-        let api_address = SocketAddr::new(api, 6443);
+        let api_address = SocketAddr::new(api_ip, 6443);
         cluster
             .retry("the API responds", || Ok(TcpStream::connect_timeout(&api_address, Duration::from_millis(200))?))?;
         println!(

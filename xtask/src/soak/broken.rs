@@ -14,7 +14,7 @@ const KINDS: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "Job"];
 /// Number of workloads of each kind and fault.
 const COPIES: usize = 5;
 /// The namespace whose quota allows no pods.
-const NO_PODS: &str = "no-pods";
+const NO_PODS_NAMESPACE: &str = "no-pods";
 const MINUTE: Duration = Duration::from_secs(60);
 /// Number of lists of pods per minute, for the median.
 const LISTS: usize = 5;
@@ -37,12 +37,12 @@ pub(super) fn run() -> Result<()> {
         interrupts.sleep(MINUTE)?;
         let sample = Sample::take(&cluster)?;
         let row = MinuteStats::new(&last, &sample, &cluster)?;
-        println!("{}", row.line(&minute.to_string()));
+        println!("{}", row.table_row(&minute.to_string()));
         rows.push(row);
         last = sample;
     }
     if let [first, .., last] = &rows[..] {
-        println!("    from the first minute to the last: {}", first.changes_to(last));
+        println!("    from the first minute to the last: {}", first.describe_changes_to(last));
     }
     drop(cluster);
     inventory.check_no_leftovers()
@@ -102,9 +102,9 @@ impl Sample {
 
 /// The statistics of one minute: CPU in per cent of a core, sizes in MB.
 struct MinuteStats {
-    writes: f64,
+    writes_per_second: f64,
     /// All writes of the server to files, in KB per second.
-    to_disk: f64,
+    disk_kb_per_second: f64,
     server_cpu: f64,
     agent_cpu: f64,
     server_rss: f64,
@@ -112,12 +112,12 @@ struct MinuteStats {
     store: f64,
     events: usize,
     pods: usize,
-    get_pods: Duration,
+    list_pods_time: Duration,
 }
 
 impl MinuteStats {
-    fn new(last: &Sample, now: &Sample, cluster: &Cluster) -> Result<Self> {
-        let seconds = (now.at - last.at).as_secs_f64();
+    fn new(previous: &Sample, now: &Sample, cluster: &Cluster) -> Result<Self> {
+        let seconds = (now.at - previous.at).as_secs_f64();
         let count_objects = |resource| {
             Ok::<_, anyhow::Error>(cluster.kubectl(&["get", resource, "-A", "--no-headers"])?.lines().count())
         };
@@ -129,25 +129,25 @@ impl MinuteStats {
         }
         times.sort();
         Ok(Self {
-            writes: now.revision.saturating_sub(last.revision) as f64 / seconds,
-            to_disk: (now.written_kb - last.written_kb) / seconds,
-            server_cpu: (now.server_cpu - last.server_cpu) / seconds * 100.0,
-            agent_cpu: (now.agent_cpu - last.agent_cpu) / seconds * 100.0,
+            writes_per_second: now.revision.saturating_sub(previous.revision) as f64 / seconds,
+            disk_kb_per_second: (now.written_kb - previous.written_kb) / seconds,
+            server_cpu: (now.server_cpu - previous.server_cpu) / seconds * 100.0,
+            agent_cpu: (now.agent_cpu - previous.agent_cpu) / seconds * 100.0,
             server_rss: rss_mb(cluster.process_id("server-1")?),
             agent_rss: rss_mb(cluster.process_id("node-1")?),
             store: store_mb(cluster)?,
             events: count_objects("events")?,
             pods: count_objects("pods")?,
-            get_pods: times[LISTS / 2],
+            list_pods_time: times[LISTS / 2],
         })
     }
 
-    fn line(&self, minute: &str) -> String {
+    fn table_row(&self, minute: &str) -> String {
         format!(
             "    {minute:>6}  {:>8.1}  {:>4.0} KB/s  {:>8.1} %  {:>7.1} %  \
              {:>7.0} MB  {:>6.0} MB  {:>4.0} MB  {:>6}  {:>5}  {:>5} ms",
-            self.writes,
-            self.to_disk,
+            self.writes_per_second,
+            self.disk_kb_per_second,
             self.server_cpu,
             self.agent_cpu,
             self.server_rss,
@@ -155,14 +155,21 @@ impl MinuteStats {
             self.store,
             self.events,
             self.pods,
-            self.get_pods.as_millis()
+            self.list_pods_time.as_millis()
         )
     }
 
-    fn changes_to(&self, last: &Self) -> String {
+    fn describe_changes_to(&self, last: &Self) -> String {
         format!(
             "{:.1} to {:.1} writes/s, server {:.1} to {:.1} % of a core, store {:.0} to {:.0} MB, {} to {} pods",
-            self.writes, last.writes, self.server_cpu, last.server_cpu, self.store, last.store, self.pods, last.pods
+            self.writes_per_second,
+            last.writes_per_second,
+            self.server_cpu,
+            last.server_cpu,
+            self.store,
+            last.store,
+            self.pods,
+            last.pods
         )
     }
 }
@@ -206,11 +213,11 @@ fn manifest() -> Vec<Value> {
         "resources": { "requests": { "storage": "1Gi" } },
     });
     let mut items = vec![
-        json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NO_PODS } }),
+        json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": NO_PODS_NAMESPACE } }),
         json!({
             "apiVersion": "v1",
             "kind": "ResourceQuota",
-            "metadata": { "name": "none", "namespace": NO_PODS },
+            "metadata": { "name": "none", "namespace": NO_PODS_NAMESPACE },
             "spec": { "hard": { "pods": "0" } },
         }),
         json!({
@@ -241,7 +248,7 @@ fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod: &Value
         "spec": { "terminationGracePeriodSeconds": 1, "containers": [merge(default_container, container)] },
     });
     template["spec"] = merge(template["spec"].take(), pod);
-    let namespace = if fault == "quota" { NO_PODS } else { "default" };
+    let namespace = if fault == "quota" { NO_PODS_NAMESPACE } else { "default" };
     let metadata = json!({ "name": name, "namespace": namespace });
     if kind == "Job" {
         template["spec"]["restartPolicy"] = json!("Never");

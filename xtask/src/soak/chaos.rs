@@ -31,11 +31,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 enum Fault {
     Kill,
     Pause,
-    Cut,
+    Disconnect,
     PowerOff,
 }
 
-const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Cut, Fault::PowerOff];
+const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Disconnect, Fault::PowerOff];
 
 /// The objects that have been declared and acknowledged so far.
 #[derive(Default)]
@@ -43,7 +43,7 @@ struct ExpectedState {
     round: usize,
     jobs: usize,
     /// ConfigMaps whose creation was acknowledged.
-    maps: BTreeSet<String>,
+    config_maps: BTreeSet<String>,
     /// Number of attempts to create a ConfigMap.
     attempts: usize,
 }
@@ -52,27 +52,31 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
     let mut random = Random::new(options.seed());
     let inventory = Inventory::take()?;
     let cluster = Cluster::create("chaos", 3, 3)?;
-    let idle = pod_resources(&cluster);
+    let idle_resources = pod_resources(&cluster);
     let mut expected_state = ExpectedState::default();
-    cluster.apply(&writers())?;
+    cluster.apply(&writer_stateful_set())?;
     let watch = Watch::start(&cluster)?;
     let end = Instant::now() + Duration::from_secs(60 * options.minutes);
-    let mut faults: BTreeMap<String, usize> = BTreeMap::new();
+    let mut fault_counts: BTreeMap<String, usize> = BTreeMap::new();
     while Instant::now() < end {
         start_next_round(&cluster, &mut expected_state)?;
         let (host, fault) = (*random.choose(&HOSTS), *random.choose(&FAULTS));
-        let time = Duration::from_millis(500 + random.below(12_000) as u64);
-        println!("    {fault:?} {host} for {:.1} s", time.as_secs_f64());
+        let fault_duration = Duration::from_millis(500 + random.below(12_000) as u64);
+        println!("    {fault:?} {host} for {:.1} s", fault_duration.as_secs_f64());
         start_fault(&cluster, host, fault)?;
-        create_objects_for(&cluster, &mut expected_state, time)?;
+        create_config_maps_for(&cluster, &mut expected_state, fault_duration)?;
         end_fault(&cluster, host, fault)?;
-        *faults.entry(format!("{fault:?}")).or_default() += 1;
+        *fault_counts.entry(format!("{fault:?}")).or_default() += 1;
         let pause = Duration::from_millis(random.below(5_000) as u64);
-        create_objects_for(&cluster, &mut expected_state, pause)?;
+        create_config_maps_for(&cluster, &mut expected_state, pause)?;
     }
-    println!("    {faults:?}, {} rollouts, {} objects acknowledged", expected_state.round, expected_state.maps.len());
+    println!(
+        "    {fault_counts:?}, {} rollouts, {} objects acknowledged",
+        expected_state.round,
+        expected_state.config_maps.len()
+    );
     check(&cluster, &expected_state, &watch)?;
-    delete_all(&cluster, &idle)?;
+    delete_all(&cluster, &idle_resources)?;
     drop(watch);
     drop(cluster);
     inventory.check_no_leftovers()
@@ -82,7 +86,7 @@ fn start_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
     match fault {
         Fault::Kill => cluster.kybern(&["dev", "kill", host]).map(drop),
         Fault::Pause => signal(cluster, host, "-STOP"),
-        Fault::Cut => cluster.kybern(&["dev", "cut", host]).map(drop),
+        Fault::Disconnect => cluster.kybern(&["dev", "cut", host]).map(drop),
         Fault::PowerOff => cluster.kybern(&["dev", "poweroff", host]).map(drop),
     }
 }
@@ -92,7 +96,7 @@ fn end_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
         // A killed program is restarted automatically.
         Fault::Kill => Ok(()),
         Fault::Pause => signal(cluster, host, "-CONT"),
-        Fault::Cut => cluster.kybern(&["dev", "heal", host]).map(drop),
+        Fault::Disconnect => cluster.kybern(&["dev", "heal", host]).map(drop),
         Fault::PowerOff => cluster.kybern(&["dev", "start", host]).map(drop),
     }
 }
@@ -117,7 +121,7 @@ fn start_next_round(cluster: &Cluster, expected_state: &mut ExpectedState) -> Re
 }
 
 /// Creates objects for the given time, and checks that no pod of the StatefulSet runs twice.
-fn create_objects_for(cluster: &Cluster, expected_state: &mut ExpectedState, time: Duration) -> Result<()> {
+fn create_config_maps_for(cluster: &Cluster, expected_state: &mut ExpectedState, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
         for (process, count) in running_processes()?.iter().filter(|(process, _)| is_writer(process)) {
@@ -126,7 +130,7 @@ fn create_objects_for(cluster: &Cluster, expected_state: &mut ExpectedState, tim
         let name = format!("acknowledged-{}", expected_state.attempts);
         expected_state.attempts += 1;
         if cluster.kubectl(&["create", "configmap", &name, REQUEST_TIMEOUT]).is_ok() {
-            expected_state.maps.insert(format!("configmap/{name}"));
+            expected_state.config_maps.insert(format!("configmap/{name}"));
         }
         std::thread::sleep(CHECK_INTERVAL);
     }
@@ -134,7 +138,7 @@ fn create_objects_for(cluster: &Cluster, expected_state: &mut ExpectedState, tim
 }
 
 /// Returns the command line of the writer's process with this ordinal.
-fn writer(ordinal: usize) -> String {
+fn writer_command(ordinal: usize) -> String {
     format!("sleep 8700{ordinal}")
 }
 
@@ -143,7 +147,7 @@ fn is_writer(process: &str) -> bool {
 }
 
 /// Returns the command line of the Deployment's processes in a round.
-fn replica(round: usize) -> String {
+fn replica_command(round: usize) -> String {
     format!("sleep 88{round:04}")
 }
 
@@ -161,7 +165,7 @@ fn running_processes() -> Result<BTreeMap<String, usize>> {
 
 /// Returns a Deployment whose pods have the round in their command line.
 fn deployment(round: usize) -> String {
-    let process = replica(round);
+    let process = replica_command(round);
     format!(
         r#"
 apiVersion: apps/v1
@@ -181,7 +185,7 @@ spec:
 
 /// Returns a StatefulSet whose pods increment a counter in their own volume. Each runs a process that has the pod's
 /// ordinal in its command line.
-fn writers() -> String {
+fn writer_stateful_set() -> String {
     format!(
         r#"
 apiVersion: apps/v1
@@ -243,8 +247,8 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
     if ready != 3 {
         differences.push(format!("{ready} of 3 nodes are ready"));
     }
-    let mut expected = BTreeMap::from([(replica(expected_state.round), REPLICAS)]);
-    expected.extend((0..WRITERS).map(|ordinal| (writer(ordinal), 1)));
+    let mut expected = BTreeMap::from([(replica_command(expected_state.round), REPLICAS)]);
+    expected.extend((0..WRITERS).map(|ordinal| (writer_command(ordinal), 1)));
     let running = running_processes()?;
     for process in expected.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
         let count_in = |table: &BTreeMap<String, usize>| table.get(process).copied().unwrap_or(0);
@@ -262,21 +266,23 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
             differences.push(format!("{object} should have {count} pods: {status}"));
         }
     }
-    let maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
-    let maps: BTreeSet<String> = maps.lines().map(str::to_owned).collect();
-    differences.extend(expected_state.maps.difference(&maps).map(|map| format!("{map} was acknowledged and is lost")));
+    let config_maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
+    let config_maps: BTreeSet<String> = config_maps.lines().map(str::to_owned).collect();
+    differences.extend(
+        expected_state.config_maps.difference(&config_maps).map(|map| format!("{map} was acknowledged and is lost")),
+    );
     let watched = watch.reported_names()?;
-    differences.extend(maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
+    differences.extend(config_maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
     Ok(differences)
 }
 
 /// Deletes all workloads, and waits until the nodes are as they were before.
-fn delete_all(cluster: &Cluster, idle: &BTreeMap<String, usize>) -> Result<()> {
+fn delete_all(cluster: &Cluster, idle_resources: &BTreeMap<String, usize>) -> Result<()> {
     let kinds = "deployments,statefulsets,jobs,pods,persistentvolumeclaims";
     cluster.retry("the deletion", || cluster.kubectl(&["delete", kinds, "--all", "--timeout=60s"]))?;
     cluster.retry("all resources of the pods are released", || {
         let now = pod_resources(cluster);
-        ensure!(now == *idle, "before: {idle:?}\nafter: {now:?}");
+        ensure!(now == *idle_resources, "before: {idle_resources:?}\nafter: {now:?}");
         Ok(())
     })
 }

@@ -21,16 +21,16 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let new_year = new_year()?;
     let offset = new_year - SECONDS_TO_NEW_YEAR - now()?;
-    let config = ClusterConfig { program, clock_offset: seconds(offset), ..ClusterConfig::new("clock")? };
+    let config = ClusterConfig { program, clock_offset: format_offset(offset), ..ClusterConfig::new("clock")? };
     let mut cluster = Cluster::create_with(config)?;
     cluster.apply(&cron_jobs())?;
     ensure!(now()? + offset < new_year, TOO_LATE_MESSAGE);
     check_new_year(&cluster)?;
     println!("    the year ended: the yearly job ran once");
-    cluster.move_clock(SERVER, &seconds(offset + 35 * 60))?;
+    cluster.move_clock(SERVER, &format_offset(offset + 35 * 60))?;
     check_after_half_an_hour(&cluster)?;
     println!("    half an hour off: a missed schedule runs once, or not at all if its deadline has passed");
-    cluster.move_clock(SERVER, &seconds(offset + 4 * 3600))?;
+    cluster.move_clock(SERVER, &format_offset(offset + 4 * 3600))?;
     check_after_hours(&cluster)?;
     println!("    hours off: too many missed schedules are reported, the last one runs, old jobs are gone");
     drop(cluster);
@@ -70,7 +70,7 @@ fn new_year() -> Result<i64> {
     date(&["-d", &format!("{}-01-01", date(&["+%Y"])? + 1), "+%s"])
 }
 
-fn seconds(offset: i64) -> String {
+fn format_offset(offset: i64) -> String {
     format!("{offset}s")
 }
 

@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_of_other_clusters_are_not_found() {
+    fn hosts_in_other_clusters_are_ignored() {
         let list = "soak  api\n  server-1 pid 1\ntest  api\n  server-1 pid 2\n  node-1 pid 3\n";
         assert_eq!(find_host_line(list, "test", "server-1"), Some("  server-1 pid 2"));
         assert_eq!(find_host_line(list, "soak", "node-1"), None);

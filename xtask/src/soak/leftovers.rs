@@ -21,8 +21,8 @@ impl Inventory {
         let mut resources = BTreeSet::new();
         resources.extend(processes()?);
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("mountinfo")?;
-        let points = mounts.lines().filter_map(|l| l.split(' ').nth(4));
-        resources.extend(points.filter(|p| p.contains("kybern")).map(|p| format!("mount {p}")));
+        let mount_points = mounts.lines().filter_map(|l| l.split(' ').nth(4));
+        resources.extend(mount_points.filter(|p| p.contains("kybern")).map(|p| format!("mount {p}")));
         resources.extend(entries(Path::new("/run/netns")).map(|n| format!("network namespace {n}")));
         resources.extend(entries(Path::new("/sys/class/net")).map(|n| format!("link {n}")));
         let tables = Command::new("nft").args(["list", "tables"]).output().context("nft")?;

@@ -73,7 +73,7 @@ pub(super) fn run() -> Result<()> {
         ensure!(running == ["deployment", "set", "static"], "{running:?}");
         Ok(())
     })?;
-    let uid = uid(&cluster)?;
+    let original_uid = deployment_pod_uid(&cluster)?;
     cluster.kybern(&["dev", "stop", "server-1"])?;
     cluster.kybern(&["dev", "poweroff", "node-1"])?;
     ensure!(running_workloads()?.is_empty(), "pods still run although the node is off");
@@ -92,17 +92,17 @@ pub(super) fn run() -> Result<()> {
         ensure!(running == ["deployment", "set", "static"], "{running:?}");
         Ok(())
     })?;
-    ensure!(self::uid(&cluster)? == uid, "the Deployment's pod was replaced");
+    ensure!(self::deployment_pod_uid(&cluster)? == original_uid, "the Deployment's pod was replaced");
     cluster.retry("the pod has its token", || {
-        let token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
-        cluster.kubectl(&token)
+        let list_token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
+        cluster.kubectl(&list_token)
     })?;
     println!("    with the server again: all run, the same pods as before");
     drop(cluster);
     inventory.check_no_leftovers()
 }
 
-fn uid(cluster: &Cluster) -> Result<String> {
+fn deployment_pod_uid(cluster: &Cluster) -> Result<String> {
     cluster.retry("the pod", || {
         let pods = cluster.get(&["pods", "-l", "app=web"])?;
         let uid = pods["items"][0]["metadata"]["uid"].as_str();

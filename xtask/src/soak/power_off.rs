@@ -24,8 +24,9 @@ pub(super) fn run() -> Result<()> {
     cluster.retry("nodes", || cluster.kubectl(&["wait", "node", "--all", "--for=condition=Ready"]))?;
     cluster.retry("exec in the pod", || cluster.kubectl(&["exec", "client", "--", "true"]))?;
     cluster.retry("a new token for the pod", || {
-        let token = cluster.kubectl(&["exec", "client", "--", "cat", TOKEN])?;
-        let no_credentials = ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server(&cluster)?];
+        let token = cluster.kubectl(&["exec", "client", "--", "cat", TOKEN_PATH])?;
+        let no_credentials =
+            ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server_url(&cluster)?];
         let whoami = cluster.kubectl(&[&["auth", "whoami", "--token", token.trim()], &no_credentials[..]].concat())?;
         ensure!(whoami.contains(ACCOUNT), "{whoami}");
         Ok(())
@@ -61,7 +62,7 @@ fn run_load(cluster: &Cluster) -> Result<String> {
 }
 
 const ACCOUNT: &str = "system:serviceaccount:default:default";
-const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 const POD: &str = "
 apiVersion: v1
@@ -71,6 +72,6 @@ spec:
   containers: [{ name: c, image: kybern.local/web:1, command: [/bin/sleep, \"100000\"] }]
 ";
 
-fn server(cluster: &Cluster) -> Result<String> {
+fn server_url(cluster: &Cluster) -> Result<String> {
     cluster.kubectl(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"])
 }

@@ -15,7 +15,7 @@ const KILLS: usize = 12;
 const PAUSE: Duration = Duration::from_millis(1700);
 
 pub(super) fn run() -> Result<()> {
-    let before = Inventory::take()?;
+    let inventory = Inventory::take()?;
     let cluster = Cluster::create("soak", 3, 2)?;
     for job in 0..JOBS {
         cluster.apply(&indexed_job(job))?;
@@ -40,7 +40,7 @@ pub(super) fn run() -> Result<()> {
     check_deployment(&cluster)?;
     println!("    all finished {:.1} s after the last kill", last_kill.elapsed().as_secs_f64());
     drop(cluster);
-    before.check_no_leftovers()
+    inventory.check_no_leftovers()
 }
 
 pub(super) fn indexed_job(n: usize) -> String {

@@ -23,7 +23,7 @@ impl Source {
     }
 
     /// Checks the file's content in a container with these resources.
-    fn check(self, item: &Value, resources: &Value, expected: &str) {
+    fn check_content(self, item: &Value, resources: &Value, expected: &str) {
         let mut pod = pod("cat /volumes/0/value", &[self.volume(item)]);
         pod["spec"]["containers"][0]["resources"] = resources.clone();
         assert_eq!(run_to_end(&namespace(), &pod), expected);
@@ -43,8 +43,8 @@ impl Source {
     fn check_mode(self, item: &Value, default_mode: Option<u32>) {
         let mut volume = self.volume(item);
         if let Some(mode) = default_mode {
-            let kind = if matches!(self, DownwardApi) { "downwardAPI" } else { "projected" };
-            volume[kind]["defaultMode"] = mode.into();
+            let source_field = if matches!(self, DownwardApi) { "downwardAPI" } else { "projected" };
+            volume[source_field]["defaultMode"] = mode.into();
         }
         let pod = pod("stat -Lc %a /volumes/0/value; cat /volumes/0/value", &[volume]);
         assert_eq!(run_to_end(&namespace(), &pod), "400\np");
@@ -90,43 +90,43 @@ fn whole_units(quantity: &str) -> u64 {
 /// "DownwardAPI volume, CPU limits"
 #[test]
 fn downward_api_volume_with_cpu_limit() {
-    DownwardApi.check(&resource_field("limits.cpu", "1"), &resources(), "2");
+    DownwardApi.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "DownwardAPI volume, CPU request"
 #[test]
 fn downward_api_volume_with_cpu_request() {
-    DownwardApi.check(&resource_field("requests.cpu", "1m"), &resources(), "250");
+    DownwardApi.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "DownwardAPI volume, memory limits"
 #[test]
 fn downward_api_volume_with_memory_limit() {
-    DownwardApi.check(&resource_field("limits.memory", "1"), &resources(), "67108864");
+    DownwardApi.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "DownwardAPI volume, memory request"
 #[test]
 fn downward_api_volume_with_memory_request() {
-    DownwardApi.check(&resource_field("requests.memory", "1"), &resources(), "33554432");
+    DownwardApi.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
 /// "DownwardAPI volume, CPU limit, default node allocatable"
 #[test]
-fn downward_api_volume_with_cpu_limit_of_the_node() {
+fn downward_api_cpu_limit_defaults_to_node_allocatable() {
     DownwardApi.check_allocatable("cpu");
 }
 
 /// "DownwardAPI volume, memory limit, default node allocatable"
 #[test]
-fn downward_api_volume_with_memory_limit_of_the_node() {
+fn downward_api_memory_limit_defaults_to_node_allocatable() {
     DownwardApi.check_allocatable("memory");
 }
 
 /// "DownwardAPI volume, pod name"
 #[test]
 fn downward_api_volume_with_pod_name() {
-    DownwardApi.check(&pod_field("metadata.name"), &json!({}), "p");
+    DownwardApi.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "DownwardAPI volume, volume mode 0400"
@@ -145,56 +145,56 @@ fn downward_api_volume_with_file_mode() {
 
 /// "DownwardAPI volume, update annotations"
 #[test]
-fn downward_api_volume_with_update_of_annotations() {
+fn downward_api_volume_shows_updated_annotations() {
     DownwardApi.check_update("metadata.annotations", "annotate", "builder");
 }
 
 /// "DownwardAPI volume, update label"
 #[test]
-fn downward_api_volume_with_update_of_labels() {
+fn downward_api_volume_shows_updated_labels() {
     DownwardApi.check_update("metadata.labels", "label", "color");
 }
 
 /// "Projected Volume, DownwardAPI, CPU limits"
 #[test]
 fn projected_volume_with_cpu_limit() {
-    Projected.check(&resource_field("limits.cpu", "1"), &resources(), "2");
+    Projected.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "Projected Volume, DownwardAPI, CPU request"
 #[test]
 fn projected_volume_with_cpu_request() {
-    Projected.check(&resource_field("requests.cpu", "1m"), &resources(), "250");
+    Projected.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "Projected Volume, DownwardAPI, memory limits"
 #[test]
 fn projected_volume_with_memory_limit() {
-    Projected.check(&resource_field("limits.memory", "1"), &resources(), "67108864");
+    Projected.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "Projected Volume, DownwardAPI, memory request"
 #[test]
 fn projected_volume_with_memory_request() {
-    Projected.check(&resource_field("requests.memory", "1"), &resources(), "33554432");
+    Projected.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
 /// "Projected Volume, DownwardAPI, CPU limit, node allocatable"
 #[test]
-fn projected_volume_with_cpu_limit_of_the_node() {
+fn projected_cpu_limit_defaults_to_node_allocatable() {
     Projected.check_allocatable("cpu");
 }
 
 /// "Projected Volume, DownwardAPI, memory limit, node allocatable"
 #[test]
-fn projected_volume_with_memory_limit_of_the_node() {
+fn projected_memory_limit_defaults_to_node_allocatable() {
     Projected.check_allocatable("memory");
 }
 
 /// "Projected Volume, DownwardAPI, pod name"
 #[test]
 fn projected_volume_with_pod_name() {
-    Projected.check(&pod_field("metadata.name"), &json!({}), "p");
+    Projected.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "Projected Volume, DownwardAPI, volume mode 0400"
@@ -213,12 +213,12 @@ fn projected_volume_with_file_mode() {
 
 /// "Projected Volume, DownwardAPI, update annotation"
 #[test]
-fn projected_volume_with_update_of_annotations() {
+fn projected_volume_shows_updated_annotations() {
     Projected.check_update("metadata.annotations", "annotate", "builder");
 }
 
 /// "Projected Volume, DownwardAPI, update labels"
 #[test]
-fn projected_volume_with_update_of_labels() {
+fn projected_volume_shows_updated_labels() {
     Projected.check_update("metadata.labels", "label", "color");
 }

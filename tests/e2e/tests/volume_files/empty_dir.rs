@@ -18,25 +18,25 @@ fn check_mode(volume: &Value, user: u32, mode: &str) {
     let script = format!("echo text > {file}; chmod {mode} {file}; stat -c '%a %u' {file}; cat {file}");
     let mut pod = pod(&format!("{script}; grep -c '^tmpfs /volumes/0 ' /proc/mounts || true"), from_ref(volume));
     pod["spec"]["securityContext"] = json!({"runAsUser": user});
-    let memory_file_systems = u32::from(*volume == in_memory());
-    assert_eq!(run_to_end(&namespace(), &pod), format!("{mode} {user}\ntext\n{memory_file_systems}"));
+    let tmpfs_mount_count = u32::from(*volume == in_memory());
+    assert_eq!(run_to_end(&namespace(), &pod), format!("{mode} {user}\ntext\n{tmpfs_mount_count}"));
 }
 
 /// Checks that everybody can write to the directory.
-fn check_directory(volume: &Value) {
+fn check_world_writable(volume: &Value) {
     assert_eq!(run_to_end(&namespace(), &pod("stat -c %a /volumes/0", from_ref(volume))), "777");
 }
 
 /// "EmptyDir, medium default, volume mode default"
 #[test]
-fn directory_on_disk() {
-    check_directory(&on_disk());
+fn directory_on_disk_is_world_writable() {
+    check_world_writable(&on_disk());
 }
 
 /// "EmptyDir, medium memory, volume mode default"
 #[test]
-fn directory_in_memory() {
-    check_directory(&in_memory());
+fn directory_in_memory_is_world_writable() {
+    check_world_writable(&in_memory());
 }
 
 /// "EmptyDir, Shared volumes between containers"
@@ -53,37 +53,37 @@ fn directory_shared_by_two_containers() {
 
 /// "EmptyDir, medium default, volume mode 0644", as a user
 #[test]
-fn file_on_disk_with_mode_644_as_user() {
+fn file_on_disk_with_mode_644_as_non_root() {
     check_mode(&on_disk(), 1001, "644");
 }
 
 /// "EmptyDir, medium memory, volume mode 0644, non-root user"
 #[test]
-fn file_in_memory_with_mode_644_as_user() {
+fn file_in_memory_with_mode_644_as_non_root() {
     check_mode(&in_memory(), 1001, "644");
 }
 
 /// "EmptyDir, medium default, volume mode 0666", as a user
 #[test]
-fn file_on_disk_with_mode_666_as_user() {
+fn file_on_disk_with_mode_666_as_non_root() {
     check_mode(&on_disk(), 1001, "666");
 }
 
 /// "EmptyDir, medium memory, volume mode 0666,, non-root user"
 #[test]
-fn file_in_memory_with_mode_666_as_user() {
+fn file_in_memory_with_mode_666_as_non_root() {
     check_mode(&in_memory(), 1001, "666");
 }
 
 /// "EmptyDir, medium default, volume mode 0777", as a user
 #[test]
-fn file_on_disk_with_mode_777_as_user() {
+fn file_on_disk_with_mode_777_as_non_root() {
     check_mode(&on_disk(), 1001, "777");
 }
 
 /// "EmptyDir, medium memory, volume mode 0777, non-root user"
 #[test]
-fn file_in_memory_with_mode_777_as_user() {
+fn file_in_memory_with_mode_777_as_non_root() {
     check_mode(&in_memory(), 1001, "777");
 }
 

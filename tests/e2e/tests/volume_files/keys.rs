@@ -44,7 +44,7 @@ impl Source {
     }
 
     /// Checks the permissions and the content of the volume's file. `security` is the pod's securityContext.
-    fn check(self, options: &Value, security: &Value, mode: &str) {
+    fn check_file(self, options: &Value, security: &Value, mode: &str) {
         let ns = namespace();
         self.create(&ns, "keys", "value-1");
         let file = format!("/volumes/0/{}", options["items"][0]["path"].as_str().unwrap_or("data-1"));
@@ -102,24 +102,24 @@ impl Source {
 }
 
 /// Returns a projected volume with one source. A source cannot have a `defaultMode`, so that field moves to the volume.
-fn projected(kind: &str, mut source: Value) -> Value {
+fn projected(source_field: &str, mut source: Value) -> Value {
     let mode = source.as_object_mut().and_then(|fields| fields.remove("defaultMode"));
-    let mut volume = json!({"projected": {"sources": [{kind: source}]}});
+    let mut volume = json!({"projected": {"sources": [{source_field: source}]}});
     if let Some(mode) = mode {
         volume["projected"]["defaultMode"] = mode;
     }
     volume
 }
 
-fn root() -> Value {
+fn as_root() -> Value {
     json!({})
 }
 
-fn user() -> Value {
+fn as_non_root() -> Value {
     json!({"runAsUser": 1000})
 }
 
-fn user_with_group() -> Value {
+fn as_non_root_with_fs_group() -> Value {
     json!({"runAsUser": 1000, "fsGroup": 1001})
 }
 
@@ -142,37 +142,37 @@ fn mapping_with_mode(mode: u32) -> Value {
 /// "ConfigMap Volume, without mapping"
 #[test]
 fn config_map_without_mapping() {
-    ConfigMap.check(&all_keys(), &root(), "644");
+    ConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, non-root user"
 #[test]
-fn config_map_without_mapping_as_user() {
-    ConfigMap.check(&all_keys(), &user(), "644");
+fn config_map_without_mapping_as_non_root() {
+    ConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, volume mode set"
 #[test]
 fn config_map_with_default_mode() {
-    ConfigMap.check(&all_keys_with_mode(0o400), &root(), "400");
+    ConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping"
 #[test]
 fn config_map_with_mapping() {
-    ConfigMap.check(&mapping(), &root(), "644");
+    ConfigMap.check_file(&mapping(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, with mapping, volume mode set"
 #[test]
 fn config_map_with_mapping_and_mode() {
-    ConfigMap.check(&mapping_with_mode(0o400), &root(), "400");
+    ConfigMap.check_file(&mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping, non-root user"
 #[test]
-fn config_map_with_mapping_as_user() {
-    ConfigMap.check(&mapping(), &user(), "644");
+fn config_map_with_mapping_as_non_root() {
+    ConfigMap.check_file(&mapping(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, multiple volume maps"
@@ -196,31 +196,31 @@ fn config_map_create_update_and_delete() {
 /// "Secrets Volume, default"
 #[test]
 fn secret_without_mapping() {
-    Secret.check(&all_keys(), &root(), "644");
+    Secret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Secrets Volume, volume mode 0440, fsGroup 1001 and uid 1000"
 #[test]
 fn secret_with_default_mode_and_group() {
-    Secret.check(&all_keys_with_mode(0o440), &user_with_group(), "440");
+    Secret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Secrets Volume, volume mode 0400"
 #[test]
 fn secret_with_default_mode() {
-    Secret.check(&all_keys_with_mode(0o400), &root(), "400");
+    Secret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping"
 #[test]
 fn secret_with_mapping() {
-    Secret.check(&mapping(), &root(), "644");
+    Secret.check_file(&mapping(), &as_root(), "644");
 }
 
 /// "Secrets Volume, mapping, volume mode 0400"
 #[test]
 fn secret_with_mapping_and_mode() {
-    Secret.check(&mapping_with_mode(0o400), &root(), "400");
+    Secret.check_file(&mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping multiple volume paths"
@@ -238,37 +238,37 @@ fn secret_create_update_and_delete() {
 /// "Projected Volume, ConfigMap, volume mode default"
 #[test]
 fn projected_config_map_without_mapping() {
-    ProjectedConfigMap.check(&all_keys(), &root(), "644");
+    ProjectedConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, non-root user"
 #[test]
-fn projected_config_map_as_user() {
-    ProjectedConfigMap.check(&all_keys(), &user(), "644");
+fn projected_config_map_as_non_root() {
+    ProjectedConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, volume mode 0400"
 #[test]
 fn projected_config_map_with_default_mode() {
-    ProjectedConfigMap.check(&all_keys_with_mode(0o400), &root(), "400");
+    ProjectedConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped"
 #[test]
 fn projected_config_map_with_mapping() {
-    ProjectedConfigMap.check(&mapping(), &root(), "644");
+    ProjectedConfigMap.check_file(&mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, mapped, volume mode 0400"
 #[test]
 fn projected_config_map_with_mapping_and_mode() {
-    ProjectedConfigMap.check(&mapping_with_mode(0o400), &root(), "400");
+    ProjectedConfigMap.check_file(&mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped, non-root user"
 #[test]
-fn projected_config_map_with_mapping_as_user() {
-    ProjectedConfigMap.check(&mapping(), &user(), "644");
+fn projected_config_map_with_mapping_as_non_root() {
+    ProjectedConfigMap.check_file(&mapping(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, multiple volume paths"
@@ -292,31 +292,31 @@ fn projected_config_map_create_update_and_delete() {
 /// "Projected Volume, Secrets, volume mode default"
 #[test]
 fn projected_secret_without_mapping() {
-    ProjectedSecret.check(&all_keys(), &root(), "644");
+    ProjectedSecret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Project Volume, Secrets, non-root, custom fsGroup"
 #[test]
 fn projected_secret_with_default_mode_and_group() {
-    ProjectedSecret.check(&all_keys_with_mode(0o440), &user_with_group(), "440");
+    ProjectedSecret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Projected Volume, Secrets, volume mode 0400"
 #[test]
 fn projected_secret_with_default_mode() {
-    ProjectedSecret.check(&all_keys_with_mode(0o400), &root(), "400");
+    ProjectedSecret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped"
 #[test]
 fn projected_secret_with_mapping() {
-    ProjectedSecret.check(&mapping(), &root(), "644");
+    ProjectedSecret.check_file(&mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, Secrets, mapped, volume mode 0400"
 #[test]
 fn projected_secret_with_mapping_and_mode() {
-    ProjectedSecret.check(&mapping_with_mode(0o400), &root(), "400");
+    ProjectedSecret.check_file(&mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped, multiple paths"
@@ -384,7 +384,7 @@ fn projected_volume_with_several_sources() {
 
 /// "EmptyDir Wrapper Volume, Secret and ConfigMap volumes, no conflict"
 #[test]
-fn secret_beside_a_config_map() {
+fn secret_and_config_map_in_one_pod() {
     let ns = namespace();
     ConfigMap.create(&ns, "map", "a");
     Secret.create(&ns, "secret", "b");
@@ -426,7 +426,7 @@ fn sub_path_of_a_config_map() {
 
 /// "SubPath: Reading content from a configmap volume.", where the mountPath is an existing file
 #[test]
-fn sub_path_of_a_config_map_in_place_of_a_file() {
+fn sub_path_of_a_config_map_mounted_over_an_existing_file() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
     assert_eq!(read_sub_path(&ns, ConfigMap.volume("keys", &json!({})), "data-1", "/etc/passwd"), "value-1");

@@ -20,7 +20,7 @@ fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
 
 /// "VolumeSubpathEnvExpansion, subpath test writes"
 #[test]
-fn pod_is_deleted_after_its_sub_path_annotation_is_removed() {
+fn pod_can_be_deleted_after_its_sub_path_annotation_is_removed() {
     let ns = namespace();
     let mut pod = pod("echo here > /part/file; sleep 3600", &[json!({"emptyDir": {}})]);
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['builder']"}});

@@ -12,16 +12,16 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
+const ADMISSION_API: &str = "/apis/admissionregistration.k8s.io/v1";
 /// Number of policies of each kind.
 const POLICIES: usize = 10;
 const REPETITIONS: usize = 1_000;
 
 /// Runs all measurements in order.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, maps: &Objects) -> Result<()> {
-    let map = maps.object("reviewed", "none");
-    measure_webhooks(cluster, api, &map).await?;
-    measure_policies(api, &map).await
+    let config_map = maps.object("reviewed", "none");
+    measure_webhooks(cluster, api, &config_map).await?;
+    measure_policies(api, &config_map).await
 }
 
 async fn post(api: &ApiClient, path: &str, object: Value) -> Result<()> {
@@ -29,10 +29,10 @@ async fn post(api: &ApiClient, path: &str, object: Value) -> Result<()> {
     Ok(())
 }
 
-/// Creates a namespace and returns a request that creates `map` in it.
-async fn request_in(api: &ApiClient, namespace: &str, map: &Bytes) -> Result<RepeatedRequest> {
+/// Creates a namespace and returns a request that creates `config_map` in it.
+async fn request_in_new_namespace(api: &ApiClient, namespace: &str, config_map: &Bytes) -> Result<RepeatedRequest> {
     create_namespace(api, namespace).await?;
-    RepeatedRequest::dry_run(api, &maps_path(namespace), map.clone()).await
+    RepeatedRequest::dry_run(api, &maps_path(namespace), config_map.clone()).await
 }
 
 /// Returns the match criteria of a webhook or policy: creation of ConfigMaps in a namespace. `rules_field` is the name
@@ -44,7 +44,7 @@ fn match_criteria(namespace: &str, rules_field: &str) -> Value {
 
 /// Calls the same webhook by its URL and through a Service. Subtracting a request without a webhook and a direct call
 /// to the webhook leaves the server's overhead. (It includes the cluster's bridge, which a direct call does not cross.)
-async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, map: &Bytes) -> Result<()> {
+async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, config_map: &Bytes) -> Result<()> {
     let network = cluster.servers[0].rsplit_once('.').context("an address")?.0;
     // This machine's own address in the cluster's network.
     let host = format!("{network}.254");
@@ -52,11 +52,11 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, map: &Bytes) -> Re
     create_service(api, &webhook).await?;
     let url = json!({"url": format!("https://{host}:{}/review", webhook.port)});
     let service = json!({"service": {"namespace": NAMESPACE, "name": "webhook", "path": "/review"}});
-    let by_url = configure(api, "by-url", url, &webhook, map).await?;
-    let by_service = configure(api, "by-service", service, &webhook, map).await?;
+    let by_url = register_webhook(api, "by-url", url, &webhook, config_map).await?;
+    let by_service = register_webhook(api, "by-service", service, &webhook, config_map).await?;
     let direct_call =
         RepeatedRequest { connection: webhook.connect().await?, path: "/review".into(), body: webhook.last_review() };
-    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
+    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, by_url, by_service, direct_call], REPETITIONS).await?;
     let direct_time = median_of(&runs, |run| run[3]);
     for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
@@ -81,32 +81,32 @@ async fn create_service(api: &ApiClient, webhook: &Webhook) -> Result<()> {
 }
 
 /// Configures the webhook for a new namespace, and returns a request that it has reviewed.
-async fn configure(
+async fn register_webhook(
     api: &ApiClient,
     namespace: &str,
-    mut client: Value,
+    mut client_config: Value,
     webhook: &Webhook,
-    map: &Bytes,
+    config_map: &Bytes,
 ) -> Result<RepeatedRequest> {
-    let mut request = request_in(api, namespace, map).await?;
-    client["caBundle"] = webhook.ca_bundle().into();
+    let mut request = request_in_new_namespace(api, namespace, config_map).await?;
+    client_config["caBundle"] = webhook.ca_bundle().into();
     let mut hook = match_criteria(namespace, "rules");
     hook["name"] = format!("{namespace}.bench.example.com").into();
-    hook["clientConfig"] = client;
+    hook["clientConfig"] = client_config;
     hook["sideEffects"] = "None".into();
     hook["admissionReviewVersions"] = json!(["v1"]);
     let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "webhooks": [hook],
         "kind": "ValidatingWebhookConfiguration", "metadata": {"name": namespace}});
-    post(api, &format!("{ADMISSION}/validatingwebhookconfigurations"), configuration).await?;
+    post(api, &format!("{ADMISSION_API}/validatingwebhookconfigurations"), configuration).await?;
     let previous_count = webhook.count();
     request.repeat_until(|result| result.is_ok() && webhook.count() > previous_count).await?;
     Ok(request)
 }
 
 /// Measures requests to which several policies apply.
-async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
-    let validated_request = request_in(api, "validated", map).await?;
-    let mut mutated_request = request_in(api, "mutated", map).await?;
+async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
+    let validated_request = request_in_new_namespace(api, "validated", config_map).await?;
+    let mut mutated_request = request_in_new_namespace(api, "mutated", config_map).await?;
     for i in 0..POLICIES {
         let validation = json!({"expression": format!("size(object.data) <= 100 && !('refused-{i}' in object.data)")});
         let spec =
@@ -128,7 +128,7 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
     let is_labelled = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
     mutated_request.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
 
-    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), map.clone()).await?;
+    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, validated_request, mutated_request], REPETITIONS).await?;
     let baseline_time = median_of(&runs, |run| run[0]);
     for (index, description) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {
@@ -143,7 +143,7 @@ async fn measure_policies(api: &ApiClient, map: &Bytes) -> Result<()> {
 async fn create_policy(api: &ApiClient, kind: &str, number: usize, spec: Value, mut binding: Value) -> Result<()> {
     let name = format!("bench-{number}");
     binding["policyName"] = name.as_str().into();
-    let path = format!("{ADMISSION}/{}admissionpolic", kind.to_lowercase());
+    let path = format!("{ADMISSION_API}/{}admissionpolic", kind.to_lowercase());
     for (path, kind, spec) in [
         (format!("{path}ies"), format!("{kind}AdmissionPolicy"), spec),
         (format!("{path}ybindings"), format!("{kind}AdmissionPolicyBinding"), binding),

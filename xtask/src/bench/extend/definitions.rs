@@ -14,7 +14,7 @@ pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresour
 /// The media type of server-side apply.
 pub(super) const APPLY: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
-const SIZE: usize = 140_000;
+const DEFINITION_SIZE: usize = 140_000;
 /// Number of generated kinds in an API group.
 const KINDS_PER_GROUP: usize = 10;
 const COMPONENTS: [&str; 12] = [
@@ -44,7 +44,7 @@ impl Generator {
     /// Returns the definition with this number. Every fifth has two versions and every third has CEL rules, which is
     /// typical.
     pub(super) fn definition(&self, number: usize) -> Value {
-        let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
+        let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
@@ -55,10 +55,10 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(SIZE / names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(DEFINITION_SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
             })
         };
-        let versions: Vec<Value> = names.iter().map(version).collect();
+        let versions: Vec<Value> = version_names.iter().map(version).collect();
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": name(number)},
@@ -161,17 +161,17 @@ impl Words {
     }
 }
 
-/// Applies definitions one at a time, as kubectl does, and waits until all are established. Each gets a label `set`
-/// with the value of `set`. Returns the number of definitions applied per second.
-pub(super) async fn apply(api: &ApiClient, set: &str, definitions: Vec<Value>) -> Result<f64> {
+/// Applies definitions one at a time, as kubectl does, and waits until all are established. Each gets a label `set_name`
+/// with the value of `set_name`. Returns the number of definitions applied per second.
+pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Value>) -> Result<f64> {
     let count = definitions.len();
     let request = |mut definition: Value| {
-        definition["metadata"]["labels"] = json!({"set": set});
+        definition["metadata"]["labels"] = json!({"set": set_name});
         let name = definition["metadata"]["name"].as_str().unwrap_or_default();
         (format!("{DEFINITIONS}/{name}?fieldManager=bench"), Bytes::from(definition.to_string()))
     };
     let requests: Vec<(String, Bytes)> = definitions.into_iter().map(request).collect();
-    let watch = Watch::open(api, &format!("{DEFINITIONS}?watch=1&labelSelector=set%3D{set}")).await?;
+    let watch = Watch::open(api, &format!("{DEFINITIONS}?watch=1&labelSelector=set%3D{set_name}")).await?;
     let established = tokio::spawn(wait_until_established(watch, count));
     let mut connection = api.connect(0).await?;
     let start_time = Instant::now();
@@ -194,8 +194,8 @@ async fn wait_until_established(mut watch: Watch, count: usize) -> Result<()> {
 }
 
 /// Deletes the `count` definitions of a set and waits until they are gone.
-pub(super) async fn delete(api: &ApiClient, set: &str, count: usize) -> Result<()> {
-    let path = format!("{DEFINITIONS}?labelSelector=set%3D{set}");
+pub(super) async fn delete(api: &ApiClient, set_name: &str, count: usize) -> Result<()> {
+    let path = format!("{DEFINITIONS}?labelSelector=set%3D{set_name}");
     let mut watch = Watch::open(api, &format!("{path}&watch=1")).await?;
     api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
     let deletions = async {
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!([&first, &second].map(|d| d["spec"]["versions"].as_array().map(Vec::len)), [Some(2), Some(1)]);
         for definition in [first, second] {
             let size = definition.to_string().len();
-            assert!((SIZE * 9 / 10..SIZE * 11 / 10).contains(&size), "{size} bytes");
+            assert!((DEFINITION_SIZE * 9 / 10..DEFINITION_SIZE * 11 / 10).contains(&size), "{size} bytes");
         }
     }
 }

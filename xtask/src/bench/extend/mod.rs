@@ -31,12 +31,12 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     create_namespace(api, NAMESPACE).await?;
     let duration = duration / RUNS as u32;
     registration::run(cluster, api, duration).await?;
-    let (definition, gadgets, maps) = Objects::comparable_pair(NAMESPACE)?;
+    let (definition, gadgets, config_maps) = Objects::comparable_pair(NAMESPACE)?;
     definitions::apply(api, "gadgets", vec![definition.clone()]).await?;
-    requests::run(cluster, api, (&gadgets, &maps), duration).await?;
+    requests::run(cluster, api, (&gadgets, &config_maps), duration).await?;
     println!("\nadmission: one client, requests that store nothing (dry run)");
     schemas::run(api, &definition, &gadgets).await?;
-    admission::run(cluster, api, &maps).await
+    admission::run(cluster, api, &config_maps).await
 }
 
 /// Parses the documents of a YAML file.

@@ -30,8 +30,8 @@ pub(super) struct Objects {
     template: Arc<str>,
     /// Returns a merge patch that sets a field to this number.
     patch: fn(usize) -> String,
-    created: Arc<AtomicUsize>,
-    patched: Arc<AtomicUsize>,
+    created_count: Arc<AtomicUsize>,
+    patch_count: Arc<AtomicUsize>,
 }
 
 impl Objects {
@@ -40,15 +40,17 @@ impl Objects {
         let [definition, mut gadget] = documents(include_str!("gadget.yaml"))?;
         let mut data = Map::new();
         flatten("", &gadget["spec"], &mut data);
-        let mut map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": gadget["metadata"], "data": data});
-        let padding = gadget.to_string().len().abs_diff(map.to_string().len());
-        let is_smaller = map.to_string().len() < gadget.to_string().len();
-        let note = if is_smaller { &mut map["data"]["note"] } else { &mut gadget["spec"]["note"] };
+        let mut config_map =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": gadget["metadata"], "data": data});
+        let padding = gadget.to_string().len().abs_diff(config_map.to_string().len());
+        let is_config_map_smaller = config_map.to_string().len() < gadget.to_string().len();
+        let note = if is_config_map_smaller { &mut config_map["data"]["note"] } else { &mut gadget["spec"]["note"] };
         *note = format!("{}{}", note.as_str().unwrap_or_default(), ".".repeat(padding)).into();
         let path = format!("/apis/bench.example.com/v1/namespaces/{namespace}/gadgets");
         let gadgets = Self::new(path, &gadget, |i| format!(r#"{{"spec":{{"revision":{i}}}}}"#));
-        let maps = Self::new(maps_path(namespace), &map, |i| format!(r#"{{"data":{{"revision":"{i}"}}}}"#));
-        Ok((definition, gadgets, maps))
+        let config_maps =
+            Self::new(maps_path(namespace), &config_map, |i| format!(r#"{{"data":{{"revision":"{i}"}}}}"#));
+        Ok((definition, gadgets, config_maps))
     }
 
     fn new(path: String, object: &Value, patch: fn(usize) -> String) -> Self {
@@ -56,8 +58,8 @@ impl Objects {
             path: path.into(),
             template: object.to_string().into(),
             patch,
-            created: Arc::default(),
-            patched: Arc::default(),
+            created_count: Arc::default(),
+            patch_count: Arc::default(),
         }
     }
 
@@ -73,15 +75,15 @@ impl Objects {
 
     /// Returns the request with number `i`. Patches, gets and lists need objects that were created before.
     pub(super) fn request(&self, operation: Operation, i: usize) -> Call {
-        let object_count = self.created.load(Ordering::Relaxed).max(1);
+        let object_count = self.created_count.load(Ordering::Relaxed).max(1);
         match operation {
             Operation::Create => {
-                let name = format!("o{}", self.created.fetch_add(1, Ordering::Relaxed));
+                let name = format!("o{}", self.created_count.fetch_add(1, Ordering::Relaxed));
                 ("POST", self.path.to_string(), "application/json", self.object(&name, "none"))
             }
             Operation::Patch => {
                 // The counter continues across runs, so that every patch changes something.
-                let number = self.patched.fetch_add(1, Ordering::Relaxed) + 2;
+                let number = self.patch_count.fetch_add(1, Ordering::Relaxed) + 2;
                 let path = format!("{}/o{}", self.path, number % object_count);
                 ("PATCH", path, "application/merge-patch+json", (self.patch)(number).into())
             }

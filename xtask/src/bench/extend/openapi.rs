@@ -10,20 +10,20 @@ use flate2::write::GzEncoder;
 use std::io::{Read, Write};
 use std::time::Instant;
 
-const OPENAPI: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const OPENAPI_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
+const DISCOVERY_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Returns the milliseconds that a request for the discovery document takes.
 pub(super) async fn discover(connection: &mut Connection) -> Result<f64> {
     let sent_at = Instant::now();
-    connection.get_compressed("/apis", DISCOVERY).await?;
+    connection.get_compressed("/apis", DISCOVERY_MEDIA_TYPE).await?;
     Ok(sent_at.elapsed().as_secs_f64() * 1e3)
 }
 
 /// Returns the OpenAPI document in gzip, and the milliseconds that the request took.
 pub(super) async fn get(connection: &mut Connection) -> Result<(Bytes, f64)> {
     let sent_at = Instant::now();
-    let document = connection.get_compressed("/openapi/v2", OPENAPI).await?;
+    let document = connection.get_compressed("/openapi/v2", OPENAPI_MEDIA_TYPE).await?;
     Ok((document, sent_at.elapsed().as_secs_f64() * 1e3))
 }
 

@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 /// The namespace of the ConfigMaps for comparison. It is separate because later measurements list the ConfigMaps of
 /// another namespace.
 const NAMESPACE: &str = "definitions";
-const COUNT: usize = 300;
+const DEFINITION_COUNT: usize = 300;
 /// Number of definitions in one run.
-const BATCH: usize = COUNT / RUNS;
+const BATCH_SIZE: usize = DEFINITION_COUNT / RUNS;
 /// The server that is restarted, and its index in the cluster's addresses.
-const SERVER: (&str, usize) = ("server-3", 2);
+const RESTARTED_SERVER: (&str, usize) = ("server-3", 2);
 /// Time after which a server has released the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
@@ -28,7 +28,7 @@ const READY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs all measurements in order, and deletes the definitions. `duration` is the time of one run of a load.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
-    println!("\n{COUNT} definitions");
+    println!("\n{DEFINITION_COUNT} definitions");
     create_namespace(api, NAMESPACE).await?;
     let without_definitions = measure_restarts(cluster, api, "/api/v1/namespaces").await?;
     tokio::time::sleep(SETTLE_TIME).await;
@@ -38,27 +38,28 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let growth =
         server_memory(cluster)?.into_iter().zip(memory_before).map(|(now, before)| now - before).fold(0.0, f64::max);
     let size = mean_size(api).await?;
-    let with_definitions = measure_restarts(cluster, api, &objects_path(COUNT - 1)).await?;
-    let map_rates = apply_large_maps(api, size as usize).await?;
-    let [rate, map_rate] = [&rates, &map_rates].map(|rates| median_of(rates, |rate| *rate));
-    let kb = |bytes: f64| format!("{:.0} KB", bytes / COUNT as f64 / 1e3 - size / 1e3);
+    let with_definitions = measure_restarts(cluster, api, &objects_path(DEFINITION_COUNT - 1)).await?;
+    let config_map_rates = apply_large_config_maps(api, size as usize).await?;
+    let [rate, config_map_rate] = [&rates, &config_map_rates].map(|rates| median_of(rates, |rate| *rate));
+    let format_overhead = |bytes: f64| format!("{:.0} KB", bytes / DEFINITION_COUNT as f64 / 1e3 - size / 1e3);
     print_row(
         &format!("definitions of {:.0} KB applied, one client", size / 1e3),
         format!("{rate:.0}/s"),
-        &format!(">= 30/s; ConfigMaps of this size {map_rate:.0}/s"),
+        &format!(">= 30/s; ConfigMaps of this size {config_map_rate:.0}/s"),
     );
     let memory = median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
-    print_row("memory of a definition beyond its own size", kb(memory), "<= 60 KB, in a restarted server");
+    print_row("memory of a definition beyond its own size", format_overhead(memory), "<= 60 KB, in a restarted server");
     print_row(
         "  in servers that kept running, the maximum",
-        kb(growth),
+        format_overhead(growth),
         "including the store's history of recent writes",
     );
-    let [ready_with, ready] = [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.ready));
+    let [ready_with, ready_without] =
+        [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.ready));
     print_row(
         "server start until ready, with the definitions",
         format!("{ready_with:.2} s"),
-        &format!("<= 1.5 s; {ready:.2} s without them"),
+        &format!("<= 1.5 s; {ready_without:.2} s without them"),
     );
     measure_openapi(api, [&without_definitions, &with_definitions].map(|runs| median_of(runs, |run| run.openapi)))
         .await?;
@@ -79,13 +80,13 @@ struct Restart {
 async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<Restart>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
-        cluster.host("stop", SERVER.0)?;
-        cluster.host("start", SERVER.0)?;
-        let (pid, start_time) = (pid(cluster)?, Instant::now());
+        cluster.host("stop", RESTARTED_SERVER.0)?;
+        cluster.host("start", RESTARTED_SERVER.0)?;
+        let (pid, start_time) = (restarted_server_pid(cluster)?, Instant::now());
         let mut connection = loop {
             match connect_when_ready(api, path).await {
                 Ok(connection) => break connection,
-                Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{} is not ready: {e:#}", SERVER.0),
+                Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{} is not ready: {e:#}", RESTARTED_SERVER.0),
             }
             tokio::time::sleep(READY_INTERVAL).await;
         };
@@ -99,16 +100,20 @@ async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Res
 }
 
 async fn connect_when_ready(api: &ApiClient, path: &str) -> Result<Connection> {
-    let mut connection = api.connect(SERVER.1).await?;
+    let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     connection.call("GET", "/readyz", "", Bytes::new()).await?;
     connection.call("GET", &format!("{path}?limit=1"), "", Bytes::new()).await?;
     Ok(connection)
 }
 
 /// Returns the process ID of the server that is restarted.
-fn pid(cluster: &Cluster) -> Result<u32> {
+fn restarted_server_pid(cluster: &Cluster) -> Result<u32> {
     let processes = cluster.processes()?;
-    processes.into_iter().find(|(host, _)| host == SERVER.0).map(|(_, pid)| pid).context("the server does not run")
+    processes
+        .into_iter()
+        .find(|(host, _)| host == RESTARTED_SERVER.0)
+        .map(|(_, pid)| pid)
+        .context("the server does not run")
 }
 
 /// Returns the memory of each server in bytes.
@@ -117,7 +122,7 @@ fn server_memory(cluster: &Cluster) -> Result<Vec<f64>> {
     servers.map(|(_, pid)| process::anonymous_bytes(pid)).collect()
 }
 
-fn set_label(run: usize) -> String {
+fn batch_label(run: usize) -> String {
     format!("batch-{run}")
 }
 
@@ -126,8 +131,9 @@ async fn apply_definitions(api: &ApiClient) -> Result<Vec<f64>> {
     let generator = Generator::new()?;
     let mut rates = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
-        let definitions = (run * BATCH..(run + 1) * BATCH).map(|number| generator.definition(number)).collect();
-        rates.push(definitions::apply(api, &set_label(run), definitions).await?);
+        let definitions =
+            (run * BATCH_SIZE..(run + 1) * BATCH_SIZE).map(|number| generator.definition(number)).collect();
+        rates.push(definitions::apply(api, &batch_label(run), definitions).await?);
     }
     Ok(rates)
 }
@@ -135,11 +141,11 @@ async fn apply_definitions(api: &ApiClient) -> Result<Vec<f64>> {
 /// Returns the mean size of a stored definition in bytes.
 async fn mean_size(api: &ApiClient) -> Result<f64> {
     let list = api.connect(0).await?.call("GET", &format!("{DEFINITIONS}?labelSelector=set"), "", Bytes::new()).await?;
-    Ok(list.len() as f64 / COUNT as f64)
+    Ok(list.len() as f64 / DEFINITION_COUNT as f64)
 }
 
 /// Applies ConfigMaps of this size. Returns the number applied per second in each run.
-async fn apply_large_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
+async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
     const FIELDS: usize = 100;
     let data: Value = (0..FIELDS).map(|i| (format!("field-{i}"), "x".repeat(size / FIELDS))).collect();
     let mut connection = api.connect(0).await?;
@@ -150,19 +156,19 @@ async fn apply_large_maps(api: &ApiClient, size: usize) -> Result<Vec<f64>> {
             let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
             (format!("{}/{name}?fieldManager=bench", maps_path(NAMESPACE)), Bytes::from(map.to_string()))
         };
-        let requests: Vec<(String, Bytes)> = (0..BATCH).map(request).collect();
+        let requests: Vec<(String, Bytes)> = (0..BATCH_SIZE).map(request).collect();
         let start_time = Instant::now();
         for (path, body) in requests {
             connection.call("PATCH", &path, APPLY, body).await?;
         }
-        rates.push(BATCH as f64 / start_time.elapsed().as_secs_f64());
+        rates.push(BATCH_SIZE as f64 / start_time.elapsed().as_secs_f64());
     }
     Ok(rates)
 }
 
 /// Prints the duration of the first request after a start, and measures requests after one definition has changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
-    let mut connection = api.connect(SERVER.1).await?;
+    let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
     let (size, compression) = openapi::compress(&document)?;
     let mut runs = Vec::with_capacity(RUNS);
@@ -194,19 +200,19 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
 
 /// Measures requests for ConfigMaps, first with the definitions, then without them.
 async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
-    let (_, _, maps) = Objects::comparable_pair(NAMESPACE)?;
-    let with_definitions = measure_maps(cluster, api, &maps, duration).await?;
+    let (_, _, config_maps) = Objects::comparable_pair(NAMESPACE)?;
+    let with_definitions = measure_config_maps(cluster, api, &config_maps, duration).await?;
     for run in 0..RUNS {
-        definitions::delete(api, &set_label(run), BATCH).await?;
+        definitions::delete(api, &batch_label(run), BATCH_SIZE).await?;
     }
-    let without_definitions = measure_maps(cluster, api, &maps, duration).await?;
+    let without_definitions = measure_config_maps(cluster, api, &config_maps, duration).await?;
     for ((label, with_definitions), without_definitions) in
         ["creates", "gets"].into_iter().zip(with_definitions).zip(without_definitions)
     {
-        let share = |figure: fn(&LoadResult) -> f64| {
+        let percentage = |figure: fn(&LoadResult) -> f64| {
             median_of(&with_definitions, figure) / median_of(&without_definitions, figure) * 100.0
         };
-        let [rate, cpu_time] = [share(|load| load.rate), share(|load| load.cpu_time)];
+        let [rate, cpu_time] = [percentage(|load| load.rate), percentage(|load| load.cpu_time)];
         let label = format!("ConfigMap {label}, relative to the rate without definitions");
         print_row(&label, format!("{rate:.0} %"), &format!("about 100 %; CPU time {cpu_time:.0} %"));
     }
@@ -214,10 +220,10 @@ async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Durat
 }
 
 /// Returns the results of creates and gets, one for each run.
-async fn measure_maps(
+async fn measure_config_maps(
     cluster: &Cluster,
     api: &ApiClient,
-    maps: &Objects,
+    config_maps: &Objects,
     duration: Duration,
 ) -> Result<[Vec<LoadResult>; 2]> {
     // Wait for the controllers that watch every kind, which are busy after definitions are added or removed.
@@ -225,7 +231,7 @@ async fn measure_maps(
     let mut results = [Vec::new(), Vec::new()];
     for _ in 0..RUNS {
         for (operation, results) in [Operation::Create, Operation::Get].into_iter().zip(&mut results) {
-            results.push(requests::measure(cluster, api, maps, operation, duration).await?);
+            results.push(requests::measure(cluster, api, config_maps, operation, duration).await?);
         }
     }
     Ok(results)

@@ -17,23 +17,23 @@ const CLIENTS: (usize, usize) = (4, 64);
 pub(super) async fn run(
     cluster: &Cluster,
     api: &ApiClient,
-    (gadgets, maps): (&Objects, &Objects),
+    (gadgets, config_maps): (&Objects, &Objects),
     duration: Duration,
 ) -> Result<()> {
     println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
-    let list = format!("lists of {LISTED}, {} clients", CLIENTS.0);
+    let list_description = format!("lists of {LISTED}, {} clients", CLIENTS.0);
     for (operation, description, target) in [
         (Operation::Create, "creates", ">= 70 %"),
         (Operation::Patch, "merge-patches", "no target"),
         (Operation::Get, "gets", ">= 90 %"),
-        (Operation::List, list.as_str(), ">= 90 %"),
+        (Operation::List, list_description.as_str(), ">= 90 %"),
     ] {
         let mut runs = Vec::with_capacity(RUNS);
         for _ in 0..RUNS {
             let custom = measure(cluster, api, gadgets, operation, duration).await?;
-            runs.push([custom, measure(cluster, api, maps, operation, duration).await?]);
+            runs.push([custom, measure(cluster, api, config_maps, operation, duration).await?]);
         }
-        let share = median_of(&runs, |[custom, built_in]: &[LoadResult; 2]| custom.rate / built_in.rate) * 100.0;
+        let percentage = median_of(&runs, |[custom, built_in]: &[LoadResult; 2]| custom.rate / built_in.rate) * 100.0;
         let medians = |figure: fn(&LoadResult) -> f64| {
             [0, 1].map(|kind| median_of(&runs, |run: &[LoadResult; 2]| figure(&run[kind])))
         };
@@ -41,9 +41,9 @@ pub(super) async fn run(
         let [custom_cpu, built_in_cpu] = cpu_times;
         let details =
             format!("{target}; {custom:.0}/s vs. {built_in:.0}/s, CPU {custom_cpu:.0} us vs. {built_in_cpu:.0} us");
-        print_row(&format!("{description}, relative to ConfigMaps"), format!("{share:.0} %"), &details);
+        print_row(&format!("{description}, relative to ConfigMaps"), format!("{percentage:.0} %"), &details);
     }
-    compare_watches(api, gadgets, maps).await
+    compare_watches(api, gadgets, config_maps).await
 }
 
 /// Returns the result of one run.
@@ -59,11 +59,11 @@ pub(super) async fn measure(
     Load { clients, duration }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
 }
 
-async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> Result<()> {
+async fn compare_watches(api: &ApiClient, gadgets: &Objects, config_maps: &Objects) -> Result<()> {
     let mut runs = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
         let mut rates = [0.0; 2];
-        for (objects, rate) in [gadgets, maps].into_iter().zip(&mut rates) {
+        for (objects, rate) in [gadgets, config_maps].into_iter().zip(&mut rates) {
             let label = format!("watched-{run}");
             let load = WatchLoad { path: objects.path.clone(), label: label.clone(), size: DELIVERY_LOAD };
             let objects = objects.clone();
@@ -71,9 +71,9 @@ async fn compare_watches(api: &ApiClient, gadgets: &Objects, maps: &Objects) -> 
         }
         runs.push(rates);
     }
-    let share = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
+    let percentage = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
     let [custom, built_in] = [0, 1].map(|kind| median_of(&runs, |rates| rates[kind]));
     let description = format!("watch by {} connections, relative to ConfigMaps", DELIVERY_LOAD.0);
-    print_row(&description, format!("{share:.0} %"), &format!(">= 95 %; {custom:.0}/s vs. {built_in:.0}/s"));
+    print_row(&description, format!("{percentage:.0} %"), &format!(">= 95 %; {custom:.0}/s vs. {built_in:.0}/s"));
     Ok(())
 }

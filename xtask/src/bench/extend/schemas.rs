@@ -25,7 +25,7 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
     };
     let unchecked = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let kinds = [("Ruled", items(with_rules)), ("Typed", items(without_rules)), ("Loose", unchecked)];
-    let crds = kinds.iter().map(|(kind, spec)| list_definition(kind, spec)).collect();
+    let crds = kinds.iter().map(|(kind, spec)| definition_with_spec(kind, spec)).collect();
     definitions::apply(api, "schemas", crds).await?;
 
     let gadget: Value = serde_json::from_slice(&gadgets.object("item", "none"))?;
@@ -54,7 +54,7 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
 }
 
 /// Returns a definition whose objects have a `spec` with this schema.
-fn list_definition(kind: &str, spec: &Value) -> Value {
+fn definition_with_spec(kind: &str, spec: &Value) -> Value {
     let singular = kind.to_lowercase();
     let schema = json!({"type": "object", "properties": {"spec": spec}});
     json!({

@@ -51,7 +51,7 @@ impl Client {
     }
 
     /// Waits until a connection succeeds; returns the median time of further connections, in microseconds.
-    fn first_packet(&mut self, address: &str) -> Result<f64> {
+    fn measure_connect_time(&mut self, address: &str) -> Result<f64> {
         self.request_connection(address)?;
         self.read_line()?;
         Ok(number(&serde_json::from_str(&self.read_line()?)?, "p50"))
@@ -59,7 +59,7 @@ impl Client {
 }
 
 /// Returns a Service without a selector, and an EndpointSlice with these addresses.
-fn objects(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
+fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
     let endpoints: Vec<Value> = addresses.iter().map(|a| json!({"addresses": [a]})).collect();
     let labels = json!({"kubernetes.io/service-name": name});
     let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
@@ -70,21 +70,25 @@ fn objects(name: &str, addresses: &[&str]) -> [(&'static str, Value); 2] {
 }
 
 /// Creates a Service and returns its address.
-async fn create(connection: &mut Connection, name: &str, addresses: &[&str]) -> Result<String> {
+async fn create_service(connection: &mut Connection, name: &str, addresses: &[&str]) -> Result<String> {
     let mut created = Value::Null;
-    for (path, object) in objects(name, addresses) {
+    for (path, object) in service_with_slice(name, addresses) {
         let response = connection.call("POST", path, "application/json", object.to_string().into()).await?;
         created = serde_json::from_slice(&response)?;
     }
     Ok(format!("{}:80", created["spec"]["clusterIP"].as_str().context("an address")?))
 }
 
-async fn create_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
+async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let clients = (0..CLIENTS).map(|c| async move {
         let mut connection = api.connect(0).await?;
         for i in (c..SERVICE_COUNT).step_by(CLIENTS) {
-            create(&mut connection, &format!("s{i}"), &[&testbed.same_node.address, &testbed.other_node.address])
-                .await?;
+            create_service(
+                &mut connection,
+                &format!("s{i}"),
+                &[&testbed.same_node.address, &testbed.other_node.address],
+            )
+            .await?;
         }
         anyhow::Ok(())
     });
@@ -94,24 +98,24 @@ async fn create_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
 pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let mut client = Client::start(cluster, &testbed.client.netns)?;
     let mut connection = runtime.block_on(api.connect(0))?;
-    let page = runtime.block_on(create(&mut connection, "page", &[&testbed.same_node.address]))?;
-    let baseline = client.first_packet(&page)?;
+    let page_address = runtime.block_on(create_service(&mut connection, "page", &[&testbed.same_node.address]))?;
+    let baseline = client.measure_connect_time(&page_address)?;
     let (pid, memory_before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
-    runtime.block_on(create_services(api, testbed))?;
+    runtime.block_on(create_many_services(api, testbed))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;
-    let last = runtime.block_on(create(&mut connection, "last", &[&testbed.same_node.address]))?;
-    client.first_packet(&last)?;
+    let last_address = runtime.block_on(create_service(&mut connection, "last", &[&testbed.same_node.address]))?;
+    client.measure_connect_time(&last_address)?;
     let kb_per_service = (process::rss_mb(pid) - memory_before) * 1024.0 / SERVICE_COUNT as f64;
     print_row(
         &format!("the agent's memory for each of {SERVICE_COUNT} Services"),
         format!("{kb_per_service:.1} KB"),
         "<= 2 KB",
     );
-    let share = client.first_packet(&page)? / baseline * 100.0;
-    print_row("first packet to a Service, relative to 10 Services", format!("{share:.0} %"), "<= 120 %");
+    let percentage = client.measure_connect_time(&page_address)? / baseline * 100.0;
+    print_row("first packet to a Service, relative to 10 Services", format!("{percentage:.0} %"), "<= 120 %");
     measure_changes(runtime, cluster, &mut connection, &mut client, testbed)?;
-    measure_resync(cluster, &mut client, &page)
+    measure_resync(cluster, &mut client, &page_address)
 }
 
 fn measure_changes(
@@ -124,7 +128,8 @@ fn measure_changes(
     let mut times = Vec::new();
     let (_, cpu) = with_cpu_time(cluster, || {
         for i in 0..CHANGES {
-            let address = runtime.block_on(create(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
+            let address =
+                runtime.block_on(create_service(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
             let committed = Instant::now();
             client.request_connection(&address)?;
             client.read_line()?;
@@ -146,13 +151,13 @@ fn measure_changes(
 }
 
 /// Flushes the rules and measures the time until the last of them is restored.
-fn measure_resync(cluster: &Cluster, client: &mut Client, page: &str) -> Result<()> {
+fn measure_resync(cluster: &Cluster, client: &mut Client, page_address: &str) -> Result<()> {
     let netns = Cluster::netns(NODE);
     let name = netns.file_name().and_then(|n| n.to_str()).context("a name")?;
     let (seconds, cpu) = with_cpu_time(cluster, || {
         Command::new("ip").args(["netns", "exec", name, "nft", "delete", "table", "ip", "kybern"]).status()?;
         let start_time = Instant::now();
-        client.request_connection(page)?;
+        client.request_connection(page_address)?;
         client.read_line()?;
         let seconds = start_time.elapsed().as_secs_f64();
         client.read_line()?;

@@ -34,8 +34,8 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
         format!("{:.1} Gbit/s", column_median(&pod_results, 0)),
         &format!("plain {:.1} Gbit/s", column_median(&plain_results, 0)),
     );
-    let share = column_median(&pod_results, 1) / column_median(&plain_results, 1) * 100.0;
-    print_row("  relative to the plain link, by CPU time", format!("{share:.0} %"), ">= 90 %");
+    let percentage = column_median(&pod_results, 1) / column_median(&plain_results, 1) * 100.0;
+    print_row("  relative to the plain link, by CPU time", format!("{percentage:.0} %"), ">= 90 %");
     Ok(())
 }
 
@@ -64,8 +64,8 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
     let mut connection = api.connect(0).await?;
     connection.call("POST", path, "application/json", policy.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
-    let share = measure()? / baseline * 100.0;
-    print_row(&format!("the same under a policy with {RULES} rules"), format!("{share:.0} %"), ">= 95 %");
+    let percentage = measure()? / baseline * 100.0;
+    print_row(&format!("the same under a policy with {RULES} rules"), format!("{percentage:.0} %"), ">= 95 %");
     connection.call("DELETE", &format!("{path}/bench"), "", Vec::new().into()).await?;
     Ok(())
 }
@@ -78,8 +78,8 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     };
     let (output, cpu) = with_cpu_time(cluster, || query(&[]))?;
     // Each measurement lasts two seconds.
-    let per_core = number(&output, "answers") * 2.0 / cpu;
-    print_row("DNS answers per CPU second", format!("{per_core:.0}"), ">= 30,000");
+    let answers_per_cpu_second = number(&output, "answers") * 2.0 / cpu;
+    print_row("DNS answers per CPU second", format!("{answers_per_cpu_second:.0}"), ">= 30,000");
     let steady = query(&["--rate", "10000"])?;
     let (p50, p99) = (number(&steady, "p50"), number(&steady, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));
@@ -97,10 +97,11 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     connection.call("POST", ingresses, "application/json", ingress.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
     let direct = format!("{}:8080", testbed.same_node.address);
-    let host = Cluster::netns(super::testbed::NODE).display().to_string();
+    let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
     let proxy = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
-    let get =
-        |to: &str, extra_args: &[&str]| traffic(cluster, &[&["get", &host, to, "page.test"][..], extra_args].concat());
+    let get = |to: &str, extra_args: &[&str]| {
+        traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
+    };
     let mut rates = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         rates.0.push(number(&get(&direct, &[])?, "rate"));

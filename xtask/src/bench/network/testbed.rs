@@ -53,7 +53,7 @@ impl Testbed {
             }
         }
         let endpoint = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
-            Ok(Endpoint { netns: netns_of(seconds)?, address: running[name].clone() })
+            Ok(Endpoint { netns: find_pod_netns(seconds)?, address: running[name].clone() })
         };
         let [client, near, far] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
         Ok(Self { client, same_node: near, other_node: far, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
@@ -61,7 +61,7 @@ impl Testbed {
 }
 
 /// Returns the network namespace of the process that sleeps for this number of seconds.
-fn netns_of(seconds: u32) -> Result<String> {
+fn find_pod_netns(seconds: u32) -> Result<String> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
         if line.ends_with(format!("sleep\0{seconds}\0").as_bytes()) {

@@ -93,22 +93,22 @@ impl System {
 
 /// Returns a put of a value with this size in bytes.
 pub(super) fn put(number: usize, size: usize) -> (&'static str, Bytes) {
-    ("Put", frame(&[(1, format!("bench/{number:08}").as_bytes()), (2, &incompressible(number, size))]))
+    ("Put", grpc_frame(&[(1, format!("bench/{number:08}").as_bytes()), (2, &incompressible_bytes(number, size))]))
 }
 
 /// Returns a linearizable read of one key.
 pub(super) fn get(number: usize) -> (&'static str, Bytes) {
-    ("Range", frame(&[(1, format!("bench/{number:08}").as_bytes())]))
+    ("Range", grpc_frame(&[(1, format!("bench/{number:08}").as_bytes())]))
 }
 
-fn incompressible(seed: usize, size: usize) -> Vec<u8> {
+fn incompressible_bytes(seed: usize, size: usize) -> Vec<u8> {
     let mut random = Random::new(seed as u64);
     let words = std::iter::repeat_with(|| random.number().to_le_bytes());
     words.flatten().take(size).collect()
 }
 
 /// Encodes a message of byte fields in its gRPC frame.
-fn frame(fields: &[(u8, &[u8])]) -> Bytes {
+fn grpc_frame(fields: &[(u8, &[u8])]) -> Bytes {
     let mut message = BytesMut::new();
     for (field, bytes) in fields {
         message.put_u8((field << 3) | 2);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn lengths_above_127_use_multibyte_varints() {
-        let framed = frame(&[(1, b"k"), (2, &[7; 300])]);
+        let framed = grpc_frame(&[(1, b"k"), (2, &[7; 300])]);
         assert_eq!(framed[..5], [0, 0, 0, 1, 50]);
         assert_eq!(framed[5..12], [0x0a, 1, b'k', 0x12, 0xac, 0x02, 7]);
     }

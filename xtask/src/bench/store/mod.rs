@@ -58,17 +58,21 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
             }
             None => format!("p50 <= {:.2} ms (1.3 x sync and round trip)", write_time * 1.3),
         };
-        print_row(label, format!("{:.0}/s", kybern_speed.rate), &format!("{target}   {}", latency(kybern_speed)));
-        print_row("  etcd", format!("{:.0}/s", etcd_speed.rate), &latency(etcd_speed));
+        print_row(
+            label,
+            format!("{:.0}/s", kybern_speed.rate),
+            &format!("{target}   {}", format_latency(kybern_speed)),
+        );
+        print_row("  etcd", format!("{:.0}/s", etcd_speed.rate), &format_latency(etcd_speed));
     }
 
     kybern.fill(64, KEYS, PUT).await?;
     reference.fill(64, KEYS, PUT).await?;
     let etcd_memory = members.pids().into_iter().map(process::rss_mb).fold(0.0, f64::max);
     let servers = cluster.processes()?;
-    let largest = servers.iter().map(|(_, pid)| process::rss_mb(*pid)).fold(0.0, f64::max);
+    let kybern_memory = servers.iter().map(|(_, pid)| process::rss_mb(*pid)).fold(0.0, f64::max);
     let target = format!("<= {:.0} MB (half of etcd's {etcd_memory:.0} MB)", etcd_memory / 2.0);
-    print_row(&format!("memory with {KEYS} keys of 1 KB, largest server"), format!("{largest:.0} MB"), &target);
+    print_row(&format!("memory with {KEYS} keys of 1 KB, largest server"), format!("{kybern_memory:.0} MB"), &target);
     drop(members);
     measure_restarts(cluster, &kybern).await?;
     measure_leader_failures(cluster, api, &kybern).await?;
@@ -90,7 +94,7 @@ async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn latency(speed: Speed) -> String {
+fn format_latency(speed: Speed) -> String {
     format!("p50 {:.2} ms, p99 {:.1} ms", speed.p50, speed.p99)
 }
 
@@ -136,7 +140,7 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
 async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &System) -> Result<()> {
     let mut outages = Vec::new();
     for _ in 0..KILLS {
-        let leader = leader(api).await?;
+        let leader = find_leader(api).await?;
         let other_server = usize::from(leader == "server-1");
         // Writes values continuously through another server, and returns the longest gap between two successful writes.
         let writer = tokio::spawn({
@@ -158,15 +162,15 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
         cluster.host("kill", &leader)?;
         outages.push(writer.await??.as_secs_f64() * 1e3);
     }
-    let (longest, typical) = (outages.iter().copied().fold(0.0, f64::max), median(outages));
+    let (longest, median_outage) = (outages.iter().copied().fold(0.0, f64::max), median(outages));
     let target = format!("p50 <= {:.0} ms, longest <= {:.0} ms", 2.0 * ELECTION_TIMEOUT, 3.0 * ELECTION_TIMEOUT);
     let label = format!("leader killed until the next write, {KILLS} times");
-    print_row(&label, format!("{typical:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
+    print_row(&label, format!("{median_outage:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
     Ok(())
 }
 
 /// Returns the leader, whose controllers hold the kube-controller-manager Lease. Tries each server until one responds.
-async fn leader(api: &ApiClient) -> Result<String> {
+async fn find_leader(api: &ApiClient) -> Result<String> {
     let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
     // The new leader's controllers renew the Lease every few seconds.
     tokio::time::sleep(Duration::from_secs(3)).await;

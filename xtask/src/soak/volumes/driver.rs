@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// The driver's name.
 pub(super) const DRIVER: &str = "disks.csi.kybern.io";
-const DEFINITIONS: &str = include_str!("../../../../tests/csi-sidecars/snapshots.yaml");
+const SNAPSHOT_CRDS: &str = include_str!("../../../../tests/csi-sidecars/snapshots.yaml");
 const MANIFEST: &str = include_str!("../../../../tests/csi-sidecars/deploy.yaml");
 
 /// The installed driver.
@@ -24,7 +24,7 @@ impl Driver {
         cluster.kybern(&["image", "import", image])?;
         // This directory is deleted with the cluster.
         let data = cluster.host_dir("disks");
-        cluster.apply(DEFINITIONS)?;
+        cluster.apply(SNAPSHOT_CRDS)?;
         cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data.display().to_string()))?;
         // Run the controller on the second node: the first node loses power, and the volumes need the controller
         // meanwhile.
@@ -74,14 +74,14 @@ impl Driver {
 }
 
 /// Kills the driver's processes on all nodes of a cluster.
-pub(super) fn kill(cluster: &str) -> Result<()> {
-    let (argument, cgroup) = (format!("--name={DRIVER}"), format!("/kybern/{cluster}/"));
+pub(super) fn kill(cluster_name: &str) -> Result<()> {
+    let (argument, cgroup) = (format!("--name={DRIVER}"), format!("/kybern/{cluster_name}/"));
     let is_driver = |pid: &String| {
-        let has = |file: &str, text: &str| {
+        let proc_file_contains = |file: &str, text: &str| {
             let content = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
             String::from_utf8_lossy(&content).contains(text)
         };
-        has("cmdline", &argument) && has("cgroup", &cgroup)
+        proc_file_contains("cmdline", &argument) && proc_file_contains("cgroup", &cgroup)
     };
     let entries = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let pids: Vec<String> = entries.filter(|name| name.bytes().all(|b| b.is_ascii_digit())).filter(is_driver).collect();

@@ -16,12 +16,14 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
         found.extend(objects.lines().map(str::to_owned));
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("mountinfo")?;
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
-    let points = points.filter(|p| p.contains("/kubernetes.io/csi/") || p.contains("/kubernetes.io~csi/"));
+    let mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
+    let mount_points = mount_points.filter(|p| p.contains("/kubernetes.io/csi/") || p.contains("/kubernetes.io~csi/"));
     for node in NODES {
         let dir = cluster.host_dir(node);
         let node_path = format!("/{CLUSTER}/{node}/");
-        found.extend(points.clone().filter(|point| point.contains(&node_path)).map(|point| format!("mount {point}")));
+        found.extend(
+            mount_points.clone().filter(|point| point.contains(&node_path)).map(|point| format!("mount {point}")),
+        );
         let plugins = dir.join("kubelet/plugins/kubernetes.io/csi");
         let devices = plugins.join("volumeDevices");
         for path in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
@@ -32,8 +34,8 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
         found.extend(shared.iter().flat_map(|dir| entries(dir)));
         found.extend(entries(&devices).filter(|entry| shared.iter().all(|dir| dir.as_os_str() != entry.as_str())));
     }
-    for kind in ["volumes", "snapshots"] {
-        found.extend(entries(&data.join(kind)));
+    for subdirectory in ["volumes", "snapshots"] {
+        found.extend(entries(&data.join(subdirectory)));
     }
     found.extend(loop_devices());
     Ok(found)

@@ -86,14 +86,16 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let cluster = Cluster::create(CLUSTER, 3, 2)?;
     let driver = Driver::install(&cluster, &image)?;
-    let has_devices = Command::new("losetup").arg("-f").output().is_ok_and(|found| found.status.success());
-    if !has_devices {
+    let has_loop_devices = Command::new("losetup").arg("-f").output().is_ok_and(|found| found.status.success());
+    if !has_loop_devices {
         println!("    this machine has no loop devices: raw block volumes are left out");
     }
     let mut rounds = Vec::new();
     for (victim, name) in VICTIMS {
-        let kinds: &[bool] = if has_devices { &[false, true] } else { &[false] };
-        let volumes = STEPS.iter().flat_map(|step| kinds.iter().map(move |device| Volume::new(name, step, *device)));
+        let is_device_values: &[bool] = if has_loop_devices { &[false, true] } else { &[false] };
+        let volumes = STEPS
+            .iter()
+            .flat_map(|step| is_device_values.iter().map(move |is_device| Volume::new(name, step, *is_device)));
         let start_time = Instant::now();
         let round = run_round(&cluster, &driver, (victim, name), volumes.collect());
         let round = round.inspect_err(|_| print_table(&rounds))?;
@@ -126,8 +128,8 @@ fn run_round(
     let recovery = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
 
     delete(cluster, "pods")?;
-    let is_moving = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
-    let readers = volumes.iter().filter(is_moving).map(|volume| volume.pod(&volume.reader(), NODES[1]));
+    let should_move = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
+    let readers = volumes.iter().filter(should_move).map(|volume| volume.pod(&volume.reader(), NODES[1]));
     let readers: String = readers.collect();
     if !readers.is_empty() {
         cluster.apply(&readers)?;
@@ -153,10 +155,10 @@ fn run_round(
 
 /// Brings each volume to its step, where the driver's response is delayed.
 fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -> Result<()> {
-    let needs_pod = |volume: &Volume| volume.step.trigger != Trigger::FirstPod;
-    let manifests = volumes.iter().filter(|volume| needs_pod(volume)).map(Volume::manifest);
+    let starts_in_use = |volume: &Volume| volume.step.trigger != Trigger::FirstPod;
+    let manifests = volumes.iter().filter(|volume| starts_in_use(volume)).map(Volume::manifest);
     cluster.apply(&manifests.collect::<String>())?;
-    let running_volumes = volumes.iter_mut().filter(|volume| needs_pod(volume));
+    let running_volumes = volumes.iter_mut().filter(|volume| starts_in_use(volume));
     wait_for_goals(cluster, running_volumes, Instant::now(), |volume| Goal::InUse(volume.name.clone()));
     if let Some(problem) = volumes.iter().find_map(|volume| volume.problem.as_ref()) {
         bail!("a new volume cannot be used: {problem}");

@@ -42,9 +42,9 @@ pub(super) enum Goal {
 
 impl Volume {
     pub(super) fn new(victim: &str, step: &'static Step, is_device: bool) -> Self {
-        let kind = if is_device { "device" } else { "files" };
+        let suffix = if is_device { "device" } else { "files" };
         Self {
-            name: format!("{victim}-{}-{kind}", step.name.replace(' ', "-")),
+            name: format!("{victim}-{}-{suffix}", step.name.replace(' ', "-")),
             step,
             is_device,
             persistent_volume: String::new(),
@@ -114,7 +114,7 @@ spec:
 
     fn check(&mut self, goal: &Goal, cluster: &Cluster, objects: &Objects) -> Result<()> {
         if let Goal::InUse(pod) = goal {
-            return self.check_use(pod, cluster, objects);
+            return self.check_in_use(pod, cluster, objects);
         }
         for pod in [&self.name, &self.reader()] {
             ensure!(objects.find("Pod", pod).is_none(), "the pod {pod} still exists");
@@ -133,7 +133,7 @@ spec:
     }
 
     /// Checks that a pod runs and reads the volume, which has the size of its claim.
-    fn check_use(&mut self, pod: &str, cluster: &Cluster, objects: &Objects) -> Result<()> {
+    fn check_in_use(&mut self, pod: &str, cluster: &Cluster, objects: &Objects) -> Result<()> {
         let status = &objects.find("Pod", pod).context("there is no pod")?["status"];
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let is_ready = conditions.any(|c| c["type"] == "Ready" && c["status"] == "True");
