@@ -1,4 +1,4 @@
-//! The image of the example CSI driver (`crates/csi-example`), for long tests and benchmarks.
+//! Builds and calls the example CSI driver (`crates/csi-example`), for soak tests and benchmarks.
 
 use crate::programs::program_path;
 use anyhow::{Context, Result, ensure};
@@ -9,8 +9,8 @@ use std::process::Command;
 /// and cause a rebuild.
 const PACKAGES: [&str; 4] = ["kybern", "kybern-csi-example", "kybern-csi-sidecars", "kybern-example-drivers"];
 
-/// Builds the driver with the stand-ins for its sidecars, and returns the path of their image, whose name is
-/// `kybern.local/csi-example:1`. Call it before a cluster is created, because it also builds the program.
+/// Builds the driver and the stand-ins for the CSI sidecars, packs them into the image `kybern.local/csi-example:1`,
+/// and returns the path of the image archive. Call this before creating a cluster, because it also rebuilds `kybern`.
 pub(crate) fn build_image() -> Result<String> {
     let mut build = Command::new("cargo");
     build.args(["build", "--quiet", "--release", "--locked"]);

@@ -1,9 +1,9 @@
-//! Checks licences and banned crates from cargo's own dependency tree, without a network.
+//! Checks the output of `cargo tree` for disallowed licences and banned crates. Needs no network access.
 
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
-/// Allowed licences of linked packages. An SPDX expression is accepted if at least one side of each OR is listed.
+/// The licences that linked packages may have. Where an SPDX expression has an OR, one allowed alternative is enough.
 const LICENCES: &[&str] = &[
     "MIT",
     "MIT-0",

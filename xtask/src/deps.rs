@@ -1,11 +1,11 @@
-//! Checks the dependencies between the workspace's crates against the crate table of docs/architecture.md.
+//! Checks the dependencies between the workspace's crates against a table that mirrors the one in docs/architecture.md.
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::process::Command;
 
-/// Each crate and the workspace crates that it may import (short names).
+/// Each crate and the workspace crates that it may depend on. Names omit the prefix `kybern-`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("wire", &[]),
@@ -45,7 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// Crates that any test may use.
 const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz"];
 
-/// Reads `cargo metadata` of the workspace.
+/// Returns the output of `cargo metadata` for the workspace.
 ///
 /// # Errors
 /// Fails if cargo fails.
@@ -89,7 +89,7 @@ pub fn check() -> Result<()> {
         })
         .collect();
     if !violations.is_empty() {
-        bail!("edges that the crate table does not allow: {}", violations.join(", "));
+        bail!("dependencies that ALLOWED_DEPENDENCIES does not list: {}", violations.join(", "));
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ fn workspace_dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)>
     })
 }
 
-/// Returns the packages of a metadata document.
+/// Returns the packages in the output of `cargo metadata`.
 fn packages(metadata: &Value) -> impl Iterator<Item = &Value> {
     metadata["packages"].as_array().into_iter().flatten()
 }

@@ -26,7 +26,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Check format, lints, docs, licences, crate dependencies, tidy rules, pages and tests without changing files
+    /// Check formatting, lints, API docs, licences, crate dependencies, tidy rules and Markdown pages, and run the
+    /// tests
     Verify {
         /// Skip the tests
         #[arg(long)]
@@ -34,17 +35,17 @@ enum Task {
     },
     /// Format the code and apply machine-applicable lint fixes
     Fix,
-    /// Check the crates' dependencies against the table of docs/architecture.md
+    /// Check the dependencies between crates against the table in docs/architecture.md
     Deps,
-    /// Check licences, banned and duplicate crates
+    /// Check for disallowed licences and banned crates
     Deny,
-    /// Check file sizes, forbidden texts and naming rules
+    /// Check for overlong files, forbidden patterns and misplaced matches on resource names
     Tidy,
     /// Check README and docs: links, the configuration reference, quoted messages
     Pages,
     /// Build the Debian package, the archive with install.sh for other distributions, and the OCI image
     Package(package::PackageArgs),
-    /// Measure a fresh cluster and the limits of this machine
+    /// Benchmark a fresh cluster, and measure this machine's raw speed for comparison
     Bench {
         /// The benchmark to run
         #[arg(value_enum, default_value_t = bench::Case::Api)]
@@ -52,13 +53,13 @@ enum Task {
         /// Kybern program to measure, such as an earlier release [default: the one that cargo has built]
         #[arg(long, value_name = "PATH")]
         program: Option<PathBuf>,
-        /// Duration of each load in seconds
+        /// Duration of each load test in seconds
         #[arg(long, default_value_t = 5)]
         seconds: u64,
         /// Number of simulated nodes for `scale`
         #[arg(long, default_value_t = 1_000)]
         nodes: usize,
-        /// Number of pods that run before `scale` starts to measure
+        /// Number of pods that are already running when `scale` starts to measure
         #[arg(long, default_value_t = 30_000)]
         pods: usize,
         /// Path of kube-apiserver for `versus`
@@ -75,18 +76,18 @@ enum Task {
         #[command(flatten)]
         options: soak::SoakOptions,
     },
-    /// Generate the schema table of crate api from an OpenAPI v2 document
+    /// Generate kybern-api's schema table from an OpenAPI v2 document
     Schema {
-        /// The document
+        /// Path of the OpenAPI document
         openapi: PathBuf,
         /// Output path of the table
         out: PathBuf,
     },
-    /// Generate the table of protobuf field numbers of crate api from Kubernetes' Go types
+    /// Generate kybern-api's table of protobuf field numbers from Kubernetes' Go types
     Protobuf {
         /// Directory with the repositories api, apimachinery, apiextensions-apiserver and kube-aggregator
         sources: PathBuf,
-        /// The schema table
+        /// Path of the table that `cargo xtask schema` generated
         schema: PathBuf,
         /// Output path of the table
         out: PathBuf,

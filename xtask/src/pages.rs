@@ -11,7 +11,7 @@ const CONFIG_REFERENCE: &str = "docs/configuration.md";
 const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 /// The list of all released flags, environment variables and configuration keys.
 const RELEASED_NAMES: &str = "crates/kybern/src/released/names.txt";
-/// Minimum length of the literal parts of a quoted message; shorter ones match by chance.
+/// Minimum length for a part of a quoted message to be checked. Shorter parts would match by chance.
 const MIN_QUOTE_LENGTH: usize = 6;
 
 /// Checks all pages.
@@ -89,19 +89,20 @@ fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
         if !anchor.is_empty() && !anchors(&content).contains(anchor) {
             problems.push(format!("{page}: {target}: there is no such heading"));
         }
-        // Code spans after a link and a colon name items that must occur in the linked file.
+        // If a colon and code spans follow the link, each span names an item that must occur in the linked file.
         let items =
             following_text.strip_prefix(": `").map(|items| items.split(['|', ';', '.']).next().unwrap_or_default());
         for item in items.into_iter().flat_map(|items| items.split("`, `")) {
             let item = item.trim().trim_end_matches('`');
             if !content.contains(item) {
-                problems.push(format!("{page}: {target} has no {item}"));
+                problems.push(format!("{page}: {target} does not contain {item}"));
             }
         }
     }
 }
 
-/// Returns the flags, variables and keys that the reference does not mention.
+/// Returns the released flags, environment variables and configuration keys that the configuration reference does not
+/// mention.
 fn missing_names<'a>(released: &'a str, reference: &'a str) -> impl Iterator<Item = &'a str> {
     released.lines().filter(move |line| {
         let name = line.rsplit(' ').next().unwrap_or_default().trim_end_matches('=');
@@ -110,7 +111,8 @@ fn missing_names<'a>(released: &'a str, reference: &'a str) -> impl Iterator<Ite
     })
 }
 
-/// Returns all source text, with strings that are continued on the next line joined.
+/// Returns the Rust code of all crates as one string. String literals that are continued with a backslash are joined
+/// into one line.
 fn sources() -> Result<String> {
     let mut text = String::new();
     for file in tidy::sources(&["crates"])? {
@@ -125,8 +127,8 @@ fn sources() -> Result<String> {
     Ok(text.replace("\\\"", "\""))
 }
 
-/// Returns the messages in a table's first column (formatted as code) that the sources do not contain. `…`
-/// matches any text.
+/// Finds the messages that `page` quotes as code in the first column of a table, and returns the parts of them that
+/// `sources` does not contain. In a message, `…` stands for any text.
 fn missing_messages<'a>(page: &'a str, sources: &'a str) -> impl Iterator<Item = &'a str> {
     let cells = prose(page).filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0));
     let messages = cells.filter(|cell| !cell.contains('`'));

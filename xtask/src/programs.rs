@@ -1,4 +1,4 @@
-//! The programs that cargo has built with the release profile.
+//! Locates the programs that cargo has built with the release profile.
 
 use anyhow::{Context, Result};
 use std::path::PathBuf;

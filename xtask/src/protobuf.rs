@@ -1,9 +1,9 @@
 //! `cargo xtask protobuf`: generates `kybern-api`'s table of protobuf field numbers for the definitions in the schema
-//! table. The numbers come from the struct tags of Kubernetes' Go types (the repositories api, apimachinery,
-//! apiextensions-apiserver and kube-aggregator, side by side in one directory).
+//! table, which `cargo xtask schema` generates. The numbers come from the struct tags of Kubernetes' Go types (the
+//! repositories api, apimachinery, apiextensions-apiserver and kube-aggregator, side by side in one directory).
 //!
-//! The types themselves stay in the schema table; this table describes their wire encoding. One message is a line
-//! `=NAME` followed by one line per field:
+//! The schema table describes the types; this table only describes their wire encoding. Each message starts with a line
+//! `=NAME`, followed by one line per field:
 //! - ` NUMBER NAME [w] [z] [a]`: the field NAME of the definition. `w`: a list that is wrapped in a
 //!   separate message, as field 1. `z`: a zero value means that the field is absent (it is not a pointer,
 //!   and JSON leaves it out when empty). `a`: JSON always has the field, even when it is zero (it is not a
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// The repositories' directories, and the names of their packages in the schema table.
+/// The directory of each repository, and the prefix of its definitions' names in the schema table.
 const ROOTS: &[(&str, &str)] = &[
     ("api", "io.k8s.api"),
     ("apimachinery", "io.k8s.apimachinery"),
@@ -39,14 +39,14 @@ struct TaggedField {
 #[derive(Default)]
 struct GoTypes {
     structs: BTreeMap<String, Vec<TaggedField>>,
-    /// Named list types that are wrapped in a message.
+    /// Named Go slice types that protobuf wraps in a message of their own.
     wrappers: BTreeSet<String>,
 }
 
-/// Fields and their types, by definition.
+/// The schema table: for each definition, the names and types of its fields.
 type Schema<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
-/// Writes the table for the Go sources in `sources` and the schema table at `schema` to `out`.
+/// Reads the Go code in `sources` and the schema table at `schema`, and writes the protobuf table to `out`.
 pub(crate) fn generate(sources: &Path, schema: &Path, out: &Path) -> Result<()> {
     let text = std::fs::read_to_string(schema).with_context(|| format!("reading {}", schema.display()))?;
     let schema = parse_schema(&text);
@@ -117,7 +117,7 @@ impl GoTypes {
     }
 }
 
-/// Parses a struct's line; returns None when it has no protobuf tag.
+/// Parses one line in the body of a Go struct. Returns `None` if the line has no protobuf tag.
 fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     let Some((declaration, tags)) = line.trim().split_once('`').filter(|(d, _)| !d.starts_with("//")) else {
         return Ok(None);
@@ -126,7 +126,7 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     let Some(protobuf) = tag("protobuf").filter(|t| *t != "-") else {
         return Ok(None);
     };
-    let number = protobuf.split(',').nth(1).context("no number")?.parse()?;
+    let number = protobuf.split(',').nth(1).context("the protobuf tag has no field number")?.parse()?;
     let json = tag("json").unwrap_or("-");
     let (name, options) = json.split_once(',').unwrap_or((json, ""));
     Ok(Some(TaggedField {
@@ -139,7 +139,8 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     }))
 }
 
-/// Returns the messages of all definitions, and the messages that are inlined in them.
+/// Returns the field lines of each protobuf message, by name. There is a message for each definition, and for each
+/// struct that is inlined in one.
 fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
     let mut encoded = BTreeMap::new();
     let mut todo: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
@@ -166,7 +167,7 @@ fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, 
     Ok(encoded)
 }
 
-/// Returns the part of a field's line after its number; None for fields that the definition does not have.
+/// Returns the part of a field's line that follows its number, or `None` if the definition does not have the field.
 fn field_line(
     field: &TaggedField,
     package: &str,
@@ -184,7 +185,8 @@ fn field_line(
     if go_types.wrappers.contains(&format!("{package}.{element}")) {
         line.push_str(" w");
     } else if !field.go_type.starts_with('*') {
-        // `omitempty` never omits a struct, and these types are structs.
+        // `omitempty` never omits a struct. These type codes from the schema table are structs in Go: another
+        // definition, a quantity, an int-or-string, a time and a micro time.
         let is_struct = ty.starts_with(['@', 'q', 'x', 't', 'u']);
         let is_always_in_json = if is_struct { !field.omit_zero } else { !field.omit_empty };
         if is_always_in_json {

@@ -1,10 +1,14 @@
 //! `cargo xtask schema`: turns an OpenAPI v2 document into the compact schema table of `kybern-api`.
 //!
-//! The table keeps structure only: field names, types, formats, list and map kinds, patch rules and the
-//! defaults of list keys. It keeps only the definitions that are reachable from generally available versions.
+//! The table keeps only the structure: field names, types, formats, list and map types, patch strategies, and the
+//! defaults of fields that serve as list keys. It includes only the definitions that are reachable from generally
+//! available versions.
 //!
-//! One definition is a line `=NAME [atomic] [open] [gvk:GROUP/VERSION/KIND]` followed by one line per
-//! field: ` NAME TYPE [!] [la|ls|lm:KEY,KEY] [ma|mg] [ps:STRATEGY,..] [pk:KEY] [d:DEFAULT]`.
+//! Each definition starts with a line `=NAME [atomic] [open] [gvk:GROUP/VERSION/KIND]`, where `open` means that it can
+//! hold any JSON. One line per field follows:
+//! ` NAME TYPE [!] [la|ls|lm:KEY,KEY] [ma|mg] [ps:STRATEGY,..] [pk:KEY] [d:DEFAULT]`.
+//! `!` marks a required field. `la`, `ls` and `lm` are the list types atomic, set and map; `ma` and `mg` are the map
+//! types atomic and granular; `ps` is the patch strategy and `pk` the patch merge key.
 //! TYPE is `s` string, `i` int32, `l` int64, `n` number, `b` boolean, `y` bytes, `q` quantity, `t` time,
 //! `u` micro time, `x` int or string, `*` anything, `@NAME` a definition, `[T` a list, `{T` a map.
 
@@ -22,14 +26,14 @@ const SCALARS: &[(&str, &str)] = &[
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "x"),
 ];
 
-/// Defaults of fields that are keys of list maps: an item without the field has this value as its key.
+/// Defaults for fields that are keys in a list of type `map`: an item without the field has this value as its key.
 const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
     ("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.LocalObjectReference", "name", ""),
 ];
 
-/// Writes the table for the OpenAPI document at `openapi` (plain JSON or gzip) to `out`.
+/// Reads the OpenAPI document at `openapi` (plain or gzipped JSON), and writes the table to `out`.
 pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
     let raw = std::fs::read(openapi).with_context(|| format!("reading {}", openapi.display()))?;
     let document: Value = if raw.starts_with(&[0x1f, 0x8b]) {
@@ -47,7 +51,7 @@ pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
     std::fs::write(out, text).with_context(|| format!("writing {}", out.display()))
 }
 
-/// Returns all definitions that a generally available one refers to, including itself.
+/// Returns the generally available definitions, and all definitions that they refer to, directly or indirectly.
 fn reachable(definitions: &Map<String, Value>) -> BTreeSet<String> {
     let is_stable = |name: &str| {
         let version = name.rsplit('.').nth(1).unwrap_or_default();

@@ -1,13 +1,14 @@
-//! Checks the tidy rules: file sizes, forbidden texts, blanket allows, and matches on kind names outside the kind
-//! table.
+//! Checks rules that clippy does not cover: no overlong files, no forbidden patterns such as blanket `allow`
+//! attributes, and no `match` on resource names outside the kind table (`crates/api/src/kinds`), which describes each
+//! kind.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 
-/// Maximum number of lines of a source file; aim for about 400.
+/// Maximum number of lines in a source file; aim for about 400.
 const MAX_FILE_LINES: usize = 700;
 
-/// Forbidden texts in code, with their replacements.
+/// Patterns that are forbidden in code, each with advice on what to do instead.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("todo!(", "build it, or say in docs what is missing"),
     ("unimplemented!(", "build it, or say in docs what is missing"),
@@ -16,11 +17,11 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("FIXME", "file an issue"),
 ];
 
-/// Plural names of kinds that only the kind table may match on.
+/// Resource names that only the kind table may use in a `match`.
 const KIND_PLURALS: &[&str] =
     &["deployments", "replicasets", "statefulsets", "daemonsets", "configmaps", "persistentvolumeclaims"];
 
-/// Checks all sources in crates/ and xtask/.
+/// Checks all Rust files in crates/, xtask/src/ and tests/.
 ///
 /// # Errors
 /// Fails with a list of all violations and their locations.
@@ -36,7 +37,7 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
-/// Returns every Rust file in some directories.
+/// Returns every Rust file under the directories in `roots`.
 ///
 /// # Errors
 /// Fails if a directory cannot be read.

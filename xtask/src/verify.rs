@@ -33,17 +33,17 @@ pub fn run(with_tests: bool) -> Result<()> {
     Ok(())
 }
 
-/// Runs unit and integration tests with the workspace's crates unoptimised: they compile in a third of the time
-/// and run hardly slower. Dependencies are built as for the program. Unoptimised frames are larger, so the
-/// stacks are too.
+/// Runs unit and integration tests with the workspace's crates unoptimised, because they then compile in a third of the
+/// time and run only slightly slower. Dependencies are optimised as in a release build. Unoptimised code has larger
+/// stack frames, so the tests get larger stacks.
 fn run_tests() -> Result<()> {
     let members = deps::members()?;
     let unoptimised = members.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));
     let settings: Vec<String> = unoptimised.flat_map(|setting| ["--config".to_owned(), setting]).collect();
     let mut args = vec!["test", "--release", "--workspace", "--exclude", "kybern-e2e"];
     args.extend(settings.iter().map(String::as_str));
-    // The command tests of `kybern` build the program too. Move the optimised program aside, or the unoptimised one
-    // would replace it for end-to-end tests and benchmarks.
+    // The command-line tests for `kybern` also build its binary. Move the optimised binary aside, or the unoptimised
+    // one would replace it and be used by end-to-end tests and benchmarks.
     let program = std::env::current_exe()?.with_file_name("kybern");
     let backup = program.with_extension("kept");
     let has_program = std::fs::rename(&program, &backup).is_ok();

@@ -1,4 +1,5 @@
-//! `cargo xtask package` as a user runs it, with a small program in place of kybern. dpkg reads the result.
+//! Runs `cargo xtask package` as a user would, with a small script in place of `kybern`, and checks that dpkg and tar
+//! can read the result.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -27,10 +28,10 @@ fn dpkg_and_tar_read_the_packages() {
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut package = Command::new(env!("CARGO_BIN_EXE_xtask"));
     package.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
-    // The real lower layer of the image is a Debian tree, which takes a minute to build.
+    // Use a tiny lower layer for the image: the real one is a Debian file system, which takes a minute to build.
     run("tar", &["-C", dir.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
     package.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
-    // The sources may have no git history.
+    // Set the timestamp explicitly, because the source tree might not have a git history.
     package.env("SOURCE_DATE_EPOCH", "1700000000");
     assert!(package.status().unwrap().success());
 

@@ -1,4 +1,4 @@
-//! Tests of Services from outside: client addresses, session affinity, and ports.
+//! Tests how Services behave for clients: source addresses, session affinity, and ports.
 
 use anyhow::Result;
 use kybern_e2e::{
@@ -20,7 +20,7 @@ fn node_addresses(ns: &Namespace) -> Vec<(String, String)> {
     listing.lines().filter_map(parse_line).collect()
 }
 
-/// Returns the address of the node that runs the only pod, and the address of another node.
+/// Returns two node addresses: `near` for the node that runs the only `app=who` pod, and `far` for another node.
 fn near_and_far_addresses(ns: &Namespace) -> (String, String) {
     let node = ns.jsonpath(&["pods", "-l", "app=who"], "{.items[0].spec.nodeName}").unwrap();
     let (near, far): (Vec<_>, Vec<_>) = node_addresses(ns).into_iter().partition(|(name, _)| *name == node);
@@ -47,9 +47,11 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
         let ips = ingress_ips()?;
         ensure(ips == near, || ips)
     });
-    eventually("the pod sees the client", || check_pod_saw_client_ip(&http_get(&near, 8123, CLIENT_IP_PATH)?));
+    eventually("the pod sees the client's address", || {
+        check_pod_saw_client_ip(&http_get(&near, 8123, CLIENT_IP_PATH)?)
+    });
     let port = node_port(&ns, "who", "{.spec.ports[0].nodePort}");
-    eventually("the node port keeps the client too", || {
+    eventually("the node port preserves the client's address too", || {
         check_pod_saw_client_ip(&http_get(&near, port, CLIENT_IP_PATH)?)
     });
     http_get(&far, port, CLIENT_IP_PATH).expect_err("this node has no pod");
@@ -71,7 +73,7 @@ fn the_local_traffic_policy_keeps_the_source_and_uses_only_nodes_with_pods() {
         ensure(ips.split(' ').count() == node_addresses(&ns).len(), || ips)
     });
     let response = eventually("the other node forwards to the pod", || http_get(&far, 8123, CLIENT_IP_PATH));
-    check_pod_saw_client_ip(&response).expect_err("the source is the node's address");
+    check_pod_saw_client_ip(&response).expect_err("the pod should see the node's address as the source");
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn a_load_balancer_enforces_source_ranges_and_owns_its_port() {
         ensure(description.contains("port 8124/TCP of the nodes belongs to Service"), || description)
     });
     let ingress = |name: &str| ns.jsonpath(&["service", name], "{.status.loadBalancer.ingress}");
-    assert_eq!(ingress("other").unwrap(), "", "other classes are ignored");
+    assert_eq!(ingress("other").unwrap(), "", "other load balancer classes are ignored");
     ns.run(&[
         "patch",
         "service",
@@ -132,7 +134,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
             .map(|text| unmap_ipv4(&text))
     };
     let first_response = eventually("the service answers", || get("who"));
-    // With three endpoints, the probability of this result by chance is 1 in 59,049.
+    // Without affinity, the chance that ten more requests reach the same one of three endpoints is 1 in 59,049.
     for _ in 0..10 {
         assert_eq!(get("who").unwrap(), first_response);
     }
@@ -162,7 +164,9 @@ fn a_host_port_is_served_only_on_the_pods_node() {
         ensure(!pods.contains(' '), || pods)?;
         Ok(near_and_far_addresses(&ns))
     });
-    eventually("the pod sees the client", || check_pod_saw_client_ip(&http_get(&near, 18_125, CLIENT_IP_PATH)?));
+    eventually("the pod sees the client's address", || {
+        check_pod_saw_client_ip(&http_get(&near, 18_125, CLIENT_IP_PATH)?)
+    });
     http_get(&far, 18_125, CLIENT_IP_PATH).expect_err("other nodes do not serve the port");
     ns.run(&["delete", "deployment", "who"]);
     eventually("the port is closed when the pod is gone", || {

@@ -1,5 +1,5 @@
-//! Long tests of a node, run on demand (`-- --ignored`, `CYCLES=1000`): deleted pods leave nothing behind, and
-//! every pod ends in the right state even when the agent, containerd or a shim is killed.
+//! Long tests of a node: deleted pods leave nothing behind, and every pod ends in the right state even when the agent,
+//! containerd or a shim is killed. They run on demand (`-- --ignored`), and `CYCLES` sets the number of pods.
 
 use kybern_e2e::{Namespace, ensure, eventually_within, shell_pod};
 use std::collections::BTreeMap;
@@ -14,7 +14,8 @@ fn total_pod_count(default: usize) -> usize {
     std::env::var("CYCLES").ok().and_then(|c| c.parse().ok()).unwrap_or(default)
 }
 
-/// The paths of the dev cluster's first node. `first` returns `None` on other clusters.
+/// The directories of a dev cluster's first node. `Node::first` returns `None` if the tests do not run on a dev
+/// cluster.
 struct Node {
     data: PathBuf,
     run: PathBuf,
@@ -28,7 +29,7 @@ impl Node {
         Some(Self { data: node_dir("/var/lib"), run: node_dir("/run"), cluster })
     }
 
-    /// Counts the host's resources that pods use.
+    /// Counts the resources on this machine that the node's pods use.
     fn count_resources(&self) -> BTreeMap<&'static str, usize> {
         let count_entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
@@ -46,7 +47,7 @@ impl Node {
             ("addresses", self.count_addresses()),
             ("shims", count_entries(&self.run.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
             ("cgroups", self.count_pod_cgroups()),
-            ("links of this machine", links),
+            ("network interfaces on this machine", links),
         ])
     }
 
@@ -117,7 +118,7 @@ fn pods_that_come_and_go_leave_nothing() {
     });
 }
 
-/// A small random number generator (xorshift), so that the seed identifies a run.
+/// Returns the next number from a small xorshift generator, so that the same seed gives the same random choices.
 fn next_random(state: &mut u64) -> usize {
     *state ^= *state << 13;
     *state ^= *state >> 7;

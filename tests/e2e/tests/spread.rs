@@ -3,8 +3,8 @@
 use kybern_e2e::{Namespace, ensure, eventually, run, web_deployment};
 use std::collections::BTreeMap;
 
-/// Returns a Deployment for two nodes of the cluster with these lines in its pods' spec, or `None` if there is
-/// only one node.
+/// Returns a Deployment that is restricted to two of the cluster's nodes, or `None` if there is only one node. `rule`
+/// is YAML to add to the pod spec.
 fn deployment_on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
     let nodes = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).expect("nodes");
     let (first_node, rest) = nodes.split_once(' ')?;

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-/// Returns the path of the tested program, or `None` on other clusters.
+/// Returns the path of the `kybern` program under test, or `None` if `KYBERN` is not set.
 fn program_path() -> Option<PathBuf> {
     let program = std::env::var("KYBERN").ok().map(PathBuf::from);
     if program.is_none() {
@@ -20,16 +20,16 @@ fn error_line(out: &Output) -> String {
     let stderr = String::from_utf8_lossy(&out.stderr).into_owned();
     assert!(!out.status.success(), "it should have failed: {stderr}");
     let errors: Vec<&str> = stderr.lines().filter(|l| l.starts_with("error: ")).collect();
-    assert_eq!(errors.len(), 1, "one error line: {stderr}");
+    assert_eq!(errors.len(), 1, "expected one error line: {stderr}");
     errors[0].to_owned()
 }
 
-/// Returns the data directory of the first server of the tested cluster.
+/// Returns the data directory of the first server in the cluster under test.
 fn first_server_dir() -> String {
     format!("/var/lib/kybern/dev/{}/server-1", std::env::var("KYBERN_NAME").expect("KYBERN_NAME"))
 }
 
-/// Creates a join token of the tested cluster.
+/// Creates a token for joining the cluster under test.
 fn create_token(program: &Path, role: &str) -> String {
     let config = std::env::var("KUBECONFIG").expect("KUBECONFIG");
     let args =
@@ -39,10 +39,10 @@ fn create_token(program: &Path, role: &str) -> String {
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
-/// Returns `https://ADDRESS:PORT` of one server of the tested cluster.
+/// Returns `https://ADDRESS:PORT` for one server in the cluster under test.
 fn server_url() -> String {
     let path = "jsonpath=https://{.endpoints[0].addresses[0]}:{.ports[0].port}";
-    run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the API's own slice")
+    run(&["get", "endpointslice", "kubernetes", "-o", path], None).expect("the EndpointSlice `kubernetes`")
 }
 
 /// A `kybern server` on loopback with its own ports.
@@ -136,7 +136,7 @@ fn an_agent_reports_why_it_cannot_start() {
     let error = agent_error(&["env"], &server_url(), "K10nonsense", "a");
     assert!(error.contains("--token can't be used"), "{error}");
 
-    // A token of another cluster, and data of another cluster.
+    // A token from another cluster, then a data directory that belongs to another cluster.
     let other = Server::new(&program, "other");
     let running = other.start_and_wait();
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];

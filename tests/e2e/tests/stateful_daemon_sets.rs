@@ -3,7 +3,7 @@
 use anyhow::Result;
 use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
-/// Returns a workload of the web image whose pods start and end quickly.
+/// Returns a workload that runs the web test image. Its pods start and stop quickly.
 fn workload(kind: &str, name: &str, extra_spec: &str) -> String {
     let (api, selector) = match kind {
         "ReplicationController" => ("v1", format!("{{ app: {name} }}")),
@@ -30,7 +30,7 @@ spec:
     )
 }
 
-/// Returns the value of COLOUR in each pod, ordered by the pods' names.
+/// Returns the value of the environment variable `COLOUR` in each pod, ordered by pod name. A comma follows each value.
 fn pod_colours(ns: &Namespace, app: &str) -> Result<String> {
     let template = "{range .items[*]}{.spec.containers[0].env[?(@.name==\"COLOUR\")].value},{end}";
     ns.jsonpath(&["pods", "-l", &format!("app={app}"), "--sort-by=.metadata.name"], template)
@@ -53,9 +53,10 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
     assert!(
         wait_for_rollout(&ns, "statefulset/db").contains("partitioned roll out complete: 2 new pods have been updated")
     );
-    let ready = ns.jsonpath(&["pod", "db-0"], "{.status.conditions[?(@.type==\"Ready\")].lastTransitionTime}").unwrap();
+    let first_ready_at =
+        ns.jsonpath(&["pod", "db-0"], "{.status.conditions[?(@.type==\"Ready\")].lastTransitionTime}").unwrap();
     let second_created_at = ns.jsonpath(&["pod", "db-1"], "{.metadata.creationTimestamp}").unwrap();
-    assert!(ready <= second_created_at, "the second pod waits for the first: {ready} {second_created_at}");
+    assert!(first_ready_at <= second_created_at, "db-1 waits for db-0: {first_ready_at} {second_created_at}");
     let identity = "{.spec.hostname} {.metadata.labels.apps\\.kubernetes\\.io/pod-index}";
     assert_eq!(ns.jsonpath(&["pod", "db-1"], identity).unwrap(), "db-1 1");
     assert_eq!(ns.run(&["scale", "statefulset/db", "--replicas=3"]), "statefulset.apps/db scaled");

@@ -1,5 +1,5 @@
-//! Tests of claims and volumes of the default class: they are created for the first pod, keep their data, and
-//! are deleted.
+//! Tests PersistentVolumeClaims and their volumes, mostly with the default StorageClass: a volume is provisioned when
+//! the first pod uses its claim, keeps its data, and is deleted with the claim.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
 
@@ -16,7 +16,7 @@ spec:
     )
 }
 
-/// Returns a pod that runs a command with the claim `data` at /data.
+/// Returns a pod that mounts the claim `data` at `/data` and runs a shell command.
 fn pod_with_claim(name: &str, command: &str) -> String {
     let volume = "  volumes: [{ name: data, persistentVolumeClaim: { claimName: data } }]\n";
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
@@ -126,10 +126,10 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
         ensure(!remaining.contains("p-data") && !remaining.contains(&volume), || remaining.clone())
     });
 
-    // An existing claim with that name is not used.
+    // If a claim with the generated name already exists, the pod does not use it.
     ns.apply(&claim("q-data"));
     ns.apply(&(shell_pod("q", "sleep 600") + mount + &format!("  volumes: [{{ name: data, {template} }}]\n")));
-    eventually("an event reports the foreign claim", || {
+    eventually("an event reports that the pod does not own the claim", || {
         let events =
             ns.kubectl(&["get", "events", "--field-selector", "involvedObject.name=q,reason=FailedBinding"])?;
         ensure(events.contains("was not created for pod"), || events.clone())
@@ -149,7 +149,7 @@ fn a_claim_can_be_mounted_read_only() {
     });
 }
 
-/// Returns a database with two pods. Each writes its name to its volume once, and counts its starts there.
+/// Returns a StatefulSet with two pods. Each writes its name to its volume once, and adds a line there on every start.
 fn database() -> String {
     let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; touch /tmp/up; sleep 3600";
     format!(
@@ -217,7 +217,8 @@ fn a_stateful_set_creates_retains_and_deletes_its_claims() {
     });
 }
 
-/// Acts as a volume populator: fills the volume of a temporary claim, then rebinds that volume to the real claim.
+/// The test acts as a volume populator: it fills the volume of the temporary claim `prime`, then rebinds that volume to
+/// the real claim.
 #[test]
 fn a_claim_with_a_custom_data_source_is_bound_to_the_populated_volume() {
     let ns = Namespace::new("populator");

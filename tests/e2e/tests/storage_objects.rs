@@ -1,5 +1,5 @@
-//! Tests the API of the storage kinds. Each test mirrors a test of Kubernetes' conformance suite, whose name is quoted
-//! in its comment.
+//! Tests the API for storage objects. Each test mirrors one in the Kubernetes conformance suite, and its comment quotes
+//! the name of that test.
 
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn api_version(kind: &str) -> &'static str {
     }
 }
 
-/// Returns an object. `fields` has everything but its type and metadata.
+/// Returns an object as JSON. `fields` holds everything except `apiVersion`, `kind` and `metadata`.
 fn object(ns: &Namespace, kind: &str, name: &str, fields: &Value) -> String {
     let mut object = fields.clone();
     object["apiVersion"] = api_version(kind).into();
@@ -35,7 +35,7 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let first = [plural, names[0].as_str()];
     let patch = r#"{"metadata": {"annotations": {"patched": "yes"}}}"#;
     ns.run(&["patch", plural, &names[0], "--type=merge", "-p", patch]);
-    // A controller may add a finalizer in between.
+    // Retry, because a controller may add a finalizer between the read and the update.
     eventually("the object is updated", || {
         let mut stored = ns.object_json(&first)?;
         stored["metadata"]["annotations"]["updated"] = "yes".into();
@@ -51,7 +51,7 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let root = if api_version(kind) == "v1" { "/api" } else { "/apis" };
     let collection = format!("{root}/{}/{scope}{plural}?labelSelector=test%3D{}", api_version(kind), ns.name());
     ns.run(&["delete", "--raw", &collection]);
-    eventually("the others are deleted", || {
+    eventually("the remaining objects are deleted", || {
         let remaining = list()?;
         ensure(remaining.is_empty(), || remaining.clone())
     });
@@ -135,7 +135,7 @@ fn persistent_volume_claims_support_all_verbs() {
 
 /// "CSIInlineVolumes should support Pods with inline volumes"
 ///
-/// The pods stay unscheduled, because no node has their driver.
+/// A node selector keeps the pods unscheduled, because their CSI driver does not exist.
 #[test]
 fn pods_with_inline_csi_volumes_support_all_verbs() {
     let container = json!({"name": "main", "image": "kybern.local/web:1"});
@@ -144,11 +144,12 @@ fn pods_with_inline_csi_volumes_support_all_verbs() {
     check_verbs("Pod", "pods", json!({"spec": spec}));
 }
 
-/// Patches and updates the status of an object in this phase. `status` returns a status with a text at `pointer`.
+/// Creates an object, waits until it reaches `phase`, then patches and updates its status. `status` builds a status
+/// that contains the given message, and `pointer` is the JSON pointer to that message in the object.
 fn check_status(kind: &str, (phase, fields): (&str, &Value), pointer: &str, status: impl Fn(&str) -> Value) {
     let ns = Namespace::new(&format!("{}-status", kind.to_lowercase()));
     ns.kubectl_with(&["create", "-f", "-"], &object(&ns, kind, ns.name(), fields)).unwrap();
-    // The controller sets the phase first, and then leaves the rest alone.
+    // Wait for the controller to set the phase. After that, it no longer changes the status.
     let in_phase = format!("--for=jsonpath={{.status.phase}}={phase}");
     ns.run(&["wait", kind, ns.name(), &in_phase, "--timeout=30s"]);
     let path = [kind, ns.name(), "--subresource=status"];

@@ -1,4 +1,4 @@
-//! Tests of streams between a terminal and a container: logs, exec, attach, copies and forwarded ports.
+//! Tests the streams between kubectl and a container: `logs`, `exec`, `attach`, `cp` and `port-forward`.
 
 use kybern_e2e::{Namespace, TempDir, ensure, eventually, free_port, http_get_ok, shell_pod, web_deployment};
 use std::time::Duration;
@@ -91,7 +91,8 @@ fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
     let ns = Namespace::new("terminal");
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
-    // The products only appear in the shell's output, not in the terminal's echo of the input.
+    // The command multiplies numbers, so that `42-54` appears only in the shell's output, not in the terminal's echo of
+    // the input.
     let typed = "stty size; echo $((6*7))-$((6*9)); tty; exit 5\n";
     let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], typed).unwrap();
     assert_eq!(code, 5, "{output}");

@@ -4,14 +4,14 @@ use kybern_e2e::{Namespace, TempDir, changed_program, ensure, eventually, run_ky
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// Returns the hosts that the command has upgraded, in order.
+/// Returns the upgraded hosts, in order, from the output of `kybern upgrade`.
 fn upgraded_hosts(output: &str) -> Vec<&str> {
     let lines = output.lines().filter_map(|line| line.strip_prefix("upgrading "));
     lines.filter_map(|line| line.split(" to ").next()).collect()
 }
 
-/// Reads and writes a ConfigMap until `stop` is set. Returns the number of requests, and the errors. Requests are only
-/// retried by kubectl's own client-go.
+/// Reads and writes a ConfigMap until `stop` is set. Returns the number of requests, and the errors. This function does
+/// not retry a request, although kubectl may do so internally.
 fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
     let (mut requests, mut errors) = (0, Vec::new());
     while requests == 0 || !stop.load(Ordering::Relaxed) {

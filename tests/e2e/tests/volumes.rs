@@ -10,7 +10,7 @@ metadata: { name: data }
 spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Mi } } }
 "#;
 
-/// Waits until a container's log has this text.
+/// Waits until a container's log equals `expected`.
 fn wait_for_logs(ns: &Namespace, pod: &str, container: &str, expected: &str) {
     eventually(expected, || {
         let logs = ns.kubectl(&["logs", pod, "-c", container])?;
@@ -35,7 +35,7 @@ fn fs_group_changes_the_group_of_a_claims_files() {
     wait_for_logs(&ns, "user", "main", "kept\n2000 2770\n2000 660\n2000");
 }
 
-/// "VolumeSubpathEnvExpansion, subpath expansion"
+/// Mirrors the Kubernetes conformance test "VolumeSubpathEnvExpansion, subpath expansion".
 #[test]
 fn sub_path_expr_expands_environment_variables() {
     let ns = Namespace::new("subpath");
@@ -49,13 +49,14 @@ fn sub_path_expr_expands_environment_variables() {
     wait_for_logs(&ns, "p", "main", "here");
 }
 
-/// A directory of the node in which containers may create mounts for other containers.
+/// A directory on the node with shared mount propagation, so that one container can create mounts for others in it.
 struct SharedDirectory(String);
 
 impl SharedDirectory {
     fn new(ns: &Namespace) -> Self {
         let dir = format!("/tmp/kybern-e2e-{}", ns.name());
-        // The nodes of a dev cluster use this machine's mounts, which may not be shared as nodes require.
+        // The nodes of a dev cluster use this machine's mounts, which might lack the shared propagation that nodes
+        // require.
         if std::env::var("KYBERN").is_ok() {
             std::fs::create_dir_all(&dir).expect("a directory");
             for args in [&["--bind", &dir, &dir][..], &["--make-shared", &dir]] {
@@ -89,8 +90,8 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
     let mount_script = "until [ -f /v/ready ]; do sleep 0.1; done; mkdir /v/m; mount -t tmpfs none /v/m; \
                         echo seen > /v/m/file; trap 'umount /v/m; exit' TERM; while :; do sleep 0.1; done";
     let read_script = "until [ -f /v/m/file ]; do sleep 0.1; done; cat /v/m/file; sleep 600";
-    // The first container mounts only after the last one has started, because every container sees the mounts that
-    // exist when it starts.
+    // The `mounts` container waits for `isolated` to start before it mounts anything, because even without propagation
+    // a container sees the mounts that already exist when it starts.
     let isolated_script =
         "touch /v/ready; until [ -d /v/m ]; do sleep 0.1; done; sleep 2; ls /v/m; echo nothing; sleep 600";
     ns.apply(&format!(
@@ -106,7 +107,8 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
     ns.run(&["delete", "pod", "p"]);
 }
 
-/// Velero's node agent and similar programs run before the pods whose volumes they read.
+/// The backup pod starts first, because Velero's node agent and similar programs are already running when the pods that
+/// they back up are created.
 #[test]
 fn backup_programs_find_volumes_in_the_kubelets_directory() {
     let ns = Namespace::new("hostpods");

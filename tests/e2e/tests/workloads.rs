@@ -26,7 +26,7 @@ fn a_deployment_rolls_out_scales_updates_and_rolls_back() {
     let timeout_error = ns.run_expecting_error(&["rollout", "status", "deployment/web", "--timeout=1s"]);
     assert!(timeout_error.contains("timed out waiting"), "{timeout_error}");
     let available: u32 = ns.jsonpath(&["deployment", "web"], "{.status.availableReplicas}").unwrap().parse().unwrap();
-    assert!(available >= 2, "a rolling update keeps its minimum: {available}");
+    assert!(available >= 2, "a rolling update keeps enough pods available: {available}");
     let history = ns.run(&["rollout", "history", "deployment/web"]);
     let rows: Vec<_> = history.lines().skip(1).map(table_cells).collect();
     assert_eq!(rows, [["REVISION", "CHANGE-CAUSE"], ["1", "<none>"], ["2", "<none>"]]);

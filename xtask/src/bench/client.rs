@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The servers and credentials of a cluster.
+/// Opens connections to a cluster's API servers, with the credentials for them.
 #[derive(Clone)]
 pub(crate) struct ApiClient {
     tls: Arc<rustls::ClientConfig>,
@@ -23,7 +23,7 @@ pub(crate) struct ApiClient {
     port: u16,
 }
 
-/// One connection.
+/// An HTTP/1.1 connection to one server.
 pub(crate) struct Connection {
     send: SendRequest<Full<Bytes>>,
     host: String,
@@ -35,7 +35,7 @@ impl ApiClient {
         Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port }
     }
 
-    /// Reads the cluster's kubeconfig.
+    /// Returns a client with the credentials from the cluster's kubeconfig.
     pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self> {
         Self::from_kubeconfig(&cluster.kubeconfig, cluster.servers.clone())
     }
@@ -64,7 +64,7 @@ impl ApiClient {
         Ok(Self { tls: Arc::new(tls_config(roots, chain, key)?), servers, port: 6443 })
     }
 
-    /// Returns a TLS configuration for other protocols of the servers.
+    /// Returns the client's TLS configuration with `protocol` as the ALPN protocol, such as `h2` for the etcd API.
     pub(crate) fn tls(&self, protocol: &[u8]) -> rustls::ClientConfig {
         let mut tls = (*self.tls).clone();
         tls.alpn_protocols = vec![protocol.to_vec()];
@@ -77,7 +77,7 @@ impl ApiClient {
     }
 }
 
-/// Returns the TLS configuration of a client with a certificate.
+/// Returns a TLS configuration that authenticates with a client certificate.
 pub(super) fn tls_config(
     roots: rustls::RootCertStore,
     chain: Vec<CertificateDer<'static>>,
@@ -114,7 +114,8 @@ impl Connection {
         Ok(self.send(method, path, media_type, body).await?.collect().await?.to_bytes())
     }
 
-    /// Gets a document of this media type with gzip encoding, which most clients accept. Does not decompress it.
+    /// Gets a document in `media_type` and asks for gzip encoding, as most clients do. Does not decompress the
+    /// response.
     pub(crate) async fn get_compressed(&mut self, path: &str, media_type: &str) -> Result<Bytes> {
         let headers = [("accept", media_type), ("accept-encoding", "gzip")];
         Ok(self.exchange("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())
@@ -143,7 +144,7 @@ impl Connection {
     }
 }
 
-/// The events of a watch.
+/// An open watch, from which events are read one at a time.
 pub(crate) struct Watch {
     // Dropping the connection would end the stream.
     _connection: Connection,
@@ -152,7 +153,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Opens a watch; `path` contains `watch=1`.
+    /// Opens a watch. `path` must contain `watch=1`.
     pub(crate) async fn open(api: &ApiClient, path: &str) -> Result<Self> {
         let mut connection = api.connect(0).await?;
         let body = connection.send("GET", path, "", Bytes::new()).await?;

@@ -33,7 +33,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Creates the cluster and reports the duration of each step.
+    /// Creates the cluster, and prints how long its servers and nodes took to become ready.
     pub(crate) fn create(servers: usize, nodes: usize) -> Result<Self> {
         Self::create_with(servers, nodes, &[])
     }
@@ -65,7 +65,7 @@ impl Cluster {
         Ok(Self { program, kubeconfig, servers })
     }
 
-    /// Runs the program on this cluster and returns its output.
+    /// Runs `kybern` with these arguments and returns its output.
     pub(crate) fn kybern(&self, args: &[&str]) -> Result<String> {
         let out = Command::new(&self.program).args(args).output().context("kybern")?;
         if !out.status.success() {
@@ -84,7 +84,7 @@ impl Cluster {
         Command::new(&self.program)
     }
 
-    /// Returns the network namespace of a host.
+    /// Returns the path of a host's network namespace. A host is a server or a node, such as `node-1`.
     pub(crate) fn netns(host: &str) -> PathBuf {
         PathBuf::from(format!("/run/netns/kybern-{CLUSTER_NAME}-{host}"))
     }
@@ -94,13 +94,13 @@ impl Cluster {
         self.kybern(&["dev", verb, host, "--name", CLUSTER_NAME]).map(drop)
     }
 
-    /// Returns the directory with a host's disk, and the one with its sockets and mounts.
+    /// Returns a host's data directory, and its run directory, which holds its sockets and mounts.
     pub(crate) fn directories(host: &str) -> (PathBuf, PathBuf) {
         let host_dir = |root: &str| PathBuf::from(root).join(CLUSTER_NAME).join(host);
         (host_dir("/var/lib/kybern/dev"), host_dir("/run/kybern"))
     }
 
-    /// Returns the process IDs by host name.
+    /// Returns the name and process ID of each running host.
     pub(crate) fn processes(&self) -> Result<Vec<(String, u32)>> {
         let text = self.kybern(&["dev", "list"])?;
         let host_lines =
@@ -119,7 +119,7 @@ impl Cluster {
         Ok(self.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")).map(|(_, pid)| pid).collect())
     }
 
-    /// Starts simulated nodes in addition to the real ones, and waits until they are registered.
+    /// Starts simulated ("hollow") nodes in addition to the real ones, and waits until they are registered.
     pub(crate) fn hollow(&self, nodes: usize) -> Result<Hollow> {
         let mut child = Command::new(&self.program)
             .args(["bench", "hollow", "--nodes", &nodes.to_string()])
@@ -139,7 +139,7 @@ impl Cluster {
     }
 }
 
-/// The process of the simulated nodes, which is killed when the value is dropped.
+/// The process that simulates the hollow nodes. It is killed when this value is dropped.
 pub(crate) struct Hollow(Child);
 
 impl Hollow {

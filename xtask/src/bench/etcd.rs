@@ -1,6 +1,6 @@
 //! The reference system: Debian's etcd 3.4 with three members on this machine, measured in the same run.
-//! The targets are defined for an idle reference machine and are scaled by etcd's results: write targets by its put
-//! rate, read targets by its get rate.
+//! The benchmarks' performance targets are defined for an idle reference machine. They are scaled to this machine by
+//! how fast etcd runs here: write targets by its put rate, read targets by its get rate.
 
 use super::client::tls_config;
 use super::print_row;
@@ -21,8 +21,7 @@ use tokio::net::TcpStream;
 
 const CLIENTS: usize = 64;
 const VALUE_SIZE: usize = 1024;
-/// The `put` and `get` rates of etcd with `CLIENTS` clients on the idle reference machine for which the targets are
-/// defined.
+/// The puts and gets per second that etcd reaches with `CLIENTS` clients on the idle reference machine.
 const REFERENCE_RATES: (f64, f64) = (6_990.0, 10_000.0);
 /// Client and peer ports of the members, on the loopback address.
 pub(super) const PORTS: [(u16, u16); 3] = [(23_791, 23_801), (23_792, 23_802), (23_793, 23_803)];
@@ -36,18 +35,20 @@ pub(crate) struct MachineSpeed {
 }
 
 impl MachineSpeed {
-    /// Returns a target in requests per second, scaled to the current speed of writes or reads.
+    /// Formats a target in requests per second. `reference` is the target on the reference machine, and `scale` is this
+    /// machine's relative speed for writes or reads.
     pub(crate) fn target_rate(scale: f64, reference: u32) -> String {
         format!(">= {:.0}/s ({reference} x {scale:.2})", f64::from(reference) * scale)
     }
 
-    /// Returns a target in seconds for an operation that consists of writes, scaled to the current speed.
+    /// Formats a target in seconds for an operation that consists of writes. `reference` is the target on the reference
+    /// machine.
     pub(crate) fn target_time(self, reference: u32) -> String {
         format!("<= {:.1} s ({reference} / {:.2})", f64::from(reference) / self.writes, self.writes)
     }
 }
 
-/// The members, which are stopped when the value is dropped.
+/// The running etcd members, which are stopped when this value is dropped.
 pub(super) struct Members {
     children: Vec<Child>,
     directory: PathBuf,
@@ -70,7 +71,8 @@ impl Drop for Members {
     }
 }
 
-/// Measures etcd. Assumes the speed of the reference machine if etcd is not available.
+/// Measures etcd and derives this machine's speed from the result. If etcd is not available, assumes that this machine
+/// is as fast as the reference machine.
 pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     let program = match program() {
         Ok(program) => program,
@@ -80,7 +82,7 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
         }
     };
     let _members = start(&program, None)?;
-    ready(open).await?;
+    wait_until_ready(open).await?;
     let put = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
     let get = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
     let speed = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
@@ -140,7 +142,8 @@ pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>)
     Ok(members)
 }
 
-/// Writes the certificate to files, and returns the flags that make etcd require it from clients and peers.
+/// Writes the certificate and its key to files. Returns the flags that make etcd use it and require it from clients and
+/// peers.
 fn tls_flags(directory: &Path, certificate: &CertifiedKey<KeyPair>) -> Result<Vec<String>> {
     let (cert, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     std::fs::write(&cert, certificate.cert.pem())?;
@@ -156,7 +159,7 @@ fn tls_flags(directory: &Path, certificate: &CertifiedKey<KeyPair>) -> Result<Ve
     Ok(flags.concat())
 }
 
-/// Returns the TLS configuration of clients for members with this certificate.
+/// Returns the TLS configuration for connecting to members that were started with `certificate`.
 pub(super) fn client_tls(certificate: &CertifiedKey<KeyPair>) -> Result<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.cert.der().clone())?;
@@ -167,7 +170,7 @@ pub(super) fn client_tls(certificate: &CertifiedKey<KeyPair>) -> Result<rustls::
 }
 
 /// Waits until every member accepts writes. `open` opens a connection to a member.
-pub(super) async fn ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
+pub(super) async fn wait_until_ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
     let start_time = Instant::now();
     for member in 0..PORTS.len() {
         while let Err(e) = try_put(open(member).await).await {
@@ -186,7 +189,7 @@ async fn try_put(connection: Result<Connection>) -> Result<()> {
     call(&mut connection?, "Put", encode_request(0, VALUE_SIZE)).await
 }
 
-/// Returns the requests per second of all clients together.
+/// Returns the total number of requests per second across all clients.
 async fn measure_rate(duration: Duration, method: &'static str, build_request: fn(u64) -> Bytes) -> Result<f64> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.store(0, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The reference for the API: one kube-apiserver and one member of etcd on the loopback address.
+//! The baseline for API benchmarks: one kube-apiserver and one etcd member on the loopback address.
 
 use super::client::{ApiClient, tls_config};
 use anyhow::{Context, Result, ensure};
@@ -18,7 +18,7 @@ const ETCD_URL: &str = "http://127.0.0.1:23794";
 const ETCD_PEER_URL: &str = "http://127.0.0.1:23804";
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The running programs. They are stopped, and their data is removed, when the value is dropped.
+/// A running kube-apiserver and etcd. When this value is dropped, both are stopped and their data is removed.
 pub(super) struct Kubernetes {
     children: Vec<Child>,
     /// A client in the group `system:masters`.
@@ -85,8 +85,8 @@ fn log_tail() -> String {
     lines[lines.len().saturating_sub(10)..].join("\n")
 }
 
-/// Writes one self-signed certificate for server and client, and returns the client's configuration. Its key also signs
-/// the tokens of service accounts.
+/// Writes one self-signed certificate that both the server and the client use, and returns the client's TLS
+/// configuration. The certificate's key also signs service account tokens.
 fn write_credentials() -> Result<rustls::ClientConfig> {
     let mut parameters = CertificateParams::new(["127.0.0.1".to_owned()])?;
     parameters.distinguished_name.push(DnType::OrganizationName, "system:masters");
@@ -119,7 +119,7 @@ fn apiserver_flags() -> Vec<String> {
     let fixed = [
         "--bind-address=127.0.0.1",
         "--advertise-address=127.0.0.1",
-        // Endpoints must not have a loopback address.
+        // Do not publish the server in the `kubernetes` Endpoints, where a loopback address is not allowed.
         "--endpoint-reconciler-type=none",
         "--authorization-mode=Node,RBAC",
         "--service-account-issuer=https://kubernetes.default.svc",

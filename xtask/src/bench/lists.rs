@@ -1,5 +1,5 @@
-//! Benchmarks lists: complete lists in each format, compared with the limits of the machine, and lists with a selector
-//! among many objects.
+//! Benchmarks list requests: complete lists in each format, compared with the fastest that this machine can transfer
+//! the bytes, and lists whose selector has to search many objects.
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
@@ -37,7 +37,8 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
     Ok(largest_size)
 }
 
-/// Returns lists per second, the size of one, and the milliseconds to the first byte.
+/// Returns the number of lists per second, the size of one list in bytes, and the mean time to the first byte in
+/// milliseconds.
 async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) -> Result<(f64, usize, f64)> {
     let mut connection = api.connect(0).await?;
     let (start_time, mut list_count, mut size, mut first_byte) = (Instant::now(), 0u32, 0, Duration::ZERO);
@@ -73,7 +74,7 @@ async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()>
     Ok(())
 }
 
-/// Measures lists that match nothing among `pod_count` pods.
+/// Measures list requests whose selector matches none of the `pod_count` pods.
 pub(super) async fn measure_searches(api: &ApiClient, pod_count: usize) -> Result<()> {
     let mut connection = api.connect(0).await?;
     for (label, selector, target) in [

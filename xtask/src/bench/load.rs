@@ -1,4 +1,4 @@
-//! Measures creates, gets, patches and applies over many connections, then runs [`super::lists`] and
+//! Measures creates, gets, patches and applies over many connections, then runs the benchmarks in [`super::lists`] and
 //! [`super::watches`].
 
 use super::client::ApiClient;
@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 64;
-/// The number of pods for complete lists, and for lists with a selector.
+/// The number of pods that exist while complete lists are measured. `SEARCHED_PODS` is the same for lists with a
+/// selector.
 pub(super) const LISTED_PODS: usize = 10_000;
 const SEARCHED_PODS: usize = 100_000;
 const APPLIES: usize = 1_000;
@@ -43,8 +44,8 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     Ok(())
 }
 
-/// Measures the CPU time that a server without replicas needs for a request. Other work on the machine hardly
-/// changes it.
+/// Measures the CPU time per request in a cluster with a single server. Unlike throughput, CPU time is hardly affected
+/// by other work on the machine.
 pub(crate) async fn measure_cpu_time(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     create_namespace(api, "bench").await?;
     let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &Arc::default()).await?;
@@ -63,7 +64,7 @@ pub(super) async fn create_namespace(api: &ApiClient, name: &str) -> Result<()> 
     Ok(())
 }
 
-/// Measures creates, gets and merge patches of pods, one after the other. `created` counts the pods.
+/// Measures pod creates, then gets, then merge patches. `created` counts the pods that have been created.
 pub(super) async fn measure_pods(
     pids: &[u32],
     api: &ApiClient,
@@ -80,7 +81,8 @@ pub(super) async fn measure_pods(
     let pod_count = created.load(Ordering::Relaxed).max(1);
     let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % pod_count), "", Bytes::new());
     let gets = load.run(pids, api, get).await?;
-    // The number of pods differs between runs, so no patch repeats an earlier one, which would not be written.
+    // The annotation includes the pod count, which differs between runs, so that every patch changes something. The
+    // server would not write a patch that changes nothing.
     let patch = move |i: usize| {
         let patch = format!(r#"{{"metadata":{{"annotations":{{"bench":"{pod_count}-{i}"}}}}}}"#);
         ("PATCH", format!("{PODS}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
@@ -88,8 +90,8 @@ pub(super) async fn measure_pods(
     Ok([creates, gets, load.run(pids, api, patch).await?])
 }
 
-/// Measures server-side applies of an object with a hundred fields, one of which changes each time: as a dry run, and
-/// including the replicated write on three servers.
+/// Measures server-side applies to an object with a hundred fields, one of which changes each time. They are measured
+/// both as dry runs and with the write replicated to three servers.
 async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let path = "/api/v1/namespaces/bench/configmaps/applied?fieldManager=bench";
     let with_write = cpu_per_apply(cluster, api, path).await?;
@@ -117,27 +119,27 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
 /// Method, path, media type and body of a request.
 pub(super) type Call = (&'static str, String, &'static str, Bytes);
 
-/// A set of clients that each send a request as soon as they have the previous response.
+/// A load test: for `duration`, each client sends its next request as soon as it has the previous response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub(super) clients: usize,
     pub(super) duration: Duration,
 }
 
-/// The result of a load.
+/// The result of a load test.
 #[derive(Debug)]
 pub(super) struct LoadResult {
     /// Requests per second.
     pub(super) rate: f64,
-    /// CPU time of all servers per request, in microseconds, as reported for their processes.
+    /// CPU time per request in microseconds, summed over all server processes.
     pub(super) cpu_time: f64,
     /// The duration of each request, sorted.
     times: Vec<Duration>,
 }
 
 impl Load {
-    /// Sends the requests that `build_request` returns for successive numbers. `pids` are the processes that serve
-    /// them.
+    /// Sends the requests that `build_request` returns for 0, 1, 2 and so on. `pids` are the server processes whose CPU
+    /// time is measured.
     pub(super) async fn run<F>(self, pids: &[u32], api: &ApiClient, build_request: F) -> Result<LoadResult>
     where
         F: Fn(usize) -> Call + Clone + Send + 'static,
@@ -173,7 +175,7 @@ impl Load {
 }
 
 impl LoadResult {
-    /// Returns a quantile of the requests' durations.
+    /// Returns a quantile of the request latencies, in milliseconds.
     pub(super) fn milliseconds(&self, quantile: f64) -> f64 {
         self.times.get((self.times.len() as f64 * quantile) as usize).map_or(0.0, |time| time.as_secs_f64() * 1e3)
     }
@@ -195,7 +197,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize
             loop {
                 let i = created.fetch_add(1, Ordering::Relaxed);
                 if i >= count {
-                    // The number was not used, so undo the increment.
+                    // No pod is created for this number, so undo the increment.
                     created.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
                 }
@@ -209,7 +211,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize
     Ok(())
 }
 
-/// Returns a pod of about 2.9 KB once stored, which no scheduler handles.
+/// Returns a pod that takes about 2.9 KB once stored. It stays unscheduled, because its scheduler does not exist.
 fn pod(i: usize) -> Bytes {
     let env: Vec<String> =
         (0..12).map(|e| format!(r#"{{"name":"VARIABLE_{e}","value":"value-of-variable-{e}"}}"#)).collect();

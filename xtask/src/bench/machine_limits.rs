@@ -1,4 +1,5 @@
-//! The limits of this machine, measured in the same run: disk sync, memory copy, TLS, loopback.
+//! Measures the raw speed of this machine's disk syncs, memory copies, TLS encryption and loopback network. These are
+//! the limits against which the other benchmarks are compared.
 
 use super::print_row;
 use anyhow::{Result, bail};
@@ -23,13 +24,14 @@ pub(crate) async fn run() -> Result<()> {
     .await?
 }
 
-/// Returns the shortest possible time of a replicated write in milliseconds: a sync and a round trip.
+/// Returns the shortest possible time for a replicated write, in milliseconds: one disk sync plus one network round
+/// trip.
 pub(crate) async fn write_time() -> Result<f64> {
     let task = tokio::task::spawn_blocking(|| anyhow::Ok(measure_sync()? + measure_round_trip()?));
     Ok(task.await??.as_secs_f64() * 1e3)
 }
 
-/// Measures appends of 1 KB with fdatasync, in a file whose blocks are allocated already. Returns the median.
+/// Measures sequential 1 KB writes, each followed by fdatasync, to a preallocated file. Returns the median time.
 fn measure_sync() -> Result<Duration> {
     let path = std::path::Path::new("/var/lib/kybern/bench-sync");
     std::fs::create_dir_all("/var/lib/kybern")?;
@@ -50,7 +52,7 @@ fn measure_sync() -> Result<Duration> {
     Ok(times[times.len() / 2])
 }
 
-/// Measures copies that are larger than any cache.
+/// Measures memory copies that are too large for any CPU cache.
 fn measure_copy() {
     let (from, mut to) = (vec![1u8; 64 << 20], vec![0u8; 64 << 20]);
     let (start_time, mut bytes) = (Instant::now(), 0usize);
@@ -96,7 +98,7 @@ impl Cipher {
     fn new() -> Result<Self> {
         match rustls::crypto::aws_lc_rs::cipher_suite::TLS13_AES_256_GCM_SHA384 {
             rustls::SupportedCipherSuite::Tls13(suite) => Ok(Self(suite)),
-            _ => bail!("the cipher suite is not one of TLS 1.3"),
+            _ => bail!("not a TLS 1.3 cipher suite"),
         }
     }
     fn key() -> rustls::crypto::cipher::AeadKey {
@@ -137,9 +139,8 @@ fn measure_encryption() -> Result<()> {
 /// The maximum plaintext size of a TLS record, in bytes.
 pub(crate) const RECORD: usize = 16 << 10;
 
-/// Returns the watch events per second that this machine could deliver if the only work for each were to copy
-/// its frame, encrypt it, send it over loopback, receive and decrypt it. Each write contains `events_per_write` frames of
-/// `event_size` bytes, at least one.
+/// Returns how many watch events per second this machine could deliver if each event only had to be copied, encrypted,
+/// sent over loopback, received and decrypted. `event_size` is in bytes, and `events_per_write` must be at least 1.
 pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Result<f64> {
     let (size, cipher) = (event_size * events_per_write, Cipher::new()?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
@@ -184,10 +185,10 @@ pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Resu
     Ok(bytes as f64 / event_size as f64 / start_time.elapsed().as_secs_f64())
 }
 
-/// Size of a record's header in bytes.
+/// Size of a TLS record's header in bytes.
 const RECORD_HEADER_SIZE: usize = 5;
 
-/// Returns the length of the first record, if it is complete.
+/// Returns the length of the first TLS record in `bytes`, if that record is complete.
 fn complete_record_length(bytes: &[u8]) -> Option<usize> {
     let length = RECORD_HEADER_SIZE + usize::from(u16::from_be_bytes([*bytes.get(3)?, *bytes.get(4)?]));
     (bytes.len() >= length).then_some(length)

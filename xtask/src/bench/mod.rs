@@ -1,5 +1,5 @@
-//! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and the limits of the machine in the same run.
-//! There are no assertions; compare each result with the limit or the reference system.
+//! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine, and in the same run the machine's raw speed.
+//! There are no assertions: compare each result with the target or baseline that is printed next to it.
 
 mod client;
 mod cluster;
@@ -50,17 +50,17 @@ fn median_of<R>(runs: &[R], metric: impl Fn(&R) -> f64) -> f64 {
 /// The benchmark to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
-    /// Start, size, requests, lists and watches of a small cluster
+    /// Startup time, memory, requests, lists and watches in a small cluster
     Api,
-    /// Pod start times on a real node, compared with the runtime alone, and the cost of CSI volumes
+    /// Pod start times on a real node, compared with the container runtime alone, and the cost of CSI volumes
     Node,
     /// Many nodes and pods, simulated
     Scale,
     /// The cost of authentication and authorisation
     Identity,
-    /// Services, DNS, Ingress and pod traffic, compared with plain links and the backend alone
+    /// Services, DNS, Ingress and pod traffic, compared with plain network links and direct requests to the backend
     Network,
-    /// Ten times as many clients as the API has capacity for, and the effect on nodes and leaders
+    /// Ten times as many clients as the API has capacity for, and the effect on node Leases and leader election
     Overload,
     /// Custom resources, CEL rules, webhooks and policies, compared with built-in kinds
     Extend,
@@ -74,7 +74,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
 }
 
-/// Measures a small cluster with real nodes; `seconds` is the duration of each load.
+/// Measures a small cluster with real nodes. `seconds` is the duration of each load test.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -84,7 +84,7 @@ pub fn api(seconds: u64) -> Result<()> {
     println!("current limits of this machine");
     runtime.block_on(machine_limits::run())?;
     let speed = runtime.block_on(etcd::run(duration))?;
-    println!("\nstart and size");
+    println!("\nstartup and memory");
     let cluster = Cluster::create(3, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(rollout::measure_first_rollout(&api))?;
@@ -93,14 +93,14 @@ pub fn api(seconds: u64) -> Result<()> {
     runtime.block_on(load::run(&cluster, &api, speed, duration))?;
     process::print_memory(&cluster, "after the load")?;
     drop(cluster);
-    println!("\none server without replicas");
+    println!("\na single server");
     let cluster = Cluster::create(1, 0)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(load::measure_cpu_time(&cluster, &api, duration))
 }
 
-/// Measures a server and a node: pods started one at a time and a hundred concurrently, their idle cost, and pods with
-/// CSI volumes.
+/// Measures a cluster with one server and one node: starting pods one at a time, starting a hundred at once, the cost
+/// of idle pods, and pods with CSI volumes.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -130,8 +130,8 @@ pub fn identity() -> Result<()> {
     Ok(())
 }
 
-/// Measures a server and two nodes with 10,000 Services: the cost of the rules, and the overhead of the pod
-/// network over a plain one.
+/// Measures a cluster with one server and two nodes: the cost of the nftables rules for 10,000 Services, and the
+/// overhead of the pod network compared with plain network links.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -141,8 +141,8 @@ pub fn network() -> Result<()> {
     network::run(&runtime()?, &cluster, &api)
 }
 
-/// Measures three servers with many simulated nodes. `pods` is the number of pods that run before the first
-/// measurement.
+/// Measures three servers with many simulated nodes. `pods` is the number of pods that are already running when the
+/// measurements start.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -161,7 +161,7 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
 /// Measures three servers with simulated nodes under more load than they can handle.
 ///
 /// # Errors
-/// Fails if the cluster cannot be created or a request that is not part of the load is rejected.
+/// Fails if the cluster cannot be created, or if a request other than those that cause the overload is rejected.
 pub fn overload() -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
     let _hollow = cluster.hollow(overload::NODES)?;
@@ -169,8 +169,8 @@ pub fn overload() -> Result<()> {
     runtime()?.block_on(overload::run(&cluster, &api))
 }
 
-/// Measures three servers with 300 large CustomResourceDefinitions, then custom resources, webhooks and policies;
-/// `seconds` is the duration of each load.
+/// Measures three servers with 300 large CustomResourceDefinitions, then custom resources, webhooks and policies.
+/// `seconds` is the duration of each load test.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
@@ -178,15 +178,15 @@ pub fn extend(seconds: u64) -> Result<()> {
     let runtime = runtime()?;
     println!("current limits of this machine");
     runtime.block_on(machine_limits::run())?;
-    println!("\nstart");
+    println!("\nstartup");
     // Webhooks behind a Service are called through a node.
     let cluster = Cluster::create(3, 1)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(extend::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Measures the store of three servers and three members of etcd alternately; `seconds` is the total time of the five
-/// runs of a load.
+/// Compares the store on three servers with a three-member etcd cluster, alternating between them. `seconds` is the
+/// duration of each load test, which is split into five runs.
 ///
 /// # Errors
 /// Fails if the cluster or etcd cannot be started, or a request is rejected.
@@ -196,7 +196,8 @@ pub fn store(seconds: u64) -> Result<()> {
     runtime()?.block_on(store::run(&cluster, &api, Duration::from_secs(seconds)))
 }
 
-/// Measures three servers and kube-apiserver alternately; `seconds` is the total time of the five runs of a load.
+/// Compares three servers with kube-apiserver, alternating between them. `seconds` is the duration of each load test,
+/// which is split into five runs.
 ///
 /// # Errors
 /// Fails if one of the programs cannot be started, or a request is rejected.

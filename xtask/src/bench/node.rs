@@ -16,13 +16,13 @@ pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
 const SEQUENTIAL_PODS: usize = 40;
 /// Number of pods that are started together.
 const CONCURRENT_PODS: usize = 100;
-/// Number of changes of a ConfigMap.
+/// Number of times that the ConfigMap is changed.
 const CONFIG_MAP_CHANGES: usize = 50;
 
 /// Runs all measurements in order.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let container_runtime = measure_container_runtime(cluster)?;
-    println!("\npods on one node (image present), vs. its runtime alone");
+    println!("\npods on one node (image present), vs. the container runtime alone");
     for (step, call) in [("sandbox", "RunPodSandbox"), ("create", "CreateContainer"), ("start", "StartContainer")] {
         print_row(&format!("{call} alone, p50"), format!("{:.0} ms", container_runtime[step]), "");
     }
@@ -45,7 +45,8 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     Ok(())
 }
 
-/// Measures the runtime alone, while the agent is stopped: milliseconds per call, pods per second.
+/// Measures the container runtime alone, while the agent is stopped. Returns the milliseconds for each CRI call and for
+/// all of them together (`whole`), and the pods started per second (`rate`).
 fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
     cluster.host("stop", NODE)?;
     let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
@@ -63,14 +64,14 @@ pub(super) fn quantile(times: &[Duration], q: f64) -> f64 {
     times.get(index).map_or(0.0, |t| t.as_secs_f64() * 1e3)
 }
 
-/// Returns a pod that matches the label selector of [`watch`].
+/// Returns a pod that matches the label selector in `watch_pods`.
 pub(super) fn pod(name: &str) -> Value {
     let container = json!({ "name": "c", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", "sleep 3600"] });
     let spec = json!({ "terminationGracePeriodSeconds": 0, "containers": [container] });
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "labels": { "app": "bench" } }, "spec": spec })
 }
 
-/// Returns the directory of a pod's files on the node, given the response to its creation.
+/// Returns a pod's directory on the node. `response` is the response to the request that created the pod.
 fn pod_directory(response: &[u8]) -> Result<PathBuf> {
     let response: Value = serde_json::from_slice(response)?;
     let uid = response["metadata"]["uid"].as_str().context("a uid")?;
@@ -93,7 +94,8 @@ async fn start_sequentially(api: &ApiClient) -> Result<Vec<Duration>> {
     Ok(times.split_off(1))
 }
 
-/// Starts a pod and returns the time until it runs. Then deletes it, and waits until the node has removed everything.
+/// Creates a pod and returns the time until it is Running. Before returning, deletes the pod and waits until the node
+/// has cleaned up after it.
 pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch, pod: &Value) -> Result<Duration> {
     let start_time = Instant::now();
     let directory = pod_directory(&connection.call("POST", PODS, "application/json", pod.to_string().into()).await?)?;
@@ -108,7 +110,7 @@ pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch,
     Ok(time)
 }
 
-/// Returns the pods per second that become Running when many are created together. The pods are left running.
+/// Creates many pods at once, and returns how many of them become Running per second. The pods are left running.
 async fn start_concurrently(api: &ApiClient) -> Result<f64> {
     let mut events = watch(api).await?;
     let mut connection = api.connect(0).await?;
@@ -127,7 +129,7 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
     Ok(CONCURRENT_PODS as f64 / start_time.elapsed().as_secs_f64())
 }
 
-/// Measures the time from a ConfigMap's change to the changed file in a pod's volume.
+/// Measures how long a change to a ConfigMap takes to appear in a pod's volume.
 async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     let mut connection = api.connect(0).await?;
     let maps = "/api/v1/namespaces/default/configmaps";

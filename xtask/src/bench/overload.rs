@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 /// Number of simulated nodes, whose Leases are renewed every ten seconds.
 pub(super) const NODES: usize = 200;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Number and size in bytes of the objects that every client lists.
+/// The number of ConfigMaps that every client lists, and the size of each in bytes.
 const OBJECTS: (usize, usize) = (500, 2_000);
-/// Numbers of clients: a few as a reference, and ten times more than the API has seats for.
+/// The number of clients for the baseline, and for the overload: ten times the API's concurrency limit.
 const CLIENT_COUNTS: (usize, usize) = (64, 6_000);
 const OVERLOAD_DURATION: Duration = Duration::from_secs(60);
 
@@ -72,7 +72,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let longest_gap = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
     let label = format!("  longest gap between Lease renewals of {NODES} nodes");
     print_row(&label, format!("{longest_gap:.1} s"), "< 40 s (every 10 s)");
-    print_row("  changes of leader", leases.leader_changes, "0");
+    print_row("  leader changes", leases.leader_changes, "0");
     Ok(())
 }
 
@@ -135,7 +135,8 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
 
 async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<LeaseStats> {
     let mut leases = LeaseStats::default();
-    // There is an event every second, since so many nodes renew their Leases.
+    // The loop notices `is_done` in time, because with so many nodes renewing their Leases an event arrives every
+    // second.
     while !is_done.load(Ordering::Relaxed) {
         let event = watch.next().await?;
         let lease = &event["object"];

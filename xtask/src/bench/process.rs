@@ -1,11 +1,11 @@
-//! Memory and CPU of the cluster's processes, from /proc.
+//! Reads the memory and CPU usage of the cluster's processes from /proc.
 
 use super::cluster::Cluster;
 use super::print_row;
 use anyhow::{Context, Result};
 use std::time::Duration;
 
-/// Time for which an idle cluster is measured.
+/// How long an idle cluster is measured.
 const IDLE_TIME: Duration = Duration::from_secs(20);
 /// Clock ticks per second in /proc/PID/stat.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -79,14 +79,15 @@ pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
     print_row(&format!("memory of {label}"), format!("{:.1} MB", rss_mb(pid)), target);
 }
 
-/// Prints memory and CPU of all hosts while the cluster is idle.
+/// Prints the memory and CPU usage of every server and node while the cluster is idle.
 pub(crate) fn print_idle_usage(cluster: &Cluster) -> Result<()> {
     print_idle_usage_of(cluster, |host| {
         Some(if host.starts_with("server") { "<= 60 MB, <= 1 %" } else { "<= 25 MB, <= 1 %" })
     })
 }
 
-/// Prints idle memory and CPU of the hosts for which `target` returns a target.
+/// Prints the idle memory and CPU usage of some servers and nodes. `target` maps a host's name to the performance
+/// target to print next to its result, or to `None` to skip the host.
 pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Option<&'static str>) -> Result<()> {
     std::thread::sleep(Duration::from_secs(5));
     let processes = cluster.processes()?;

@@ -1,4 +1,4 @@
-//! The time from a Deployment's creation to its running pods, as observed by a client's watch.
+//! Measures the time from creating a Deployment until its pods are running, as observed by a client's watch.
 
 use super::client::{ApiClient, Watch};
 use super::print_row;

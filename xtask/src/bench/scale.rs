@@ -1,4 +1,4 @@
-//! Many nodes and pods: the speed of the scheduler and the controllers, as observed by a client.
+//! Measures the speed of the scheduler and the controllers with many nodes and pods, as observed by a client.
 //!
 //! One process next to the servers (`kybern bench hollow`) simulates the nodes. It reports every pod as running
 //! as soon as it is bound; its requests are part of the load.
@@ -17,15 +17,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const NAMESPACE: &str = "scale";
-/// Number of pods per Deployment while the cluster is filled.
+/// Number of pods per Deployment while the cluster is being filled with pods.
 const PODS_PER_DEPLOYMENT: usize = 3_000;
-/// Number of pods in the measured Deployment, and also the number of pods that are created one by one.
+/// Number of pods in the Deployment that is scaled up, and also the number of standalone pods that are created.
 const MEASURED_PODS: usize = 10_000;
 /// Capacity of a simulated node in pods.
 const PODS_PER_NODE: usize = 110;
 /// Number of clients that create pods.
 const CLIENTS: usize = 32;
-/// Pods per second, and their total number, while latency is measured.
+/// The load under which scheduling latency is measured: pods created per second, and their total number.
 const STEADY_LOAD: (u32, usize) = (100, 1_000);
 
 /// Runs all measurements in order.
@@ -127,11 +127,11 @@ async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
         &speed.target_time(15),
     );
     let times = probe.await??;
-    print_row("another client's mutating calls meanwhile", format_quantiles(&times), "p99 <= 100 ms");
+    print_row("another client's patches during the scale-up", format_quantiles(&times), "p99 <= 100 ms");
     Ok(())
 }
 
-/// Patches an object twenty times per second; returns the duration of each request.
+/// Patches a ConfigMap twenty times per second until `is_done` is set. Returns the duration of each request.
 async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
     let mut connection = api.connect(2).await?;
     let maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");

@@ -14,10 +14,10 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 const LIST_CLIENTS: usize = 4;
-/// Time to wait after both systems have started before their idle memory is measured.
+/// How long both systems run before their idle memory is measured.
 const WARM_UP: Duration = Duration::from_secs(20);
 
-/// One of the two systems.
+/// One of the two systems that are compared: Kybern, or kube-apiserver with etcd.
 struct System {
     name: &'static str,
     api: ApiClient,
@@ -26,7 +26,7 @@ struct System {
     pods: Arc<AtomicUsize>,
 }
 
-/// Runs all measurements in order. `duration` is the total time of all runs of one load.
+/// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
 pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
     let start_time = Instant::now();
@@ -54,12 +54,14 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
     let duration = duration / RUNS as u32;
     compare_lists(&systems, duration).await?;
     compare_watches(&systems).await?;
-    // Measure memory now: from here on, the faster system has more pods.
+    // Measure memory now, while both systems have the same number of pods. The faster one creates more in the next
+    // step.
     print_memory(&systems, "after lists and watches");
     compare_requests(&systems, duration).await
 }
 
-/// Creates the service account that admission needs for pods. No controller does this for kube-apiserver.
+/// Creates the `default` service account, without which admission rejects pods. kube-apiserver runs without the
+/// controller that would create it.
 async fn create_service_account(api: &ApiClient) -> Result<()> {
     let body = r#"{"apiVersion":"v1","kind":"ServiceAccount","metadata":{"name":"default"}}"#;
     let path = "/api/v1/namespaces/bench/serviceaccounts";
@@ -74,8 +76,8 @@ async fn compare_lists(systems: &[System; 2], duration: Duration) -> Result<()> 
     Ok(())
 }
 
-/// Compares the events that reach watchers. kube-apiserver disconnects slow watchers, so the percentage of events that
-/// arrive is printed too.
+/// Compares the rate at which events reach watchers. kube-apiserver disconnects slow watchers, so the percentage of
+/// events that arrive is printed too.
 async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     let runs =
         measure_alternately(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await)

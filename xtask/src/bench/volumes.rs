@@ -1,4 +1,4 @@
-//! Pods with attached CSI volumes on a real node, compared with pods without them.
+//! Compares pods that have attached CSI volumes with pods that have none, on a real node.
 
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
@@ -14,11 +14,11 @@ const MANIFEST: &str = include_str!("../../../crates/csi-example/deploy.yaml");
 const STORAGE: &str = "/apis/storage.k8s.io/v1";
 /// Number of pairs of pods that are started: one with a volume and one without.
 const PAIRS: usize = 20;
-/// Number of volumes of the pod whose memory is measured.
+/// Number of volumes in the pod that is used to measure the agent's memory.
 const VOLUMES: usize = 100;
 /// Interval between polling requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Time until the agent has returned freed memory to the system.
+/// Time to wait for the agent to return freed memory to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Runs all measurements. `image` is the path of the driver's image archive.
@@ -69,7 +69,7 @@ fn volume_name(number: usize) -> String {
     format!("volume-{number}")
 }
 
-/// Creates a volume with its claim.
+/// Creates a volume in the driver, along with a PersistentVolume and a claim for it.
 async fn create_volume(connection: &mut Connection, number: usize) -> Result<()> {
     let name = volume_name(number);
     let plugin = Cluster::directories(NODE).0.join("kubelet/plugins").join(DRIVER);
@@ -110,7 +110,7 @@ fn claim_volume(number: usize) -> Value {
     json!({ "persistentVolumeClaim": { "claimName": volume_name(number) } })
 }
 
-/// Reports this number of volumes as attached, in place of external-attacher.
+/// Stands in for the external-attacher sidecar: marks VolumeAttachments as attached until there are `count` of them.
 async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
     let path = format!("{STORAGE}/volumeattachments");
     let status = json!({ "status": { "attached": true } }).to_string();
@@ -136,7 +136,7 @@ async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<(
     Ok(())
 }
 
-/// Alternately starts pods with and without a volume. Another pod keeps the volume attached.
+/// Alternately starts pods with and without a volume. Another pod, `holder`, keeps the volume attached throughout.
 async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<()> {
     let mut holder = pod_with_volumes("holder", [claim_volume(0)].into_iter());
     holder["metadata"]["labels"]["app"] = "holder".into();
@@ -164,7 +164,7 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
     Ok(())
 }
 
-/// Returns the milliseconds that the driver needs to mount a volume for a pod, from its log.
+/// Reads from the driver's log how long it takes to mount a volume for a pod. Returns the median in milliseconds.
 async fn driver_time(connection: &mut Connection) -> Result<f64> {
     let pods = get(connection, &format!("{PODS}?labelSelector=app%3Dcsi-example")).await?;
     let name = pods["items"][0]["metadata"]["name"].as_str().context("the driver's pod")?;
@@ -173,21 +173,21 @@ async fn driver_time(connection: &mut Connection) -> Result<f64> {
     let calls = log.lines().filter(|line| line.contains("NodePublishVolume"));
     let times = calls.filter_map(|line| line.rsplit_once("microseconds=")?.1.trim().parse::<f64>().ok());
     let times: Vec<f64> = times.map(|microseconds| microseconds / 1e3).collect();
-    ensure!(!times.is_empty(), "the driver's log has no times");
+    ensure!(!times.is_empty(), "the driver's log has no NodePublishVolume timings");
     Ok(median(times))
 }
 
-/// Returns the bytes by which the agent grows with a pod that has many volumes.
+/// Returns how many bytes the agent's memory grows by when it runs a pod with many volumes.
 async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: bool) -> Result<f64> {
     let agent_pid =
-        cluster.processes()?.into_iter().find(|(host, _)| host == NODE).context("the agent does not run")?.1;
+        cluster.processes()?.into_iter().find(|(host, _)| host == NODE).context("the agent is not running")?.1;
     let volume = |number| if is_csi { claim_volume(number) } else { json!({ "emptyDir": {} }) };
     let name = if is_csi { "csi" } else { "empty" };
     tokio::time::sleep(SETTLE_TIME).await;
     let memory_before = process::anonymous_bytes(agent_pid)?;
     post(connection, PODS, &pod_with_volumes(name, (1..=VOLUMES).map(volume))).await?;
     if is_csi {
-        // The extra attachment belongs to the holder pod of the first measurement.
+        // The extra attachment belongs to the `holder` pod that `measure_start` has left running.
         attach(connection, VOLUMES + 1).await?;
     }
     wait_until_running(connection, name).await?;

@@ -1,4 +1,5 @@
-//! Measures watches: the delivery rate, the latency to the last watcher, and the memory of idle watches.
+//! Measures watches: the delivery rate, the time until an event has reached every watcher, and the memory that idle
+//! watches use.
 
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
@@ -14,11 +15,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::Barrier;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/bench-watch/configmaps";
-/// Number of watchers and events for the delivery rate.
+/// The number of watchers, and of events, when the delivery rate is measured.
 pub(super) const DELIVERY_LOAD: (usize, usize) = (500, 1_000);
-/// Number of watchers and events for the latency of the last delivery.
+/// The number of watchers, and of events, when latency is measured.
 const LATENCY_LOAD: (usize, usize) = (1_000, 200);
-/// Pause between the events of the latency measurement.
+/// Pause between events when latency is measured.
 const PAUSE: Duration = Duration::from_millis(50);
 const IDLE_WATCHES: usize = 10_000;
 /// Maximum number of connections that are opened concurrently.
@@ -31,8 +32,8 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     measure_idle_memory(cluster, api).await
 }
 
-/// Opens a watch of the objects in a collection whose label `for` has this value, starting now. The connection must
-/// live as long as the watch.
+/// Opens a watch on the objects at `path` that have the label `for=<label>`. `i` selects the server. The returned
+/// connection must be kept for as long as the watch is read.
 async fn open(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Connection, Incoming)> {
     let mut connection = api.connect(i).await?;
     let url = format!("{path}?watch=1&labelSelector=for%3D{label}");
@@ -55,23 +56,23 @@ fn config_map(label: &str, i: usize) -> Bytes {
     .into()
 }
 
-/// A load that creates objects while many connections watch them.
+/// A load test that creates objects while many connections watch them.
 #[derive(Debug, Clone)]
 pub(super) struct WatchLoad {
     /// Path of the collection.
     pub(super) path: Arc<str>,
-    /// The objects' value of the label `for`, which no other objects have.
+    /// The value of the label `for` on the created objects. No other objects may have it.
     pub(super) label: String,
     /// Number of watchers, and of objects.
     pub(super) size: (usize, usize),
 }
 
-/// Statistics of the delivered events.
+/// Statistics about the delivered events.
 #[derive(Debug)]
 pub(super) struct Deliveries {
     /// Events per second.
     pub(super) rate: f64,
-    /// Number of events that arrived, over all watchers.
+    /// Number of events that arrived, summed over all watchers.
     pub(super) events: usize,
     /// Mean size of an event in bytes.
     event_size: usize,
@@ -91,7 +92,7 @@ impl WatchLoad {
         Ok(deliveries)
     }
 
-    /// Like [`Self::run`], but the server may end watches early.
+    /// Like [`Self::run`], but does not fail if the server ends a watch before all events have arrived.
     async fn deliver<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
@@ -142,8 +143,8 @@ impl WatchLoad {
     }
 }
 
-/// Creates ConfigMaps with `label`, which must be unused, while many clients watch them. The server may end watches
-/// early.
+/// Creates ConfigMaps with the label `for=<label>` while many clients watch them. No existing object may have that
+/// label. Does not fail if the server ends a watch early.
 pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> {
     let load = WatchLoad { path: CONFIG_MAPS.into(), label: label.into(), size: DELIVERY_LOAD };
     let label = label.to_owned();
@@ -155,13 +156,14 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     let Deliveries { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
     let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
     print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the limit");
-    for (label, batch_size) in [("of one event", 1), ("as measured", batch_size), ("of 16 KB", (16 << 10) / event_size)]
+    for (label, batch_size) in
+        [("unbatched", 1), ("as measured", batch_size), ("16 KB writes", (16 << 10) / event_size)]
     {
         let limit = tokio::task::spawn_blocking(move || machine_limits::max_deliveries(event_size, batch_size.max(1)))
             .await??;
         let reached = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
-            &format!("  limit: frames of {event_size} B, {batch_size} in a write ({label})"),
+            &format!("  limit: events of {event_size} B, {batch_size} per write ({label})"),
             format!("{limit:.0}/s"),
             &reached,
         );
@@ -169,7 +171,7 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     Ok(())
 }
 
-/// The time at which an event reached its last watcher, and the number of watchers that it has reached.
+/// When an event reached its last watcher, in microseconds since the start, and how many watchers it has reached.
 #[derive(Default)]
 struct Arrival {
     micros: AtomicU64,

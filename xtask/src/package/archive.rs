@@ -1,4 +1,4 @@
-//! The formats of packages: tar archives, and `ar` archives of them for Debian.
+//! Writes the package formats: tar archives, and Debian packages, which are `ar` archives that contain tar archives.
 
 use anyhow::Result;
 use flate2::Compression;
@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use tar::{Builder, EntryType, Header};
 
-/// A file of a package.
+/// A file in a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct File {
     pub(super) mode: u32,
     pub(super) content: Vec<u8>,
 }
 
-/// The files of a package by their relative paths.
+/// The files in a package, keyed by relative path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tree {
     pub(super) files: BTreeMap<String, File>,
@@ -28,7 +28,7 @@ impl Tree {
         self.files.insert(path.into(), File { mode: 0o644, content: content.into() });
     }
 
-    /// Adds a program.
+    /// Adds an executable file.
     pub(super) fn add_program(&mut self, path: impl Into<String>, content: impl Into<Vec<u8>>) {
         self.files.insert(path.into(), File { mode: 0o755, content: content.into() });
     }
@@ -52,12 +52,12 @@ impl Tree {
         directories
     }
 
-    /// Returns an archive in which everything belongs to root.
+    /// Returns a tar archive in which every entry is owned by root and has the modification time `mtime`.
     pub(super) fn to_tar(&self, mtime: u64) -> Result<Vec<u8>> {
         self.write_tar(mtime, Vec::new())
     }
 
-    /// Returns the same archive compressed.
+    /// Like `to_tar`, but compressed with gzip.
     pub(super) fn to_tar_gz(&self, mtime: u64) -> Result<Vec<u8>> {
         // The gzip header has no timestamp and no file name, so the output is reproducible.
         Ok(self.write_tar(mtime, GzEncoder::new(Vec::new(), Compression::best()))?.finish()?)
@@ -100,7 +100,7 @@ pub(super) fn debian_package(control: &Tree, data: &Tree, mtime: u64) -> Result<
     ];
     let mut package = b"!<arch>\n".to_vec();
     for (name, content) in members {
-        // Name, time, owner, group, mode and size.
+        // The `ar` member header: name, modification time, owner, group, mode and size.
         writeln!(package, "{name:<16}{mtime:<12}{:<6}{:<6}{:<8}{:<10}`", 0, 0, "100644", content.len())?;
         package.extend(&content);
         if content.len() % 2 == 1 {

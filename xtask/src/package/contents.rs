@@ -1,4 +1,4 @@
-//! The files of the packages.
+//! Defines which files go into each package.
 
 use super::Program;
 use super::archive::Tree;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-/// The script that installs the archive.
+/// The script that installs Kybern from the unpacked tar archive.
 pub(super) const INSTALL_SCRIPT: &str = "deploy/install.sh";
 /// The systemd units, which find the program in any of the usual directories.
 const UNITS: [&str; 2] = ["kybern-agent.service", "kybern-server.service"];
@@ -21,7 +21,7 @@ pub(super) const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"]
 /// The configuration file, which dpkg does not overwrite once it has been changed.
 pub(super) const CONFIG_FILE: &str = "etc/kybern/config.yaml";
 
-/// The packaged files of this repository, by their path in it.
+/// The contents of the repository files that go into packages, keyed by their path in the repository.
 pub(super) struct Sources(BTreeMap<String, Vec<u8>>);
 
 impl Sources {
@@ -40,11 +40,11 @@ impl Sources {
 
     /// Returns the content of a file. Panics if the file is not in the list that [`Self::read`] reads.
     pub(super) fn get(&self, path: &str) -> Vec<u8> {
-        self.0.get(path).cloned().unwrap_or_else(|| panic!("{path} is not read"))
+        self.0.get(path).cloned().unwrap_or_else(|| panic!("Sources::read does not read {path}"))
     }
 }
 
-/// Returns the files of the Debian package.
+/// Returns the files in the Debian package.
 pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree> {
     let mut tree = shared_files(program, "vendor-completions")?.with_prefix("usr/share");
     tree.add_program("usr/bin/kybern", program.binary.clone());
@@ -56,7 +56,7 @@ pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree>
     Ok(tree)
 }
 
-/// Returns the files of the image's upper layer.
+/// Returns the files in the image's upper layer.
 pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
     let mut tree = Tree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
@@ -65,7 +65,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
     tree
 }
 
-/// Adds the configuration file and the copyright.
+/// Adds the configuration file and the copyright notice.
 fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
     tree.add("usr/share/doc/kybern/copyright", sources.get("deploy/debian/copyright"));
     // The configuration file may contain a token, so only root can read it.
@@ -74,7 +74,7 @@ fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
     tree.private.push("etc/kybern".into());
 }
 
-/// Returns the files of the archive. `install.sh` copies the content of `share` to `/usr/local/share`.
+/// Returns the files in the tar archive. `install.sh` copies the contents of `share` to `/usr/local/share`.
 pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<Tree> {
     let mut tree = shared_files(program, "site-functions")?.with_prefix("share");
     tree.add_program("kybern", program.binary.clone());
@@ -86,7 +86,8 @@ pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<Tree
     Ok(tree)
 }
 
-/// Returns the completion scripts and man pages. zsh has different directories for distributions and administrators.
+/// Returns the completion scripts and man pages, with paths relative to `share`. `zsh_directory` varies because zsh
+/// keeps completions from distribution packages apart from locally installed ones.
 fn shared_files(program: &Program, zsh_directory: &str) -> Result<Tree> {
     let mut tree = Tree::default();
     for (shell, script) in &program.completions {

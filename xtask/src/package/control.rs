@@ -9,7 +9,7 @@ use memchr::memmem;
 const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
     [(28, "9"), (29, "11"), (30, "12"), (31, "13"), (32, "13.2"), (33, "14"), (34, "15")];
 
-/// The packages that an agent needs. Docker's packages of containerd also contain runc. iproute2 provides `ss`, which
+/// The packages that an agent needs. Docker's `containerd.io` package also contains runc. iproute2 provides `ss`, which
 /// some error messages recommend.
 const DEPENDS: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | containerd.io, nftables (>= 1.0.1), \
     iproute2, kmod, ca-certificates";
@@ -49,7 +49,7 @@ fn control_text(program: &Program, data: &Tree) -> String {
     )
 }
 
-/// Returns the libraries that the program is linked to, with the versions that it needs.
+/// Returns the `Depends` entries for the libraries that the binary links to, with the minimum versions that it needs.
 fn library_dependencies(binary: &[u8]) -> String {
     let libc = highest_version(binary, b"GLIBC_2.").unwrap_or_default();
     let glibcxx = highest_version(binary, b"GLIBCXX_3.4.").unwrap_or_default();
@@ -58,7 +58,7 @@ fn library_dependencies(binary: &[u8]) -> String {
     format!("libc6 (>= 2.{libc}), libgcc-s1, libstdc++6 (>= {libstdcxx})")
 }
 
-/// Returns the highest number after a prefix in the names of symbol versions.
+/// Returns the highest number that follows `prefix` in the binary's symbol versions, such as 34 in `GLIBC_2.34`.
 fn highest_version(binary: &[u8], prefix: &[u8]) -> Option<u32> {
     let number = |offset: usize| {
         let digits: Vec<u8> =

@@ -1,6 +1,7 @@
-//! The OCI image: a layer with Debian and the programs that an agent runs, and one with Kybern's files.
+//! Builds the OCI image. Its lower layer has Debian and the programs that an agent runs, and its upper layer has
+//! Kybern's files.
 //!
-//! The archive has the OCI image layout, and also the manifest that Docker needs before version 25.
+//! The archive follows the OCI image layout, and also contains the `manifest.json` that Docker needs before version 25.
 
 use super::Program;
 use super::archive::Tree;
@@ -15,7 +16,7 @@ const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
-/// Returns the archive of the image `kybern:VERSION`. `base` is its lower layer, a compressed tar archive.
+/// Returns the image `kybern:VERSION` as a tar archive. `base` is the lower layer, a compressed tar archive.
 pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, time: u64) -> Result<Vec<u8>> {
     let layers = [base, image_files(program, sources).to_tar_gz(time)?];
     let config = config(program, &layers, time)?;
@@ -65,7 +66,7 @@ fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
 /// Returns the digest of a layer's uncompressed archive.
 fn uncompressed_digest(layer: &[u8]) -> Result<String> {
     let mut hash = Sha256::new();
-    std::io::copy(&mut MultiGzDecoder::new(layer), &mut hash).context("a layer of the image is not compressed")?;
+    std::io::copy(&mut MultiGzDecoder::new(layer), &mut hash).context("cannot decompress an image layer")?;
     Ok(format!("sha256:{}", hex::encode(hash.finalize())))
 }
 

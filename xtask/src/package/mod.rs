@@ -1,6 +1,6 @@
-//! Builds the packages of a release: a `.deb`, an archive with `install.sh` for other distributions, an OCI image, and
+//! Builds the packages for a release: a `.deb`, an archive with `install.sh` for other distributions, an OCI image, and
 //! their checksums. The output is reproducible: entries are sorted, and all timestamps are set to the time of the last
-//! commit. Only the image's lower layer changes, with Debian's updates.
+//! commit. The exception is the image's lower layer, which changes when Debian publishes updates.
 
 mod archive;
 mod contents;
@@ -17,17 +17,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The cargo profile of packaged programs.
+/// The cargo profile with which the packaged binary is built.
 const PROFILE: &str = "dist";
 /// The script that builds the image's lower layer and prints its path.
 const BASE_SCRIPT: &str = "deploy/image/base.sh";
-/// The shells with their names in `kybern completion`.
+/// The shells that get completion scripts, named as `kybern completion` expects.
 const SHELLS: [&str; 3] = ["bash", "fish", "zsh"];
 
 /// The `kybern` binary, and the completion scripts and man pages that it generates.
 struct Program {
     version: String,
-    /// The architecture's name in Debian and in archives' names.
+    /// The architecture as Debian names it. The packages' file names use it too.
     architecture: &'static str,
     binary: Vec<u8>,
     /// Completion scripts by shell.
@@ -53,13 +53,13 @@ pub struct PackageArgs {
     /// The packages to build [default: all]
     #[arg(value_enum)]
     kinds: Vec<Kind>,
-    /// An existing program, instead of building one with the profile `dist`
+    /// Package this binary instead of building one with the profile `dist`
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Output directory [default: `package` in cargo's target directory]
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Lower layer of the image, a compressed tar archive [default: the one that deploy/image/base.sh makes as root]
+    /// Lower layer of the image, a compressed tar archive [default: built by deploy/image/base.sh, which needs root]
     #[arg(long)]
     base: Option<PathBuf>,
 }
@@ -101,7 +101,8 @@ fn megabytes(content: &[u8]) -> f64 {
     content.len() as f64 / 1e6
 }
 
-/// Writes the checksums of new packages, and keeps those of other packages of the same version.
+/// Writes the checksums of the packages that were just built. Keeps existing entries for other packages with the same
+/// version.
 fn write_checksums(path: &Path, mut checksums: BTreeMap<String, String>, version: &str) -> Result<()> {
     let existing = std::fs::read_to_string(path).unwrap_or_default();
     let same_version =

@@ -1,4 +1,5 @@
-//! Tests of the packages' content, with a small program in place of the real one. `tests/package.sh` installs real ones.
+//! Tests the contents of the packages, with a small script in place of `kybern`. `tests/package.sh` installs real
+//! packages.
 
 use super::archive::Tree;
 use super::contents::{Sources, archive_files, debian_files};
@@ -114,7 +115,7 @@ fn packages_are_reproducible_and_well_formed() {
     }
 }
 
-/// Docker reads manifest.json, containerd and other runtimes read index.json.
+/// Docker reads manifest.json, while containerd and other runtimes read index.json.
 #[test]
 fn both_image_manifests_refer_to_the_same_blobs() {
     let mut base = Tree::default();

@@ -1,6 +1,6 @@
 //! Tests the failover of addresses between machines: a load balancer's address when its node fails, and the API's
-//! virtual IP when its server loses power. Also checks that pods can reach the API's Service in the meantime. Times are
-//! printed but not checked, since the machine may be busy.
+//! virtual IP when its server loses power. Also checks that pods can reach the `kubernetes` Service while that server
+//! is off. Times are printed but not checked, since the machine may be busy.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;
@@ -52,7 +52,7 @@ pub(super) fn run() -> Result<()> {
     cluster.apply(WORKLOADS)?;
     cluster.retry("the load balancer responds", || fetch_page(balancer_ip))?;
     for _ in 0..ROUNDS {
-        // The new owner of the address has it a moment before the old one releases it.
+        // Retry, because the new owner takes the address a moment before the old one releases it.
         let owner = cluster.retry("exactly one node has the address", || self::find_owner(balancer_ip))?;
         cluster.kybern(&["dev", "poweroff", owner])?;
         let powered_off_at = Instant::now();
@@ -81,10 +81,10 @@ pub(super) fn run() -> Result<()> {
         let call = format!("for i in $(seq {CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
         let output = cluster
             .retry("a pod calls the API", || cluster.kubectl(&["exec", "daemonset/web", "--", "sh", "-c", &call]))?;
-        ensure!(!output.contains("lost"), "the Service kubernetes leads to a server that is off:\n{output}");
+        ensure!(!output.contains("lost"), "the `kubernetes` Service routes to a server that is off:\n{output}");
         cluster.kybern(&["dev", "start", &leader])?;
     }
-    println!("    with a server off, {CALLS} of {CALLS} calls of a pod reach the API");
+    println!("    with a server off, {CALLS} of {CALLS} calls from a pod reach the API");
     drop(cluster);
     inventory.check_no_leftovers()
 }
@@ -111,6 +111,6 @@ fn find_owner(address: IpAddr) -> Result<&'static str> {
     }
     match owners[..] {
         [owner] => Ok(owner),
-        _ => bail!("{owners:?} have {address}"),
+        _ => bail!("expected one node with {address}, found {owners:?}"),
     }
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const KINDS: [&str; 4] = ["Deployment", "StatefulSet", "DaemonSet", "Job"];
-/// Number of workloads of each kind and fault.
+/// Number of workloads for each combination of kind and fault.
 const COPIES: usize = 5;
 /// The namespace whose quota allows no pods.
 const NO_PODS_NAMESPACE: &str = "no-pods";
 const MINUTE: Duration = Duration::from_secs(60);
-/// Number of lists of pods per minute, for the median.
+/// Number of times that pods are listed each minute. The median time is reported.
 const LISTS: usize = 5;
 const TABLE_HEADER: &str =
     "    minute  writes/s    to disk  server CPU  agent CPU  server RSS  agent RSS    store  events   pods  get pods";
@@ -48,8 +48,8 @@ pub(super) fn run() -> Result<()> {
     inventory.check_no_leftovers()
 }
 
-/// The signals that end a run. Without a handler the program would exit immediately and leave its cluster
-/// behind.
+/// Handles the signals that interrupt a run. Without a handler, the program would exit immediately and leave its
+/// cluster behind.
 struct Interrupts {
     runtime: tokio::runtime::Runtime,
     signals: [Signal; 2],
@@ -100,10 +100,10 @@ impl Sample {
     }
 }
 
-/// The statistics of one minute: CPU in per cent of a core, sizes in MB.
+/// The statistics for one minute. CPU usage is in per cent of a core, and sizes are in MB.
 struct MinuteStats {
     writes_per_second: f64,
-    /// All writes of the server to files, in KB per second.
+    /// The rate at which the server writes to any file.
     disk_kb_per_second: f64,
     server_cpu: f64,
     agent_cpu: f64,
@@ -174,15 +174,15 @@ impl MinuteStats {
     }
 }
 
-/// Returns the size of the store's files. A file that is deleted in the meantime is skipped.
+/// Returns the total size of the store's files. A file that is deleted while they are being counted is skipped.
 fn store_mb(cluster: &Cluster) -> Result<f64> {
     let files = std::fs::read_dir(cluster.host_dir("server-1").join("server/store")).context("the store")?;
     let bytes: u64 = files.filter_map(|f| Some(f.ok()?.metadata().ok()?.len())).sum();
     Ok(bytes as f64 / 1e6)
 }
 
-/// Returns the faults: a name, and the fields to merge into the container and into the pod spec. Nothing listens on
-/// port 1.
+/// Returns the ways in which workloads are broken. Each has a name, fields to merge into the container, and fields to
+/// merge into the pod spec. The image and liveness faults use port 1, on which nothing listens.
 fn faults() -> Vec<(&'static str, Value, Value)> {
     let volume = |source: Value| {
         let mut volume = source;
@@ -230,7 +230,8 @@ fn manifest() -> Vec<Value> {
     for (fault, container, pod) in faults() {
         for kind in KINDS {
             items.extend((0..COPIES).map(|copy| {
-                // A pod waits for its volumes before it needs its environment, so every second copy omits the volume.
+                // A missing Secret volume blocks the pod before the missing environment variable can. To test both,
+                // every second copy omits the volume.
                 let pod = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod };
                 workload(kind, fault, copy, &container, pod)
             }));

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 /// Returns a `cargo test` command for the tests of `target` that `filter` selects.
 ///
 /// # Errors
-/// Fails if the filter selects no test, for example after a rename, because cargo would report success.
+/// Fails if the filter selects no test, for example after a rename. Cargo itself would report success in that case.
 pub(super) fn command(target: &[&str], filter: &[&str]) -> Result<Command> {
     let new_command = || {
         let mut command = Command::new("cargo");

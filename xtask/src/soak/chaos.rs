@@ -1,6 +1,6 @@
 //! Servers and nodes are killed, paused, partitioned and powered off at random while Deployments roll out, StatefulSets
-//! write, Jobs run and a client watches. Afterwards exactly the declared workloads must run, and no acknowledged write
-//! may be lost.
+//! write, Jobs run and a client watches. Afterwards, the running workloads must be exactly the declared ones, and no
+//! acknowledged write may have been lost.
 
 use super::SoakOptions;
 use super::cluster::Cluster;
@@ -23,10 +23,10 @@ const WRITERS: usize = 3;
 const JOBS: usize = 20;
 /// Requests fail after this time, because their server may be paused.
 const REQUEST_TIMEOUT: &str = "--request-timeout=5s";
-/// Interval between checks of the processes of the StatefulSet.
+/// Interval between checks of the StatefulSet's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A temporary fault of a host.
+/// A temporary fault on a server or node.
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     Kill,
@@ -102,14 +102,14 @@ fn end_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
 }
 
 fn signal(cluster: &Cluster, host: &str, signal: &str) -> Result<()> {
-    // A program that was killed just now is about to start again.
+    // Retry, because a program that has just been killed has no process until it is restarted.
     let pid = cluster.retry("the program", || cluster.process_id(host))?;
     let status = Command::new("kill").args([signal, &pid.to_string()]).status().context("kill")?;
     ensure!(status.success(), "cannot send {signal} to {host}");
     Ok(())
 }
 
-/// Starts the next rollout, and a new Job as long as there are not too many.
+/// Starts the next rollout, and also a new Job unless `JOBS` have been started already.
 fn start_next_round(cluster: &Cluster, expected_state: &mut ExpectedState) -> Result<()> {
     expected_state.round += 1;
     let mut manifest = deployment(expected_state.round);
@@ -120,12 +120,13 @@ fn start_next_round(cluster: &Cluster, expected_state: &mut ExpectedState) -> Re
     cluster.apply(&manifest)
 }
 
-/// Creates objects for the given time, and checks that no pod of the StatefulSet runs twice.
+/// Keeps creating ConfigMaps for the given time, and meanwhile checks that no StatefulSet pod has two running
+/// instances.
 fn create_config_maps_for(cluster: &Cluster, expected_state: &mut ExpectedState, time: Duration) -> Result<()> {
     let end = Instant::now() + time;
     while Instant::now() < end {
         for (process, count) in running_processes()?.iter().filter(|(process, _)| is_writer(process)) {
-            ensure!(*count <= 1, "a pod of the StatefulSet runs {count} times: {process}");
+            ensure!(*count <= 1, "a StatefulSet pod has {count} running instances: {process}");
         }
         let name = format!("acknowledged-{}", expected_state.attempts);
         expected_state.attempts += 1;
@@ -137,7 +138,7 @@ fn create_config_maps_for(cluster: &Cluster, expected_state: &mut ExpectedState,
     Ok(())
 }
 
-/// Returns the command line of the writer's process with this ordinal.
+/// Returns the command line that identifies the StatefulSet's pod with this ordinal in the process list.
 fn writer_command(ordinal: usize) -> String {
     format!("sleep 8700{ordinal}")
 }
@@ -221,7 +222,7 @@ spec:
     )
 }
 
-/// Waits until exactly the declared workloads run. On timeout, fails with all differences.
+/// Waits until the running workloads are exactly the declared ones. On timeout, fails with a list of the differences.
 fn check(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<()> {
     let healed_at = Instant::now();
     cluster.retry("the declared workloads run", || {
@@ -254,7 +255,7 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
         let count_in = |table: &BTreeMap<String, usize>| table.get(process).copied().unwrap_or(0);
         if count_in(&expected) != count_in(&running) {
             differences.push(format!(
-                "{process:?} runs {} times instead of {}",
+                "{process:?} has {} processes instead of {}",
                 count_in(&running),
                 count_in(&expected)
             ));
@@ -269,14 +270,14 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
     let config_maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
     let config_maps: BTreeSet<String> = config_maps.lines().map(str::to_owned).collect();
     differences.extend(
-        expected_state.config_maps.difference(&config_maps).map(|map| format!("{map} was acknowledged and is lost")),
+        expected_state.config_maps.difference(&config_maps).map(|map| format!("{map} was acknowledged but is missing")),
     );
     let watched = watch.reported_names()?;
     differences.extend(config_maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
     Ok(differences)
 }
 
-/// Deletes all workloads, and waits until the nodes are as they were before.
+/// Deletes all workloads, and waits until the counts from `pod_resources` are back at `idle_resources`.
 fn delete_all(cluster: &Cluster, idle_resources: &BTreeMap<String, usize>) -> Result<()> {
     let kinds = "deployments,statefulsets,jobs,pods,persistentvolumeclaims";
     cluster.retry("the deletion", || cluster.kubectl(&["delete", kinds, "--all", "--timeout=60s"]))?;
@@ -305,7 +306,7 @@ fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Counts the allocated addresses. The directory also has a lock and the last address that was allocated.
+/// Counts the allocated addresses. Skips the lock file and the file that records the last allocation.
 fn count_addresses(directory: &Path) -> usize {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -326,7 +327,7 @@ impl Watch {
         let kubectl = std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into());
         let script = "while :; do \"$0\" get configmaps --watch -o name; sleep 0.2; done";
         command.args(["-c", script, &kubectl]).stdout(std::fs::File::create(&output)?).stderr(Stdio::null());
-        // The whole process group is killed, including kubectl.
+        // Use a separate process group, so that `drop` can kill kubectl together with the shell.
         let process = command.process_group(0).spawn()?;
         Ok(Self { process, output })
     }

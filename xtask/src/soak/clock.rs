@@ -1,5 +1,6 @@
-//! Tests CronJobs and Job TTLs on a cluster with a shifted clock: the year ends seconds after the cluster starts, then
-//! half an hour passes while the server is off, then three hours. The machine's clock is not changed.
+//! Tests CronJobs and Job TTLs on a cluster with a shifted clock. The year ends seconds after the cluster starts. Then
+//! the server is restarted twice, with its clock first about half an hour ahead and then about three more hours. The
+//! machine's clock is not changed.
 
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
@@ -9,7 +10,8 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Seconds from the start to the end of the year: by then the cluster must run and have its CronJobs.
+/// Seconds from the start of the test to the end of the year. By then the cluster must be running and have its
+/// CronJobs.
 const SECONDS_TO_NEW_YEAR: i64 = 30;
 const SERVER: &str = "server-1";
 /// The error when the cluster was not ready before the end of the year.
@@ -29,10 +31,10 @@ pub(super) fn run() -> Result<()> {
     println!("    the year ended: the yearly job ran once");
     cluster.move_clock(SERVER, &format_offset(offset + 35 * 60))?;
     check_after_half_an_hour(&cluster)?;
-    println!("    half an hour off: a missed schedule runs once, or not at all if its deadline has passed");
+    println!("    after half an hour: a missed schedule runs once, or not at all if its deadline has passed");
     cluster.move_clock(SERVER, &format_offset(offset + 4 * 3600))?;
     check_after_hours(&cluster)?;
-    println!("    hours off: too many missed schedules are reported, the last one runs, old jobs are gone");
+    println!("    hours later: too many missed schedules are reported, the last one runs, old jobs are gone");
     drop(cluster);
     inventory.check_no_leftovers()
 }
@@ -65,7 +67,8 @@ fn now() -> Result<i64> {
     date(&["+%s"])
 }
 
-/// Returns the start of the next year. A later year would exceed the lifetime of the cluster's certificates.
+/// Returns the start of next year, in seconds since the epoch. A later year would be beyond the lifetime of the
+/// cluster's certificates.
 fn new_year() -> Result<i64> {
     date(&["-d", &format!("{}-01-01", date(&["+%Y"])? + 1), "+%s"])
 }
@@ -116,18 +119,18 @@ fn scheduled_times(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     Ok(jobs["items"].as_array().context("no list")?.iter().filter(is_owned).map(scheduled_time).collect())
 }
 
-/// Waits until a CronJob's jobs were scheduled for these times.
+/// Waits until a CronJob has exactly one job for each of the `expected` scheduled times.
 fn wait_for_jobs(cluster: &Cluster, name: &str, expected: &[&str]) -> Result<()> {
     cluster.retry(name, || {
         let times = scheduled_times(cluster, name)?;
-        ensure!(times == expected, "jobs of {name} for {times:?}, want {expected:?}");
+        ensure!(times == expected, "{name} has jobs for {times:?}, expected {expected:?}");
         Ok(())
     })
 }
 
 fn check_new_year(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &["01-01T00:00:00Z"])?;
-    cluster.retry("success", || {
+    cluster.retry("the yearly job succeeds", || {
         let cron = cluster.get(&["cronjob", "yearly"])?;
         let (last, last_success) = (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
         let last = last.as_str().unwrap_or_default();
@@ -138,7 +141,8 @@ fn check_new_year(cluster: &Cluster) -> Result<()> {
 
 fn check_after_half_an_hour(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "auckland", &["01-01T13:30:00+13:00"])?;
-    // As in Kubernetes, times before the deadline are ignored: there is no job, and no event either.
+    // As in Kubernetes, a scheduled time whose starting deadline has passed is ignored: there is no job, and no event
+    // either.
     wait_for_jobs(cluster, "too-late", &[])?;
     wait_for_jobs(cluster, "yearly", &["01-01T00:00:00Z"])
 }
@@ -147,14 +151,14 @@ fn check_after_hours(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &[])?;
     let resume = r#"{"spec": {"suspend": false}}"#;
     cluster.retry("resume", || cluster.kubectl(&["patch", "cronjob", "minutely", "-p", resume]))?;
-    cluster.retry("the event of too many missed starts", || check_event(cluster, "minutely", "TooManyMissedTimes"))?;
+    cluster.retry("an event about missed starts", || check_event(cluster, "minutely", "TooManyMissedTimes"))?;
     let job_times = cluster.retry("the last missed start", || {
         let times = scheduled_times(cluster, "minutely")?;
-        ensure!(!times.is_empty(), "no job of minutely yet");
+        ensure!(!times.is_empty(), "the CronJob minutely has no job yet");
         Ok(times)
     })?;
     if job_times.len() > 2 {
-        bail!("more than the last missed schedule has run: {job_times:?}");
+        bail!("only the last missed schedule should have run: {job_times:?}");
     }
     Ok(())
 }
@@ -162,6 +166,6 @@ fn check_after_hours(cluster: &Cluster) -> Result<()> {
 fn check_event(cluster: &Cluster, name: &str, reason: &str) -> Result<()> {
     let selector = format!("involvedObject.name={name},reason={reason}");
     let events = cluster.get(&["events", "--field-selector", &selector])?;
-    ensure!(events["items"].as_array().is_some_and(|l| !l.is_empty()), "no event {reason} of {name}");
+    ensure!(events["items"].as_array().is_some_and(|l| !l.is_empty()), "no {reason} event for {name}");
     Ok(())
 }

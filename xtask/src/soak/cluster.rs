@@ -1,4 +1,4 @@
-//! The dev cluster of a soak test, deleted when the value is dropped.
+//! The dev cluster on which a soak test runs. It is deleted when the value is dropped.
 
 use crate::programs::program_path;
 use anyhow::{Context, Result, bail};
@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Timeout of everything that a soak test waits for.
+/// How long a soak test waits for any condition.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) struct Cluster {
@@ -17,7 +17,7 @@ pub(super) struct Cluster {
     /// The offset of the servers' clocks; empty for none.
     clock_offset: String,
     /// The arguments of `kybern dev create`.
-    create: Vec<String>,
+    create_args: Vec<String>,
 }
 
 /// The configuration of a cluster.
@@ -25,7 +25,8 @@ pub(super) struct ClusterConfig {
     pub(super) name: &'static str,
     /// The program under test.
     pub(super) program: PathBuf,
-    /// The offset of all clocks in seconds (`-5s`); empty for none. Requires a program with the feature `moved-clock`.
+    /// The offset of all clocks, as a duration such as `-5s`; empty for none. Requires a program that was built with
+    /// the feature `moved-clock`.
     pub(super) clock_offset: String,
     pub(super) servers: u32,
     pub(super) nodes: u32,
@@ -42,7 +43,7 @@ impl ClusterConfig {
 }
 
 impl Cluster {
-    /// Creates a cluster with the web image on every node.
+    /// Creates a cluster, and imports the test image `kybern.local/web:1` on every node.
     pub(super) fn create(name: &'static str, servers: u32, nodes: u32) -> Result<Self> {
         Self::create_with(ClusterConfig { servers, nodes, ..ClusterConfig::new(name)? })
     }
@@ -52,8 +53,8 @@ impl Cluster {
         let ClusterConfig { name, program, clock_offset, servers, nodes, arguments } = config;
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let create = ["dev", "create", "--servers", &servers, "--nodes", &nodes];
-        let create = [&create[..], arguments].concat().into_iter().map(str::to_owned).collect();
-        let mut cluster = Self { name, program, kubeconfig: String::new(), clock_offset, create };
+        let create_args = [&create[..], arguments].concat().into_iter().map(str::to_owned).collect();
+        let mut cluster = Self { name, program, kubeconfig: String::new(), clock_offset, create_args };
         cluster.kybern(&["dev", "delete"])?;
         cluster.start()?;
         let image = Command::new("deploy/web-image.sh").output().context("deploy/web-image.sh")?;
@@ -62,7 +63,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Runs the program on this cluster and returns its output.
+    /// Runs a `kybern` command on this cluster and returns its output.
     pub(super) fn kybern(&self, args: &[&str]) -> Result<String> {
         let mut command = Command::new(&self.program);
         command.args(args).args(["--name", self.name]);
@@ -79,8 +80,8 @@ impl Cluster {
         self.kybern(&["dev", "start", server]).map(|_| ())
     }
 
-    /// Turns all machines off, and on again with their clocks shifted by `clock_offset`. Containers continue to
-    /// run.
+    /// Stops all servers and nodes, and starts them again with their clocks shifted by `clock_offset`. Containers keep
+    /// running.
     pub(super) fn restart_all(&mut self, clock_offset: &str) -> Result<()> {
         clock_offset.clone_into(&mut self.clock_offset);
         self.kybern(&["dev", "stop"])?;
@@ -88,8 +89,8 @@ impl Cluster {
     }
 
     fn start(&self) -> Result<()> {
-        let create: Vec<&str> = self.create.iter().map(String::as_str).collect();
-        self.kybern(&create).map(|_| ())
+        let args: Vec<&str> = self.create_args.iter().map(String::as_str).collect();
+        self.kybern(&args).map(|_| ())
     }
 
     /// Runs kubectl on this cluster and returns its output.
@@ -98,7 +99,7 @@ impl Cluster {
         run(Command::new(program).env("KUBECONFIG", &self.kubeconfig).args(args), args)
     }
 
-    /// Returns the directory of a host.
+    /// Returns the data directory of a host, which is a server or a node.
     pub(super) fn host_dir(&self, host: &str) -> PathBuf {
         PathBuf::from("/var/lib/kybern/dev").join(self.name).join(host)
     }
@@ -108,7 +109,7 @@ impl Cluster {
         let clusters = run(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
         let line = find_host_line(&clusters, self.name, host).with_context(|| format!("no {host}"))?;
         let pid = line.split_whitespace().last().unwrap_or_default();
-        pid.parse().with_context(|| format!("{host} does not run: {line}"))
+        pid.parse().with_context(|| format!("{host} is not running: {line}"))
     }
 
     /// Sets the environment variables through which a test finds the cluster.
@@ -146,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the leader, whose controllers hold the kube-controller-manager Lease.
+    /// Returns the name of the leading server, which is the holder of the kube-controller-manager Lease.
     pub(super) fn leader(&self) -> Result<String> {
         let lease = self.retry("a leader", || self.get(&["lease", "-n", "kube-system", "kube-controller-manager"]))?;
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
@@ -162,7 +163,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the line of a host in the output of `kybern dev list`, where hosts are indented below their cluster.
+/// Returns the line for a host in the output of `kybern dev list`, where hosts are indented below their cluster.
 fn find_host_line<'a>(list: &'a str, cluster: &str, host: &str) -> Option<&'a str> {
     let following = list.lines().skip_while(|line| line.split(' ').next() != Some(cluster)).skip(1);
     following.take_while(|line| line.starts_with(' ')).find(|line| line.split_whitespace().next() == Some(host))

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Time for which a killed process may remain in the process list.
+/// How long a killed process may remain in the process list.
 const REAP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Programs of a cluster, by their names in the kernel (15 characters).
+/// The process names of a cluster's programs. The kernel truncates such names to 15 characters.
 const PROGRAMS: [&str; 4] = ["kybern", "containerd", "containerd-shim", "pause"];
 
-/// The processes, mounts and other resources of clusters on this machine, one per line.
+/// The processes, mounts and other cluster resources on this machine, each described by a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Inventory(BTreeSet<String>);
 
@@ -38,7 +38,7 @@ impl Inventory {
         Ok(Self(resources))
     }
 
-    /// Returns an error that lists the resources that exist now and are not in `self`.
+    /// Fails if any resources exist now that were not there when `self` was taken. The error lists them.
     pub(super) fn check_no_leftovers(&self) -> Result<()> {
         // Processes that were killed just now may still wait for init to reap them.
         let deadline = Instant::now() + REAP_TIMEOUT;
@@ -56,7 +56,7 @@ impl Inventory {
     }
 }
 
-/// Returns the IDs and names of the clusters' processes.
+/// Returns `process <pid> <name>` for every process that belongs to a cluster.
 pub(super) fn processes() -> Result<Vec<String>> {
     let describe = |pid: &str| {
         let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;

@@ -26,11 +26,11 @@ struct Soak {
     run: fn() -> Result<()>,
 }
 
-/// All soak tests. A new one needs a file and a line here.
+/// The soak tests that take no options. To add one, give it its own module and an entry here.
 const SOAKS: &[Soak] = &[
     Soak {
         name: "updown",
-        about: "up.sh twice, SIGKILL of everything, up.sh again, down.sh; nothing may be left (about 3 minutes)",
+        about: "runs up.sh twice, kills everything, runs up.sh and down.sh; nothing may be left (about 3 minutes)",
         run: updown::run,
     },
     Soak {
@@ -50,17 +50,17 @@ const SOAKS: &[Soak] = &[
     },
     Soak {
         name: "clock",
-        about: "CronJobs and Job TTLs with a shifted clock, on a running cluster (builds for 2 minutes, runs 1)",
+        about: "CronJobs and Job TTLs with a shifted clock, on a running cluster (2 minutes to build, 1 to run)",
         run: clock::run,
     },
     Soak {
         name: "offline",
-        about: "a node loses power and restarts without a server: pods that may run must run (about 2 minutes)",
+        about: "a node loses power and restarts without a server; pods that need none must start (about 2 minutes)",
         run: offline::run,
     },
     Soak {
         name: "power-off",
-        about: "the cluster is off until its certificates expire, then recovers (builds for 2 minutes, runs 1)",
+        about: "the cluster is off until its certificates expire, then recovers (2 minutes to build, 1 to run)",
         run: power_off::run,
     },
     Soak {
@@ -80,18 +80,18 @@ const SOAKS: &[Soak] = &[
     },
     Soak {
         name: "fuzz",
-        about: "malformed input for decoders and requests; KYBERN_FUZZ_SECONDS each (builds, then 6 minutes)",
+        about: "fuzzes decoders and requests; KYBERN_FUZZ_SECONDS sets the time per fuzzer (6 minutes in total)",
         run: fuzz::run,
     },
 ];
 
-/// Options of the tests with random faults.
+/// Options for the tests that inject random faults.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct SoakOptions {
-    /// Minutes that `store`, `simulation` and `chaos` run
+    /// How many minutes `store`, `simulation` and `chaos` run
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// The seed of the first run with random faults [default: a different one each time]
+    /// The seed for the random faults; a test with several runs starts with this seed [default: different each time]
     #[arg(long)]
     seed: Option<u64>,
 }
@@ -125,12 +125,12 @@ const RANDOM_SOAKS: &[RandomSoak] = &[
     },
     RandomSoak {
         name: "simulation",
-        about: "the store in a simulation, with one seed after the other (--minutes)",
+        about: "runs a simulation of the store with one seed after another (--minutes)",
         run: store::simulation,
     },
     RandomSoak {
         name: "known-bugs",
-        about: "bugs known from other stores, and how many simulations it takes to find each (about 5 minutes)",
+        about: "injects bugs known from other stores, and counts the simulations that find each (about 5 minutes)",
         run: store::known_bugs,
     },
     RandomSoak {
@@ -152,7 +152,7 @@ pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
     let Some(soak) = SOAKS.iter().find(|s| s.name == name) else {
         let all = SOAKS.iter().map(|s| (s.name, s.about)).chain(RANDOM_SOAKS.iter().map(|s| (s.name, s.about)));
         let lines: Vec<String> = all.map(|(name, about)| format!("  {name}: {about}")).collect();
-        bail!("there is no soak {name:?}; there are\n{}", lines.join("\n"));
+        bail!("there is no soak test {name:?}; the tests are:\n{}", lines.join("\n"));
     };
     println!("==> {}: {}", soak.name, soak.about);
     (soak.run)()

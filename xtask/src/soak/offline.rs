@@ -1,4 +1,5 @@
-//! Tests a node that restarts while no server is reachable: every workload that can run without one must run.
+//! Tests a node that restarts while no server is reachable: it must start every pod that is safe to run without a
+//! server.
 
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
@@ -57,7 +58,7 @@ spec:
   containers: [{ name: c, image: "kybern.local/web:1", command: ["/bin/sh", "-c", "exec sleep 86003"] }]
 "#;
 
-/// Time within which every workload that can start has started.
+/// How long to wait to be sure that the StatefulSet's pod does not start.
 const START_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) fn run() -> Result<()> {
@@ -76,7 +77,7 @@ pub(super) fn run() -> Result<()> {
     let original_uid = deployment_pod_uid(&cluster)?;
     cluster.kybern(&["dev", "stop", "server-1"])?;
     cluster.kybern(&["dev", "poweroff", "node-1"])?;
-    ensure!(running_workloads()?.is_empty(), "pods still run although the node is off");
+    ensure!(running_workloads()?.is_empty(), "pods are still running although the node is off");
     cluster.kybern(&["dev", "start", "node-1"])?;
     cluster.retry("pods run without a server", || {
         let running = running_workloads()?;
@@ -84,8 +85,8 @@ pub(super) fn run() -> Result<()> {
         Ok(())
     })?;
     std::thread::sleep(START_WAIT);
-    ensure!(running_workloads()? == ["deployment", "static"], "a StatefulSet's pod must wait: it may be replaced");
-    println!("    without a server: the Deployment's and the static pod run, the StatefulSet's waits");
+    ensure!(running_workloads()? == ["deployment", "static"], "the StatefulSet's pod must wait for a server");
+    println!("    without a server: the Deployment's pod and the static pod run, and the StatefulSet's pod waits");
     cluster.kybern(&["dev", "start", "server-1"])?;
     cluster.retry("all pods run again", || {
         let running = running_workloads()?;
@@ -97,7 +98,7 @@ pub(super) fn run() -> Result<()> {
         let list_token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
         cluster.kubectl(&list_token)
     })?;
-    println!("    with the server again: all run, the same pods as before");
+    println!("    with the server back: all pods run, and they are the same as before");
     drop(cluster);
     inventory.check_no_leftovers()
 }
@@ -106,11 +107,11 @@ fn deployment_pod_uid(cluster: &Cluster) -> Result<String> {
     cluster.retry("the pod", || {
         let pods = cluster.get(&["pods", "-l", "app=web"])?;
         let uid = pods["items"][0]["metadata"]["uid"].as_str();
-        Ok(uid.context("a pod of the Deployment")?.to_owned())
+        Ok(uid.context("the Deployment has no pod")?.to_owned())
     })
 }
 
-/// Returns the pods that run, sorted.
+/// Returns the names of the workloads whose process is running, sorted.
 fn running_workloads() -> Result<Vec<&'static str>> {
     let table = Command::new("ps").args(["-eo", "args"]).output().context("ps")?;
     let table = String::from_utf8_lossy(&table.stdout).into_owned();

@@ -1,5 +1,5 @@
-//! Tests a thousand pods that are created and deleted, and two hundred whose agent, containerd and shims are
-//! killed: runs tests/e2e/tests/soak_node.rs on its own cluster.
+//! Runs tests/e2e/tests/soak_node.rs on a cluster of its own: a thousand pods are created and deleted, and two hundred
+//! more run while the agent, containerd and shims are killed.
 
 use super::cargo_test;
 use super::cluster::Cluster;

@@ -1,13 +1,14 @@
-//! Tests a cluster that was off for longer than the lifetime of its certificates: it is created in the past, turned
-//! off, and turned on today. The credentials of servers, nodes, the administrator and service accounts must all recover
-//! automatically. While the cluster runs it is under load, and no request may fail.
+//! Tests a cluster that was off for longer than the lifetime of its certificates. The cluster is created with its
+//! clocks set back, turned off, and turned on again with the real time. The credentials of servers, nodes, the
+//! administrator and service accounts must all be renewed automatically. The cluster is put under load before and
+//! after, and no request may fail.
 
 use super::clock::build;
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
 use anyhow::{Result, ensure};
 
-/// The offset of the cluster's clock; certificates are valid for a year.
+/// Sets the cluster's clocks back by 400 days, which is longer than the one year for which certificates are valid.
 const CLOCK_OFFSET: &str = "-9600h";
 
 pub(super) fn run() -> Result<()> {
@@ -36,11 +37,11 @@ pub(super) fn run() -> Result<()> {
     inventory.check_no_leftovers()
 }
 
-/// Number of concurrent workers, and of rounds for each.
+/// Number of concurrent workers. Each repeats its requests `ROUNDS` times.
 const WORKERS: usize = 3;
 const ROUNDS: usize = 25;
 
-/// Repeats reads, writes and a request through a node. Returns a summary.
+/// Repeats reads, writes and `kubectl exec`, which goes through a node. Returns a summary.
 fn run_load(cluster: &Cluster) -> Result<String> {
     let work = |worker: usize| {
         let map = format!("w{worker}");

@@ -1,6 +1,6 @@
-//! Tests the service rules of a node whose agent is killed during changes, whose table is deleted manually, and which
-//! is disconnected while Services are created and deleted. Each time the rules must converge to the cluster's state,
-//! with no stale rules left.
+//! Tests a node's nftables rules for Services in three scenarios: the agent is killed during changes, the nftables
+//! table is deleted by hand, and the node is disconnected while Services are created and deleted. Each time, the rules
+//! must converge to the cluster's state, with no stale rules left.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;
@@ -14,7 +14,7 @@ const NODE: &str = "node-1";
 /// Number of Services that are replaced in each round.
 const SERVICES: usize = 300;
 const KILLS: usize = 5;
-/// Time within which the node notices that it has no server.
+/// How long the node stays disconnected: long enough for it to notice that no server is reachable.
 const CUT_OFF_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn run() -> Result<()> {
@@ -23,7 +23,7 @@ pub(super) fn run() -> Result<()> {
     for round in 0..KILLS {
         replace_services(&cluster, round)?;
         cluster.kybern(&["dev", "kill", NODE])?;
-        wait_until_converged(&cluster, "the agent was killed amid changes")?;
+        wait_until_converged(&cluster, "the agent was killed during changes")?;
     }
     run_nft(&["delete", "table", "ip", "kybern"])?;
     wait_until_converged(&cluster, "the table was deleted")?;
@@ -31,7 +31,7 @@ pub(super) fn run() -> Result<()> {
     replace_services(&cluster, KILLS)?;
     std::thread::sleep(CUT_OFF_TIME);
     cluster.kybern(&["dev", "heal", NODE])?;
-    wait_until_converged(&cluster, "the node was cut off meanwhile")?;
+    wait_until_converged(&cluster, "the node was disconnected during changes")?;
     drop(cluster);
     inventory.check_no_leftovers()
 }

@@ -1,4 +1,4 @@
-//! Runs the store's fault injection tests for longer than the regular test suite does. Reports of failures are kept in
+//! Runs the store's fault injection tests for longer than the regular test suite does. Failure reports are kept in
 //! `$KYBERN_CACHE/reports`.
 
 use super::{SoakOptions, cargo_test};

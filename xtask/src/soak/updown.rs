@@ -1,4 +1,5 @@
-//! Repeats the README's commands: without a cluster, with a running one, and with the remains of a killed one.
+//! Runs the README's `deploy/up.sh` three times: without a cluster, with a running one, and with the remains of a
+//! killed one. Then checks that `deploy/down.sh` leaves nothing behind.
 
 use super::leftovers::{Inventory, processes};
 use anyhow::{Context, Result, bail};
@@ -12,12 +13,12 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let other_processes = processes()?;
     if !other_processes.is_empty() {
-        bail!("other clusters run here, and this soak kills everything: {}", other_processes.join(", "));
+        bail!("this test would kill other clusters that are running: {}", other_processes.join(", "));
     }
     run_script("up.sh", "without a cluster")?;
     run_script("up.sh", "on the running cluster")?;
     let killed = kill_all()?;
-    println!("    SIGKILL to {killed} processes");
+    println!("    sent SIGKILL to {killed} processes");
     run_script("up.sh", "after everything was killed")?;
     run_script("down.sh", "")?;
     inventory.check_no_leftovers()?;
@@ -50,7 +51,7 @@ fn run_script(name: &str, when: &str) -> Result<()> {
 /// Sends SIGKILL to every process of the cluster, including the containers' shims; returns their number.
 fn kill_all() -> Result<usize> {
     let mut killed = 0;
-    // Processes may start others before they die.
+    // Repeat, because a process may start others before it dies.
     for _ in 0..3 {
         let ids: Vec<String> = processes()?.iter().filter_map(|p| Some(p.split(' ').nth(1)?.to_owned())).collect();
         if ids.is_empty() {

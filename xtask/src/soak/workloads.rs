@@ -1,5 +1,5 @@
-//! Tests Jobs and rollouts while leaders and agents are killed: everything completes and is counted exactly
-//! once.
+//! Tests Jobs and rollouts while leaders and agents are killed: all of them must complete, and each Job must count each
+//! of its pods exactly once.
 
 use super::cluster::Cluster;
 use super::leftovers::Inventory;
@@ -29,7 +29,7 @@ pub(super) fn run() -> Result<()> {
             _ => "node-2".to_owned(),
         };
         cluster.kybern(&["dev", "kill", &victim])?;
-        // A new rollout begins while the last one is in progress.
+        // Start a new rollout while the previous one is still in progress.
         cluster.apply(&deployment(kill + 1))?;
         println!("    killed {victim}");
     }
@@ -113,7 +113,7 @@ pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
     }
     let with_finalizer = items.iter().filter(|p| p["metadata"]["finalizers"].is_array()).count();
     if with_finalizer > 0 {
-        bail!("{name}: {with_finalizer} pods keep their finalizer");
+        bail!("{name}: {with_finalizer} pods still have their finalizer");
     }
     Ok(())
 }
@@ -132,7 +132,7 @@ fn check_deployment(cluster: &Cluster) -> Result<()> {
         if rounds.len() == 4 && rounds.iter().all(|r| *r == KILLS.to_string()) {
             Ok(())
         } else {
-            bail!("pods of rounds {rounds:?}")
+            bail!("there are pods from rounds {rounds:?}")
         }
     })
 }

@@ -1,10 +1,11 @@
-//! Tests pod fields as files, in `downwardAPI` volumes and in projected volumes.
+//! Tests how pod fields appear as files in `downwardAPI` volumes and in projected volumes. Each test's comment quotes
+//! the name of the Kubernetes conformance test that it mirrors.
 
 use super::{namespace, pod, run_to_end, start, wait_for_output};
 use Source::{DownwardApi, Projected};
 use serde_json::{Value, json};
 
-/// A kind of volume whose files are fields of the pod.
+/// A type of volume that exposes pod fields as files.
 #[derive(Debug, Clone, Copy)]
 enum Source {
     DownwardApi,
@@ -22,7 +23,7 @@ impl Source {
         }
     }
 
-    /// Checks the file's content in a container with these resources.
+    /// Checks the file's content, in a container whose requests and limits are `resources`.
     fn check_content(self, item: &Value, resources: &Value, expected: &str) {
         let mut pod = pod("cat /volumes/0/value", &[self.volume(item)]);
         pod["spec"]["containers"][0]["resources"] = resources.clone();
@@ -50,11 +51,12 @@ impl Source {
         assert_eq!(run_to_end(&namespace(), &pod), "400\np");
     }
 
-    /// Checks that the file follows the pod's labels or annotations, which `verb` changes.
+    /// Checks that the file is updated when a label or annotation changes. `verb` is the kubectl command that changes
+    /// it.
     fn check_update(self, field: &str, verb: &str, key: &str) {
         let ns = namespace();
         start(&ns, &[self.volume(&pod_field(field))]);
-        // There may be other entries.
+        // Use grep, because the file may list other labels or annotations too.
         let command = format!("grep {key}= /volumes/0/value");
         ns.run(&[verb, "pod", "p", &format!("{key}=changed"), "--overwrite"]);
         wait_for_output(&ns, &command, &format!("{key}=\"changed\""));
@@ -73,7 +75,7 @@ fn resources() -> Value {
     json!({"limits": {"cpu": "1250m", "memory": "64Mi"}, "requests": {"cpu": "250m", "memory": "32Mi"}})
 }
 
-/// Returns the number of bytes or CPUs of a quantity in a node's status, rounded up.
+/// Converts a quantity from a node's status to bytes or CPUs, rounded up.
 fn whole_units(quantity: &str) -> u64 {
     let digits = quantity.trim_end_matches(|c: char| !c.is_ascii_digit());
     let number: u64 = digits.parse().expect("a number");
@@ -83,7 +85,7 @@ fn whole_units(quantity: &str) -> u64 {
         "Ki" => number << 10,
         "Mi" => number << 20,
         "Gi" => number << 30,
-        unit => panic!("the unit {unit:?} in {quantity:?}"),
+        unit => panic!("unknown unit {unit:?} in {quantity:?}"),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tests `emptyDir` volumes on disk and in memory.
+//! Tests `emptyDir` volumes on disk and in memory. Each test's comment quotes the name of the Kubernetes conformance
+//! test that it mirrors.
 
 use super::{namespace, pod, run_to_end};
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ fn directory_shared_by_two_containers() {
     assert_eq!(run_to_end(&ns, &pod), "shared");
 }
 
-/// "EmptyDir, medium default, volume mode 0644", as a user
+/// "EmptyDir, medium default, volume mode 0644", as a non-root user
 #[test]
 fn file_on_disk_with_mode_644_as_non_root() {
     check_mode(&on_disk(), 1001, "644");
@@ -63,7 +64,7 @@ fn file_in_memory_with_mode_644_as_non_root() {
     check_mode(&in_memory(), 1001, "644");
 }
 
-/// "EmptyDir, medium default, volume mode 0666", as a user
+/// "EmptyDir, medium default, volume mode 0666", as a non-root user
 #[test]
 fn file_on_disk_with_mode_666_as_non_root() {
     check_mode(&on_disk(), 1001, "666");
@@ -75,7 +76,7 @@ fn file_in_memory_with_mode_666_as_non_root() {
     check_mode(&in_memory(), 1001, "666");
 }
 
-/// "EmptyDir, medium default, volume mode 0777", as a user
+/// "EmptyDir, medium default, volume mode 0777", as a non-root user
 #[test]
 fn file_on_disk_with_mode_777_as_non_root() {
     check_mode(&on_disk(), 1001, "777");

@@ -1,11 +1,12 @@
-//! Tests ConfigMaps and Secrets as files, in `configMap` and `secret` volumes and in projected volumes.
+//! Tests how the keys of ConfigMaps and Secrets appear as files in `configMap`, `secret` and projected volumes. Each
+//! test's comment quotes the name of the Kubernetes conformance test that it mirrors.
 
 use super::{create, namespace, pod, run_to_end, start, wait_for_output};
 use Source::{ConfigMap, ProjectedConfigMap, ProjectedSecret, Secret};
 use kybern_e2e::Namespace;
 use serde_json::{Value, json};
 
-/// A kind of volume whose files are the keys of an object.
+/// A type of volume that exposes the keys of a ConfigMap or Secret as files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
     ConfigMap,
@@ -19,13 +20,13 @@ impl Source {
         matches!(self, Secret | ProjectedSecret)
     }
 
-    /// Creates an object with the key `data-1`.
+    /// Creates a ConfigMap or Secret with the key `data-1`.
     fn create(self, ns: &Namespace, name: &str, value: &str) {
         let kind: &[&str] = if self.is_secret() { &["secret", "generic"] } else { &["configmap"] };
         ns.run(&[&["create"][..], kind, &[name, &format!("--from-literal=data-1={value}")]].concat());
     }
 
-    /// Changes the value of an object to `new`.
+    /// Sets the key `data-1` to the string "new", which is `bmV3` in base64.
     fn change(self, ns: &Namespace, name: &str) {
         let (kind, value) = if self.is_secret() { ("secret", "bmV3") } else { ("configmap", "new") };
         ns.run(&["patch", kind, name, "-p", &json!({"data": {"data-1": value}}).to_string()]);
@@ -53,7 +54,7 @@ impl Source {
         assert_eq!(run_to_end(&ns, &pod), format!("{mode}\nvalue-1"));
     }
 
-    /// Checks that two volumes of a pod can have the same object.
+    /// Checks that two volumes in a pod can refer to the same object.
     fn check_two_volumes(self) {
         let ns = namespace();
         self.create(&ns, "keys", "value-1");
@@ -62,7 +63,7 @@ impl Source {
         assert_eq!(run_to_end(&ns, &pod), "value-1value-1");
     }
 
-    /// Checks that the files follow a changed object.
+    /// Checks that the files are updated when the object changes.
     fn check_update(self) {
         let ns = namespace();
         self.create(&ns, "keys", "old");
@@ -87,7 +88,7 @@ impl Source {
         ns.run(&["delete", kind, "keys"]);
     }
 
-    /// Checks that the files of optional objects follow their creation, change and deletion.
+    /// Checks that the files in optional volumes are updated when their objects are created, changed or deleted.
     fn check_optional(self) {
         let ns = namespace();
         self.create(&ns, "deleted", "old");
@@ -409,7 +410,7 @@ fn fifty_config_maps_in_each_of_five_pods() {
     ns.run(&["wait", "pods", "--all", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=90s"]);
 }
 
-/// Mounts one file of a volume at a path, and returns the file's content.
+/// Mounts one file from a volume at `path` with `subPath`, and returns the file's content.
 fn read_sub_path(ns: &Namespace, volume: Value, file: &str, path: &str) -> String {
     let mut pod = pod(&format!("cat {path}"), &[volume]);
     pod["spec"]["containers"][0]["volumeMounts"][0] = json!({"name": "v0", "mountPath": path, "subPath": file});

@@ -1,5 +1,5 @@
-//! Tests the files that containers find in their volumes. Each test mirrors a test of Kubernetes' conformance suite,
-//! whose name is quoted in its comment.
+//! Tests the files that containers find in their volumes. Each test mirrors one in the Kubernetes conformance suite,
+//! and its comment quotes the name of that test.
 
 mod downward_api;
 mod empty_dir;
@@ -16,7 +16,7 @@ fn namespace() -> Namespace {
     Namespace::new(&format!("files-{}", COUNT.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// Returns the pod `p` that runs a shell command. The volumes are mounted at `/volumes/0`, `/volumes/1` and so on.
+/// Returns a pod named `p` that runs a shell command. The volumes are mounted at `/volumes/0`, `/volumes/1` and so on.
 fn pod(command: &str, volumes: &[Value]) -> Value {
     let (mut named_volumes, mut mounts) = (Vec::new(), Vec::new());
     for (index, volume) in volumes.iter().enumerate() {

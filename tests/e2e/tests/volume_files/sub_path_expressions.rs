@@ -1,4 +1,5 @@
-//! Tests `subPathExpr`: subpaths that contain environment variables. `tests/volumes.rs` covers the usual case.
+//! Tests `subPathExpr`: subpaths that contain environment variables. `tests/volumes.rs` covers the usual case. Each
+//! test's comment quotes the name of the Kubernetes conformance test that it mirrors.
 
 use super::{create, namespace, pod, wait_for_output};
 use kybern_e2e::{Namespace, ensure, eventually};

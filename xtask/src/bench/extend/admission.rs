@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 const ADMISSION_API: &str = "/apis/admissionregistration.k8s.io/v1";
-/// Number of policies of each kind.
+/// Number of validating policies, and also of mutating policies.
 const POLICIES: usize = 10;
 const REPETITIONS: usize = 1_000;
 
@@ -29,7 +29,7 @@ async fn post(api: &ApiClient, path: &str, object: Value) -> Result<()> {
     Ok(())
 }
 
-/// Creates a namespace and returns a request that creates `config_map` in it.
+/// Creates a namespace, and returns a dry-run request that creates `config_map` in it.
 async fn request_in_new_namespace(api: &ApiClient, namespace: &str, config_map: &Bytes) -> Result<RepeatedRequest> {
     create_namespace(api, namespace).await?;
     RepeatedRequest::dry_run(api, &maps_path(namespace), config_map.clone()).await
@@ -42,8 +42,9 @@ fn match_criteria(namespace: &str, rules_field: &str) -> Value {
     json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}, rules_field: [rule]})
 }
 
-/// Calls the same webhook by its URL and through a Service. Subtracting a request without a webhook and a direct call
-/// to the webhook leaves the server's overhead. (It includes the cluster's bridge, which a direct call does not cross.)
+/// Measures the same webhook when it is called by URL and through a Service. The server's overhead is the request's
+/// latency minus that of a request without a webhook and that of a direct call to the webhook. (The overhead includes
+/// crossing the dev cluster's network bridge, which a direct call avoids.)
 async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, config_map: &Bytes) -> Result<()> {
     let network = cluster.servers[0].rsplit_once('.').context("an address")?.0;
     // This machine's own address in the cluster's network.
@@ -80,7 +81,7 @@ async fn create_service(api: &ApiClient, webhook: &Webhook) -> Result<()> {
     post(api, &format!("/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"), slice).await
 }
 
-/// Configures the webhook for a new namespace, and returns a request that it has reviewed.
+/// Registers the webhook for a new namespace, and waits until the server calls it. Returns a request that triggers it.
 async fn register_webhook(
     api: &ApiClient,
     namespace: &str,
@@ -118,7 +119,8 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;
     }
-    // The last policies are in effect once this ConfigMap is denied and the mutated one gets its label.
+    // The last two policies are in effect once the ConfigMap below is denied and the response to `mutated_request` has
+    // the last policy's label.
     let last = POLICIES - 1;
     let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});
@@ -133,7 +135,7 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
     let baseline_time = median_of(&runs, |run| run[0]);
     for (index, description) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {
         let per_policy = median_of(&runs, |run| (run[index] - run[0]) / POLICIES as f64);
-        let target = format!("no target; the request without policies {baseline_time:.0} us");
+        let target = format!("no target; without policies the request takes {baseline_time:.0} us");
         print_row(&format!("a {description} ({POLICIES} apply) adds"), format!("{per_policy:.1} us"), &target);
     }
     Ok(())

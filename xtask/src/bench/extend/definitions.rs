@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 use std::collections::HashSet;
 use std::time::Instant;
 
-/// The path of all definitions.
+/// The API path of the CustomResourceDefinition collection.
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The media type of server-side apply.
+/// The media type for server-side apply.
 pub(super) const APPLY: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
 const DEFINITION_SIZE: usize = 140_000;
@@ -21,7 +21,7 @@ const COMPONENTS: [&str; 12] = [
     "server", "database", "cache", "gateway", "worker", "indexer", "exporter", "backup", "console", "proxy", "queue",
     "importer",
 ];
-/// The words of generated descriptions.
+/// The vocabulary for generated descriptions.
 const WORDS: &str = "\
     the a of to and for if when is are must may not only each all this that with from until after before between \
     value field name list default object pod node container volume service secret version cluster namespace \
@@ -41,8 +41,8 @@ impl Generator {
         Ok(Self { component, status })
     }
 
-    /// Returns the definition with this number. Every fifth has two versions and every third has CEL rules, which is
-    /// typical.
+    /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
+    /// every third one has CEL rules.
     pub(super) fn definition(&self, number: usize) -> Value {
         let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
@@ -102,7 +102,7 @@ pub(super) fn name(number: usize) -> String {
     format!("{}.{}", plural(number), group(number))
 }
 
-/// Returns the path of all objects of a generated definition.
+/// Returns the API path that lists the custom resources of a generated definition.
 pub(super) fn objects_path(number: usize) -> String {
     format!("/apis/{}/v1/{}", group(number), plural(number))
 }
@@ -122,7 +122,7 @@ pub(super) fn remove_rules(schema: &mut Value) {
     }
 }
 
-/// Adds a description to each field below a schema.
+/// Adds a description to every field in a schema, recursively.
 fn add_descriptions(schema: &mut Value, words: &mut Words) {
     for keyword in ["items", "additionalProperties"] {
         if let Some(schema) = schema.get_mut(keyword) {
@@ -148,12 +148,12 @@ impl Words {
     }
 
     fn next_below(&mut self, end: usize) -> usize {
-        // The linear congruential generator of MMIX; its upper bits vary most.
+        // Knuth's linear congruential generator from MMIX. Its upper bits are the most random.
         self.state = self.state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.state >> 33) as usize % end
     }
 
-    /// Returns a sentence of 8 to 31 words: about 120 bytes, the average length of a description.
+    /// Returns a sentence of 8 to 31 words. That averages about 120 bytes, like the descriptions in real definitions.
     fn sentence(&mut self) -> String {
         let count = 8 + self.next_below(24);
         let indexes: Vec<usize> = (0..count).map(|_| self.next_below(self.all.len())).collect();
@@ -161,8 +161,8 @@ impl Words {
     }
 }
 
-/// Applies definitions one at a time, as kubectl does, and waits until all are established. Each gets a label `set_name`
-/// with the value of `set_name`. Returns the number of definitions applied per second.
+/// Applies definitions one at a time, as kubectl does, and waits until all are established. Each gets the label
+/// `set=<set_name>`. Returns the number of definitions applied per second.
 pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Value>) -> Result<f64> {
     let count = definitions.len();
     let request = |mut definition: Value| {
@@ -178,7 +178,7 @@ pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Valu
     for (path, body) in requests {
         connection.call("PATCH", &path, APPLY, body).await?;
     }
-    tokio::time::timeout(TIMEOUT, established).await.context("the definitions are not established")???;
+    tokio::time::timeout(TIMEOUT, established).await.context("the definitions were not established in time")???;
     Ok(count as f64 / start_time.elapsed().as_secs_f64())
 }
 
@@ -193,7 +193,7 @@ async fn wait_until_established(mut watch: Watch, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the `count` definitions of a set and waits until they are gone.
+/// Deletes the `count` definitions that have the label `set=<set_name>`, and waits until they are gone.
 pub(super) async fn delete(api: &ApiClient, set_name: &str, count: usize) -> Result<()> {
     let path = format!("{DEFINITIONS}?labelSelector=set%3D{set_name}");
     let mut watch = Watch::open(api, &format!("{path}&watch=1")).await?;
@@ -205,7 +205,7 @@ pub(super) async fn delete(api: &ApiClient, set_name: &str, count: usize) -> Res
         }
         anyhow::Ok(())
     };
-    tokio::time::timeout(TIMEOUT, deletions).await.context("the definitions are not deleted")?
+    tokio::time::timeout(TIMEOUT, deletions).await.context("the definitions were not deleted in time")?
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub(super) struct RepeatedRequest {
 }
 
 impl RepeatedRequest {
-    /// Returns a request that creates an object as a dry run, so that no disk is involved.
+    /// Returns a request that creates an object as a dry run, so that disk writes do not affect its latency.
     pub(super) async fn dry_run(api: &ApiClient, path: &str, body: Bytes) -> Result<Self> {
         Ok(Self { connection: api.connect(0).await?, path: format!("{path}?dryRun=All"), body })
     }
@@ -32,8 +32,8 @@ impl RepeatedRequest {
             if is_in_effect(&result) {
                 return Ok(());
             }
-            let text = result.map_or_else(|e| format!("{e:#}"), |_| "it succeeds as before".to_owned());
-            ensure!(start_time.elapsed() < TIMEOUT, "POST {} does not show the new configuration: {text}", self.path);
+            let text = result.map_or_else(|e| format!("{e:#}"), |_| "the request succeeds as before".to_owned());
+            ensure!(start_time.elapsed() < TIMEOUT, "POST {} ignores the new configuration: {text}", self.path);
         }
     }
 }

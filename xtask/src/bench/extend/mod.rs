@@ -26,7 +26,7 @@ const NAMESPACE: &str = "extend";
 /// Time limit for a change to take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs all measurements in order. `duration` is the total time of all runs of one load.
+/// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
 pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     create_namespace(api, NAMESPACE).await?;
     let duration = duration / RUNS as u32;
@@ -42,5 +42,5 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 /// Parses the documents of a YAML file.
 fn documents<const N: usize>(yaml: &str) -> Result<[Value; N]> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(yaml)?;
-    documents.try_into().map_err(|all: Vec<Value>| anyhow!("{} YAML documents, not {N}", all.len()))
+    documents.try_into().map_err(|all: Vec<Value>| anyhow!("expected {N} YAML documents, found {}", all.len()))
 }

@@ -1,4 +1,4 @@
-//! Benchmark objects: a custom resource, and ConfigMaps with the same number of fields and bytes.
+//! The objects that are compared: a custom resource called Gadget, and a ConfigMap with as many fields and bytes.
 
 use super::super::load::Call;
 use super::documents;
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Number of objects in a list.
+/// Number of objects that a list request returns.
 pub(super) const LISTED: usize = 1_000;
 
 /// The type of request to measure.
@@ -21,21 +21,21 @@ pub(super) enum Operation {
     List,
 }
 
-/// The objects of a kind, which differ only in their names and labels.
+/// Generates objects of one kind, and requests for them. The objects differ only in their names and labels.
 #[derive(Debug, Clone)]
 pub(super) struct Objects {
     /// Path of the collection.
     pub(super) path: Arc<str>,
     /// An object in JSON with the placeholders `NAME` and `LABEL`.
     template: Arc<str>,
-    /// Returns a merge patch that sets a field to this number.
+    /// Builds a merge patch that sets the field `revision` to the given number.
     patch: fn(usize) -> String,
     created_count: Arc<AtomicUsize>,
     patch_count: Arc<AtomicUsize>,
 }
 
 impl Objects {
-    /// Returns the definition of the custom resource, and the objects of both kinds in a namespace.
+    /// Returns the CustomResourceDefinition for Gadgets, and the generators for Gadgets and ConfigMaps in `namespace`.
     pub(super) fn comparable_pair(namespace: &str) -> Result<(Value, Self, Self)> {
         let [definition, mut gadget] = documents(include_str!("gadget.yaml"))?;
         let mut data = Map::new();
@@ -73,7 +73,7 @@ impl Objects {
         self.template.len()
     }
 
-    /// Returns the request with number `i`. Patches, gets and lists need objects that were created before.
+    /// Returns the `i`th request of a run. Patches, gets and lists only work after some objects have been created.
     pub(super) fn request(&self, operation: Operation, i: usize) -> Call {
         let object_count = self.created_count.load(Ordering::Relaxed).max(1);
         match operation {
@@ -98,7 +98,7 @@ pub(super) fn maps_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/configmaps")
 }
 
-/// Adds all fields of an object as strings. Nested fields get dotted names, such as `storage.size`.
+/// Copies every field in `fields` to `output` as a string. Nested fields get dotted names, such as `storage.size`.
 fn flatten(prefix: &str, fields: &Value, output: &mut Map<String, Value>) {
     for (name, value) in fields.as_object().into_iter().flatten() {
         let name = format!("{prefix}{name}");

@@ -13,22 +13,22 @@ use std::time::Instant;
 const OPENAPI_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 const DISCOVERY_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// Returns the milliseconds that a request for the discovery document takes.
+/// Requests the discovery document, and returns the latency in milliseconds.
 pub(super) async fn discover(connection: &mut Connection) -> Result<f64> {
     let sent_at = Instant::now();
     connection.get_compressed("/apis", DISCOVERY_MEDIA_TYPE).await?;
     Ok(sent_at.elapsed().as_secs_f64() * 1e3)
 }
 
-/// Returns the OpenAPI document in gzip, and the milliseconds that the request took.
+/// Returns the gzipped OpenAPI document, and the request's latency in milliseconds.
 pub(super) async fn get(connection: &mut Connection) -> Result<(Bytes, f64)> {
     let sent_at = Instant::now();
     let document = connection.get_compressed("/openapi/v2", OPENAPI_MEDIA_TYPE).await?;
     Ok((document, sent_at.elapsed().as_secs_f64() * 1e3))
 }
 
-/// Repeats the request until the document differs from `old`; returns the new document and the milliseconds that its
-/// request took.
+/// Requests the OpenAPI document until it differs from `old`. Returns the new document, and the last request's latency
+/// in milliseconds.
 pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Result<(Bytes, f64)> {
     let start_time = Instant::now();
     loop {
@@ -36,11 +36,12 @@ pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Res
         if document != *old {
             return Ok((document, milliseconds));
         }
-        ensure!(start_time.elapsed() < TIMEOUT, "the OpenAPI document does not show a changed definition");
+        ensure!(start_time.elapsed() < TIMEOUT, "the OpenAPI document was not updated after a definition changed");
     }
 }
 
-/// Returns the uncompressed size of a document in bytes, and the milliseconds that compressing it takes.
+/// Unpacks a gzipped document and compresses it again. Returns its uncompressed size in bytes, and the compression time
+/// in milliseconds.
 pub(super) fn compress(document: &[u8]) -> Result<(usize, f64)> {
     let mut plain = Vec::new();
     GzDecoder::new(document).read_to_end(&mut plain)?;

@@ -1,5 +1,5 @@
-//! Measures 300 large definitions: how fast they are applied, what they cost the servers, and how they affect requests
-//! for other kinds.
+//! Measures 300 large CustomResourceDefinitions: how fast they are applied, what they cost the servers, and how they
+//! affect requests for other kinds.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
@@ -13,20 +13,20 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The namespace of the ConfigMaps for comparison. It is separate because later measurements list the ConfigMaps of
-/// another namespace.
+/// The namespace for the ConfigMaps that serve as a baseline. Later measurements list the ConfigMaps in the shared
+/// namespace, so these must be elsewhere.
 const NAMESPACE: &str = "definitions";
 const DEFINITION_COUNT: usize = 300;
 /// Number of definitions in one run.
 const BATCH_SIZE: usize = DEFINITION_COUNT / RUNS;
 /// The server that is restarted, and its index in the cluster's addresses.
 const RESTARTED_SERVER: (&str, usize) = ("server-3", 2);
-/// Time after which a server has released the memory that it needed only temporarily.
+/// Time to wait for a server to release the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
 const READY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs all measurements in order, and deletes the definitions. `duration` is the time of one run of a load.
+/// Runs all measurements in order, then deletes the definitions. `duration` is the length of each throughput run.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     println!("\n{DEFINITION_COUNT} definitions");
     create_namespace(api, NAMESPACE).await?;
@@ -50,7 +50,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let memory = median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
     print_row("memory of a definition beyond its own size", format_overhead(memory), "<= 60 KB, in a restarted server");
     print_row(
-        "  in servers that kept running, the maximum",
+        "  the maximum among servers that were not restarted",
         format_overhead(growth),
         "including the store's history of recent writes",
     );
@@ -66,17 +66,17 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     measure_other_kinds(cluster, api, duration).await
 }
 
-/// The result of a restart.
+/// The measurements from one restart of a server.
 struct Restart {
     /// Seconds from the start of the process until the server is ready and responds to a list request.
     ready: f64,
     /// Memory in bytes.
     memory: f64,
-    /// Milliseconds of the first request for the OpenAPI document.
+    /// Latency of the first request for the OpenAPI document, in milliseconds.
     openapi: f64,
 }
 
-/// Restarts a server repeatedly. It must be able to list the objects at `path` each time.
+/// Restarts a server once per run. The server counts as ready when it can list the objects at `path`.
 async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<Restart>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
@@ -113,7 +113,7 @@ fn restarted_server_pid(cluster: &Cluster) -> Result<u32> {
         .into_iter()
         .find(|(host, _)| host == RESTARTED_SERVER.0)
         .map(|(_, pid)| pid)
-        .context("the server does not run")
+        .context("the server is not running")
 }
 
 /// Returns the memory of each server in bytes.
@@ -126,7 +126,7 @@ fn batch_label(run: usize) -> String {
     format!("batch-{run}")
 }
 
-/// Returns the definitions applied per second in each run.
+/// Applies all definitions, one batch per run. Returns the number applied per second in each run.
 async fn apply_definitions(api: &ApiClient) -> Result<Vec<f64>> {
     let generator = Generator::new()?;
     let mut rates = Vec::with_capacity(RUNS);
@@ -166,7 +166,8 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
     Ok(rates)
 }
 
-/// Prints the duration of the first request after a start, and measures requests after one definition has changed.
+/// Prints the latency of the first OpenAPI request after a restart, which the caller passes in milliseconds. Then
+/// measures OpenAPI and discovery requests after one definition has changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
@@ -186,12 +187,11 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
     }
     let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
     let comparison = format!(
-        "{:.1} x its compression alone; {without_definitions:.0} ms without them",
+        "{:.1} x its compression alone; {without_definitions:.0} ms without the definitions",
         with_definitions / compression
     );
     print_row(&label, format!("{with_definitions:.0} ms"), &comparison);
-    for (index, label) in [(0, "  after the change of one definition"), (2, "discovery (/apis) after the same change")]
-    {
+    for (index, label) in [(0, "  after one definition has changed"), (2, "discovery (/apis) after the same change")] {
         let [changed, unchanged] = [index, index + 1].map(|i| median_of(&runs, |run: &[f64; 4]| run[i]));
         print_row(label, format!("{changed:.0} ms"), &format!("near the {unchanged:.0} ms without a change"));
     }
@@ -219,7 +219,7 @@ async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Durat
     Ok(())
 }
 
-/// Returns the results of creates and gets, one for each run.
+/// Measures ConfigMap creates and gets. For each of the two operations, returns one result per run.
 async fn measure_config_maps(
     cluster: &Cluster,
     api: &ApiClient,

@@ -1,4 +1,4 @@
-//! Requests for custom resources, and the same requests for ConfigMaps of the same size.
+//! Compares requests for a custom resource, called Gadget, with the same requests for ConfigMaps of the same size.
 
 use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
@@ -10,10 +10,10 @@ use super::{RUNS, median_of};
 use anyhow::Result;
 use std::time::Duration;
 
-/// Number of clients for lists, and for all other requests.
+/// Number of concurrent clients: the first value is for list requests, the second for all other requests.
 const CLIENTS: (usize, usize) = (4, 64);
 
-/// Measures requests and watches of both kinds alternately. `duration` is the time of one run.
+/// Measures requests and watches, alternating between Gadgets and ConfigMaps. `duration` is the length of one run.
 pub(super) async fn run(
     cluster: &Cluster,
     api: &ApiClient,
@@ -46,7 +46,7 @@ pub(super) async fn run(
     compare_watches(api, gadgets, config_maps).await
 }
 
-/// Returns the result of one run.
+/// Measures one operation for one run.
 pub(super) async fn measure(
     cluster: &Cluster,
     api: &ApiClient,

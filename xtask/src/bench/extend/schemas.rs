@@ -8,12 +8,14 @@ use super::{NAMESPACE, definitions, median_of};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Number of items in an object. Each is the spec of a gadget, with 30 fields and two rules of ten operators.
+/// Number of list items in each test object. An item is a copy of the spec of the custom resource Gadget, which has 30
+/// fields and two CEL rules with ten operators each.
 const ITEMS: usize = 100;
 const RULES_PER_ITEM: usize = 2;
 const REPETITIONS: usize = 200;
 
-/// Measures objects that are checked by schema and rules, by the schema alone, and not at all.
+/// Measures creates of objects that are validated in three ways: by a schema and CEL rules (the kind `Ruled`), by the
+/// schema alone (`Typed`), and not at all (`Loose`).
 pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) -> Result<()> {
     let gadget = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
     let with_rules = gadget.context("the schema of a gadget")?.clone();

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// The number of reviews so far, and the last one.
+/// The number of AdmissionReviews received so far, and the body of the last one.
 type Reviews = Arc<watch::Sender<(usize, Bytes)>>;
 
 /// A running webhook, which stops when the value is dropped.
@@ -32,7 +32,8 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    /// Starts the webhook at an address of this machine. `service` is an additional name in its certificate.
+    /// Starts the webhook on `host`, one of this machine's addresses. Its certificate is also valid for the DNS name
+    /// `service`.
     pub(super) async fn start(host: &str, service: &str) -> Result<Self> {
         let issued = rcgen::generate_simple_self_signed([host.to_owned(), service.to_owned()])?;
         let certificate = issued.cert.der().clone();
@@ -49,7 +50,7 @@ impl Webhook {
         Ok(Self { host: host.to_owned(), port, certificate, certificate_pem: issued.cert.pem(), reviews, task })
     }
 
-    /// Returns the `caBundle` for configurations.
+    /// Returns the `caBundle` to put in a webhook configuration.
     pub(super) fn ca_bundle(&self) -> String {
         STANDARD.encode(&self.certificate_pem)
     }
@@ -59,7 +60,7 @@ impl Webhook {
         self.reviews.borrow().0
     }
 
-    /// Returns the last review.
+    /// Returns the body of the last AdmissionReview that the webhook received.
     pub(super) fn last_review(&self) -> Bytes {
         self.reviews.borrow().1.clone()
     }

@@ -1,5 +1,5 @@
-//! Benchmarks the pod network. Each result is compared with a reference from the same run. The machine may be busy with
-//! other work, so only ratios are meaningful, and CPU time where it can be attributed.
+//! Benchmarks the pod network. Each result is compared with a baseline from the same run. The machine may be busy with
+//! other work, so only ratios, and CPU times that can be attributed to a process, are meaningful.
 
 mod services;
 mod speed;
@@ -23,7 +23,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     let mut web_server = cluster.program();
     web_server.args(["bench", "traffic", "page", &testbed.same_node.netns, "0.0.0.0:8080"]);
     let _web_server = spawn(web_server)?;
-    println!("\nServices in the kernel of one node");
+    println!("\nService rules in one node's kernel");
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
     speed::measure_dns(cluster, &testbed)?;
@@ -40,7 +40,7 @@ impl Drop for ChildGuard {
     }
 }
 
-/// Runs `kybern bench traffic` and returns its output.
+/// Runs `kybern bench traffic` and returns its JSON output.
 fn traffic(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     let output = cluster.kybern(&[&["bench", "traffic"][..], args].concat())?;
     serde_json::from_str(output.trim()).with_context(|| args.join(" "))

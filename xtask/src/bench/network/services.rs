@@ -1,5 +1,5 @@
-//! The cost of ten thousand Services for a node: memory, the time to apply a change, the time to rewrite all rules, and
-//! the latency of a first packet.
+//! Measures what ten thousand Services cost a node: memory, the time to apply a change, the time to rewrite all
+//! nftables rules, and the latency of a connection's first packet.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
@@ -16,12 +16,13 @@ use tokio::runtime::Runtime;
 
 const SERVICE_COUNT: usize = 10_000;
 const CLIENTS: usize = 8;
-/// Number of Services that are created one by one, each with a client that waits for it.
+/// Number of Services that are created one at a time, to measure how soon a client can reach each of them.
 const CHANGES: usize = 100;
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 
-/// A client in a pod that connects to Services.
+/// A process that connects to Services from a pod's network namespace. For each address that it is sent, it prints one
+/// line once it has connected, and a second line with the latency of further connections.
 struct Client {
     _process: ChildGuard,
     input: ChildStdin,
@@ -50,7 +51,7 @@ impl Client {
         Ok(writeln!(self.input, "{address}")?)
     }
 
-    /// Waits until a connection succeeds; returns the median time of further connections, in microseconds.
+    /// Waits until a connection succeeds. Returns the median time to open further connections, in microseconds.
     fn measure_connect_time(&mut self, address: &str) -> Result<f64> {
         self.request_connection(address)?;
         self.read_line()?;
@@ -150,7 +151,7 @@ fn measure_changes(
     Ok(())
 }
 
-/// Flushes the rules and measures the time until the last of them is restored.
+/// Deletes the node's nftables rules, and measures the time until the Service at `page_address` is reachable again.
 fn measure_resync(cluster: &Cluster, client: &mut Client, page_address: &str) -> Result<()> {
     let netns = Cluster::netns(NODE);
     let name = netns.file_name().and_then(|n| n.to_str()).context("a name")?;

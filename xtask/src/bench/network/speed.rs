@@ -1,4 +1,4 @@
-//! Throughput of pods, with and without policies; DNS and Ingress.
+//! Measures the throughput between pods, with and without a NetworkPolicy, and the speed of DNS and Ingress.
 
 use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
@@ -9,7 +9,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Number of times that the two sides of a comparison are measured, alternately.
+/// Number of times that each side of a comparison is measured. The two sides alternate.
 const ROUNDS: usize = 5;
 /// Number of rules in the policy that a connection is matched against.
 const RULES: usize = 1_000;
@@ -21,7 +21,8 @@ fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Resu
     Ok([number(&output, "gbit"), number(&output, "gbit_per_cpu")])
 }
 
-/// Prints the throughput between two pods and its ratio to that of a plain link. Both are measured alternately.
+/// Prints the throughput between two pods, and its ratio to that of a plain link outside the pod network. The two are
+/// measured alternately.
 fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: (&Endpoint, &Endpoint)) -> Result<()> {
     let (mut pod_results, mut plain_results) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
@@ -45,7 +46,7 @@ pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     compare(cluster, "pod to pod over VXLAN", (client, far), (&tunnel[0], &tunnel[1]))
 }
 
-/// Measures the same connection before and after a policy with many rules applies to both ends.
+/// Measures the throughput between two pods before and after a NetworkPolicy with many rules selects both of them.
 pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let measure = || -> Result<f64> {
         let results = (0..ROUNDS)
@@ -70,7 +71,7 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
     Ok(())
 }
 
-/// Measures the node's DNS server, with the Services that exist by now.
+/// Measures the node's DNS server, with all the Services that earlier measurements have created.
 pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     let query = |extra_args: &[&str]| {
         let args = ["names", &testbed.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
@@ -86,7 +87,7 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     Ok(())
 }
 
-/// Measures a page served by its backend alone, and through the node's proxy.
+/// Measures requests for a web page, sent directly to the backend and through the node's Ingress proxy.
 pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let mut connection = api.connect(0).await?;
     let backend = json!({"service": {"name": "page", "port": {"number": 80}}});

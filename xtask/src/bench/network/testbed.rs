@@ -1,4 +1,4 @@
-//! The endpoints of the traffic: pods, and for comparison plain links between namespaces.
+//! The endpoints between which traffic is measured: pods and, as a baseline, network namespaces joined by plain links.
 
 use super::super::client::{ApiClient, Watch};
 use super::super::cluster::Cluster;
@@ -12,7 +12,7 @@ pub(super) const NODE: &str = "node-1";
 const OTHER_NODE: &str = "node-2";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
-/// A namespace and its address.
+/// A network namespace and its IP address.
 #[derive(Debug, Clone)]
 pub(super) struct Endpoint {
     pub(super) netns: String,
@@ -20,14 +20,14 @@ pub(super) struct Endpoint {
 }
 
 pub(super) struct Testbed {
-    /// Two pods of the node under test.
+    /// A pod on the node under test. `same_node` is a second pod there.
     pub(super) client: Endpoint,
     pub(super) same_node: Endpoint,
-    /// A pod of another node.
+    /// A pod on another node.
     pub(super) other_node: Endpoint,
-    /// The nodes' own namespaces, joined by a VXLAN that does not belong to the cluster.
+    /// The two nodes' own network namespaces, joined by a VXLAN that does not belong to the cluster.
     pub(super) tunnel: [Endpoint; 2],
-    /// Two namespaces joined by a veth pair.
+    /// Two network namespaces joined by a veth pair.
     pub(super) veth: [Endpoint; 2],
 }
 
@@ -60,7 +60,8 @@ impl Testbed {
     }
 }
 
-/// Returns the network namespace of the process that sleeps for this number of seconds.
+/// Returns the network namespace of the process `sleep <seconds>`. Each pod sleeps for a different time, which
+/// identifies it.
 fn find_pod_netns(seconds: u32) -> Result<String> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
@@ -105,14 +106,14 @@ fn create_tunnel(cluster: &Cluster) -> Result<[Endpoint; 2]> {
 fn create_veth() -> Result<[Endpoint; 2]> {
     let names = ["kybern-bench-v0", "kybern-bench-v1"];
     for name in names {
-        // Remove a namespace that a killed run has left behind.
+        // Remove the network namespace in case an interrupted run has left it behind.
         let _ = run_ip(&format!("netns del {name}"));
         run_ip(&format!("netns add {name}"))?;
     }
     run_ip(&format!("-n {} link add eth0 type veth peer name eth0 netns {}", names[0], names[1]))?;
     let addresses = ["10.251.0.1", "10.251.0.2"];
     for (name, address) in names.iter().zip(addresses) {
-        // The MTU of pods, for a fair comparison.
+        // Use the same MTU as pods, for a fair comparison.
         run_ip(&format!("-n {name} link set eth0 mtu 1450 up"))?;
         run_ip(&format!("-n {name} addr add {address}/24 dev eth0"))?;
     }

@@ -1,4 +1,4 @@
-//! A client for etcd's API, the same for both systems.
+//! A client for the etcd API, used for both Kybern's store and etcd itself.
 
 use super::super::etcd::{Connection, call};
 use anyhow::Result;
@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The members of a system.
+/// The system under test, either Kybern's store or etcd: its members' addresses, and the TLS configuration for them.
 #[derive(Clone)]
 pub(super) struct System {
     pub(super) members: Vec<(String, u16)>,
     pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
-/// Builds the request for the key with this number.
+/// Builds the gRPC method and body of a request for the key with the given number.
 pub(super) type Request = fn(usize) -> (&'static str, Bytes);
 
 /// The speed of a system under a load.
@@ -29,7 +29,7 @@ pub(super) type Request = fn(usize) -> (&'static str, Bytes);
 pub(super) struct Speed {
     /// Requests per second.
     pub(super) rate: f64,
-    /// Median and 99th percentile of the latency in milliseconds.
+    /// Median latency in milliseconds. `p99` is the 99th percentile.
     pub(super) p50: f64,
     pub(super) p99: f64,
 }
@@ -53,7 +53,7 @@ impl System {
         self.send(clients, request, move |_| start_time.elapsed() < duration).await
     }
 
-    /// Sends this number of requests from several clients.
+    /// Sends `count` requests, spread over several clients.
     pub(super) async fn fill(&self, clients: usize, count: usize, request: Request) -> Result<Speed> {
         self.send(clients, request, move |number| number < count).await
     }
@@ -91,12 +91,12 @@ impl System {
     }
 }
 
-/// Returns a put of a value with this size in bytes.
+/// Returns a request that sets the key with this number to a value of `size` bytes.
 pub(super) fn put(number: usize, size: usize) -> (&'static str, Bytes) {
     ("Put", grpc_frame(&[(1, format!("bench/{number:08}").as_bytes()), (2, &incompressible_bytes(number, size))]))
 }
 
-/// Returns a linearizable read of one key.
+/// Returns a request for a linearizable read of one key.
 pub(super) fn get(number: usize) -> (&'static str, Bytes) {
     ("Range", grpc_frame(&[(1, format!("bench/{number:08}").as_bytes())]))
 }
@@ -107,7 +107,7 @@ fn incompressible_bytes(seed: usize, size: usize) -> Vec<u8> {
     words.flatten().take(size).collect()
 }
 
-/// Encodes a message of byte fields in its gRPC frame.
+/// Encodes a protobuf message from pairs of field number and bytes, and wraps it in a gRPC frame.
 fn grpc_frame(fields: &[(u8, &[u8])]) -> Bytes {
     let mut message = BytesMut::new();
     for (field, bytes) in fields {

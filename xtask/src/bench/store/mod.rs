@@ -1,6 +1,6 @@
-//! Benchmarks the replicated store: puts and reads through etcd's API compared with three members of Debian's etcd,
-//! memory, restarts, snapshots and leader failures. Each result is the median of five runs; the systems are measured
-//! alternately.
+//! Benchmarks the replicated store. Puts and reads through the etcd API are compared with a three-member cluster of
+//! Debian's etcd. Memory, restarts, snapshots and leader failures are measured too. Each result is the median of five
+//! runs, which alternate between the two systems.
 
 mod client;
 
@@ -14,9 +14,9 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Number of keys for memory and restarts.
+/// Number of keys in the store when memory and restarts are measured.
 const KEYS: usize = 100_000;
-/// Number of values of 1 MiB for the snapshot.
+/// Number of 1 MiB values in the store when the snapshot is taken.
 const LARGE_VALUES: usize = 1_000;
 /// Number of times that the leader is killed.
 const KILLS: usize = 10;
@@ -24,7 +24,7 @@ const KILLS: usize = 10;
 const ELECTION_TIMEOUT: f64 = 750.0;
 /// Timeout of a request to a server that may not be running.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for which the writes of the idle servers are measured.
+/// How long the idle servers' disk writes are measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
 const PUT: Request = |number| put(number % KEYS, 1_024);
@@ -39,7 +39,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let members = etcd::start(&program, Some(&certificate))?;
     let addresses = etcd::PORTS.map(|(port, _)| ("127.0.0.1".to_owned(), port)).into();
     let reference = System { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
-    etcd::ready(async |member| reference.open(member).await).await?;
+    etcd::wait_until_ready(async |member| reference.open(member).await).await?;
     let addresses = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
     let kybern = System { members: addresses, tls: Arc::new(api.tls(b"h2")) };
 
@@ -89,7 +89,7 @@ async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
     tokio::time::sleep(IDLE_TIME).await;
     let most_kb = written_kb().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
     let mb_per_hour = most_kb / 1e3 * 3_600.0 / IDLE_TIME.as_secs_f64();
-    let note = format!("from {} s without nodes", IDLE_TIME.as_secs());
+    let note = format!("measured over {} s, without nodes", IDLE_TIME.as_secs());
     print_row("idle cluster, written to disk by the busiest server", format!("{mb_per_hour:.1} MB/hour"), &note);
     Ok(())
 }
@@ -98,7 +98,7 @@ fn format_latency(speed: Speed) -> String {
     format!("p50 {:.2} ms, p99 {:.1} ms", speed.p50, speed.p99)
 }
 
-/// Returns the medians of both systems, which are measured alternately.
+/// Measures both systems alternately, and returns the median speed of each.
 async fn compare(systems: [&System; 2], clients: usize, duration: Duration, request: Request) -> Result<[Speed; 2]> {
     let mut runs: [Vec<Speed>; 2] = Default::default();
     for _ in 0..RUNS {
@@ -132,7 +132,7 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
         }
         times.push(start_time.elapsed().as_secs_f64());
     }
-    print_row(&format!("restart with {KEYS} keys, until a read"), format!("{:.2} s", median(times)), "<= 2 s");
+    print_row(&format!("restart with {KEYS} keys, until the first read"), format!("{:.2} s", median(times)), "<= 2 s");
     Ok(())
 }
 
@@ -169,10 +169,11 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
     Ok(())
 }
 
-/// Returns the leader, whose controllers hold the kube-controller-manager Lease. Tries each server until one responds.
+/// Returns the name of the leading server, which is the holder of the kube-controller-manager Lease. Tries each server
+/// until one responds.
 async fn find_leader(api: &ApiClient) -> Result<String> {
     let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
-    // The new leader's controllers renew the Lease every few seconds.
+    // Wait for a new leader to show up in the Lease, which its controllers renew every few seconds.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut last_error = None;
     for server in 0..3 {
@@ -206,6 +207,6 @@ async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
     std::fs::remove_file(&file)?;
     print_row("snapshot of 1 GB", format!("{:.1} s", time.as_secs_f64()), "<= 10 s");
     let target = format!("<= {:.1} ms (twice the baseline)", baseline.p99 * 2.0);
-    print_row("  p99 of puts meanwhile, 16 clients", format!("{:.1} ms", during_snapshot.p99), &target);
+    print_row("  p99 of puts during the snapshot, 16 clients", format!("{:.1} ms", during_snapshot.p99), &target);
     Ok(())
 }

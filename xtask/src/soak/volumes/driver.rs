@@ -1,4 +1,4 @@
-//! The test's CSI driver: installs it, delays its responses and kills it.
+//! Installs the test's CSI driver, delays its responses and kills it.
 
 use super::NODES;
 use crate::soak::cluster::Cluster;
@@ -14,7 +14,7 @@ const MANIFEST: &str = include_str!("../../../../tests/csi-sidecars/deploy.yaml"
 
 /// The installed driver.
 pub(super) struct Driver {
-    /// The directory of its volumes, which all nodes share.
+    /// The directory that holds the driver's volumes. All nodes share it.
     pub(super) data: PathBuf,
 }
 
@@ -26,8 +26,7 @@ impl Driver {
         let data = cluster.host_dir("disks");
         cluster.apply(SNAPSHOT_CRDS)?;
         cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data.display().to_string()))?;
-        // Run the controller on the second node: the first node loses power, and the volumes need the controller
-        // meanwhile.
+        // Run the CSI controller on the second node, because the volumes need it while the first node is powered off.
         let placement = json!({"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[1]}}}});
         cluster.kubectl(&["patch", "deployment", "csi-controller", "-p", &json!({"spec": placement}).to_string()])?;
         for workload in ["deployment/csi-controller", "daemonset/csi-node"] {
@@ -73,7 +72,7 @@ impl Driver {
     }
 }
 
-/// Kills the driver's processes on all nodes of a cluster.
+/// Kills the driver's processes on all nodes of the cluster called `cluster_name`.
 pub(super) fn kill(cluster_name: &str) -> Result<()> {
     let (argument, cgroup) = (format!("--name={DRIVER}"), format!("/kybern/{cluster_name}/"));
     let is_driver = |pid: &String| {
@@ -85,7 +84,7 @@ pub(super) fn kill(cluster_name: &str) -> Result<()> {
     };
     let entries = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let pids: Vec<String> = entries.filter(|name| name.bytes().all(|b| b.is_ascii_digit())).filter(is_driver).collect();
-    ensure!(!pids.is_empty(), "the driver does not run");
+    ensure!(!pids.is_empty(), "the driver is not running");
     let status = Command::new("kill").arg("-KILL").args(&pids).status().context("kill")?;
     ensure!(status.success(), "cannot kill the driver's processes {pids:?}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Finds leftovers of volumes in the cluster, on its nodes and in the driver's directory.
+//! Finds what volumes have left behind in the API, on the nodes and in the driver's directory.
 
 use super::driver::DRIVER;
 use super::{CLUSTER, LABEL, NODES};
@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Returns the objects, mounts, loop devices, directories and records of volumes and their pods. `data` is the driver's
-/// directory.
+/// Returns the API objects, mounts, loop devices, directories and agent state files that belong to volumes and their
+/// pods. `data` is the driver's directory.
 pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for args in [&["persistentvolumes,volumeattachments"][..], &["pods,persistentvolumeclaims", "--selector", LABEL]] {
@@ -47,11 +47,11 @@ fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {
     entries.map(|entry| entry.path().display().to_string())
 }
 
-/// Returns the loop devices that are backed by a volume of the driver. The paths of their backing files are as the
-/// driver sees them.
+/// Returns the loop devices that are backed by one of the driver's volumes. The kernel reports each backing file under
+/// its path inside the driver's container.
 fn loop_devices() -> impl Iterator<Item = String> {
     entries(Path::new("/sys/block")).filter_map(|device| {
         let file = std::fs::read_to_string(Path::new(&device).join("loop/backing_file")).ok()?;
-        file.contains("/volumes/").then(|| format!("{device} of {}", file.trim_end()))
+        file.contains("/volumes/").then(|| format!("{device} backed by {}", file.trim_end()))
     })
 }

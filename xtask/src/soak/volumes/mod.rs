@@ -1,5 +1,6 @@
-//! Kills the agent, the driver, a whole node and the leader while volumes of a CSI driver are in every step of their
-//! lifecycle. All volumes must recover automatically with their data, and nothing may be left of them in the end.
+//! Kills the agent, the CSI driver, a whole node and the leader, one victim per round. Each time, there is a volume in
+//! every step of the volume lifecycle. All volumes must recover automatically with their data, and must leave nothing
+//! behind when they are deleted.
 //!
 //! The driver delays its responses, so the victim dies after a step has taken effect but before the caller has seen the
 //! result.
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant};
 use volume::{Goal, LABEL, Volume, wait_for_goals};
 
 const CLUSTER: &str = "volumes";
-/// The node on which the victims run, and the node to which the volumes move in the end.
+/// The node on which the volumes start and whose agent or power fails, and the node to which they move at the end.
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
 /// A step in the lifecycle of a volume.
@@ -42,8 +43,8 @@ enum Trigger {
     DeletedClaim,
 }
 
-/// All steps in lifecycle order. Volumes are moved to them in reverse order, because a delayed response would block the
-/// volumes that still have to pass that step.
+/// All steps in lifecycle order. The test sets them up in reverse order, because once a step's response is delayed, it
+/// blocks the volumes that still have to pass that step.
 static STEPS: [Step; 11] = [
     Step { name: "provision", call: "CreateVolume", trigger: Trigger::FirstPod },
     Step { name: "attach", call: "ControllerPublishVolume", trigger: Trigger::FirstPod },
@@ -76,7 +77,7 @@ const VICTIMS: [(Victim, &str); 4] =
 /// The results for one victim.
 struct Round {
     victim: &'static str,
-    /// The recovery time of each step. None if a volume of that step did not recover.
+    /// The recovery time for each step, or `None` if a volume in that step did not recover.
     recovery: Vec<Option<Duration>>,
     problems: Vec<String>,
 }
@@ -110,7 +111,8 @@ pub(super) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Brings volumes to all steps, kills the victim, and follows the volumes until they are deleted.
+/// Brings each volume to its step and kills the victim. Then checks that the volumes recover, can be read on the second
+/// node, and can be deleted.
 fn run_round(
     cluster: &Cluster,
     driver: &Driver,
@@ -182,7 +184,7 @@ fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -
 }
 
 impl Trigger {
-    /// Changes the objects of these volumes.
+    /// Makes the change to the pods and claims for these volumes.
     fn apply(self, cluster: &Cluster, volumes: &[&Volume]) -> Result<()> {
         let delete = |kinds: &[&str]| {
             let objects = kinds.iter().flat_map(|kind| volumes.iter().map(move |v| format!("{kind}/{}", v.name)));
@@ -225,7 +227,7 @@ fn delete(cluster: &Cluster, kinds: &str) -> Result<()> {
     cluster.kubectl(&["delete", kinds, "--selector", LABEL, "--wait=false"]).map(drop)
 }
 
-/// Returns the time that it took all volumes of a step to recover. None if any of them did not.
+/// Returns how long it took until all volumes in a step had recovered, or `None` if any of them did not.
 fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
     let step_volumes = volumes.iter().filter(|volume| volume.step.name == step.name);
     let times: Option<Vec<Duration>> =

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The label of all pods and claims of the test.
+/// The label on all pods and claims that the test creates.
 pub(super) const LABEL: &str = "soak=volumes";
 /// Time within which volumes must reach a goal.
 const TIMEOUT: Duration = Duration::from_secs(100);
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A volume with its claim, which has the same name.
 pub(super) struct Volume {
     pub(super) name: String,
-    /// The step in which the victim dies.
+    /// The lifecycle step that this volume is in when the victim (agent, driver, node or leader) is killed.
     pub(super) step: &'static Step,
     /// True for a raw block device.
     is_device: bool,
@@ -26,17 +26,17 @@ pub(super) struct Volume {
     is_written: bool,
     /// The time that it took to reach the last goal.
     pub(super) time: Duration,
-    /// The reason why the volume has missed a goal.
+    /// Why the volume failed to reach a goal, if it did fail.
     pub(super) problem: Option<String>,
 }
 
 /// The state that a volume must reach.
 pub(super) enum Goal {
-    /// This pod runs, and reads what the volume's first pod has written.
+    /// The pod with this name is running, and can read what the volume's first pod wrote.
     InUse(String),
     /// The volume has no pod, and is attached to no node.
     Detached,
-    /// There is neither pod nor claim nor volume.
+    /// The pod, the claim and the PersistentVolume are all gone.
     Deleted,
 }
 
@@ -59,7 +59,7 @@ impl Volume {
         format!("{}-reader", self.name)
     }
 
-    /// Returns the state that the volume must reach when its step is repeated or completed.
+    /// Returns the state that the volume must reach once its interrupted step has been retried or completed.
     pub(super) fn goal_after_step(&self) -> Goal {
         match self.step.trigger {
             Trigger::FirstPod | Trigger::Nothing | Trigger::LargerClaim => Goal::InUse(self.name.clone()),
@@ -132,7 +132,7 @@ spec:
         Ok(())
     }
 
-    /// Checks that a pod runs and reads the volume, which has the size of its claim.
+    /// Checks that the pod is ready and can read the volume, and that the volume has the size that its claim requests.
     fn check_in_use(&mut self, pod: &str, cluster: &Cluster, objects: &Objects) -> Result<()> {
         let status = &objects.find("Pod", pod).context("there is no pod")?["status"];
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
@@ -155,8 +155,8 @@ spec:
     }
 }
 
-/// Waits until all volumes without a problem have reached their goals. For each volume, records the time elapsed since
-/// `since`, or the problem after a timeout.
+/// Waits until every volume has reached its goal, skipping those that already have a problem. For each volume, records
+/// the time elapsed since `since`, or the problem after a timeout.
 pub(super) fn wait_for_goals<'a>(
     cluster: &Cluster,
     volumes: impl IntoIterator<Item = &'a mut Volume>,
@@ -185,7 +185,7 @@ pub(super) fn wait_for_goals<'a>(
     }
 }
 
-/// The objects that concern volumes, at one point in time.
+/// The pods, claims, PersistentVolumes and VolumeAttachments at one point in time.
 struct Objects(Vec<Value>);
 
 impl Objects {
