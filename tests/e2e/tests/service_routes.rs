@@ -64,9 +64,9 @@ fn replicas_see_each_others_pod_addresses_through_their_service() {
     let ns = Namespace::new("svc-peers");
     let pods = start_pod_on_each_node(&ns);
     ns.apply(&client_ip_service("who", 80, json!({})));
-    let same_app = json!({"podSelector": {"matchLabels": {"app": "who"}}});
+    let peers = json!({"podSelector": {"matchLabels": {"app": "who"}}});
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "same"},
-        "spec": {"podSelector": same_app["podSelector"], "policyTypes": ["Ingress"], "ingress": [{"from": [same_app]}]}});
+        "spec": {"podSelector": peers["podSelector"], "policyTypes": ["Ingress"], "ingress": [{"from": [peers]}]}});
     ns.apply(&policy.to_string());
     for (pod, address) in &pods {
         eventually("every replica answers the others", || {

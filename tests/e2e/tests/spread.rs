@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 /// is YAML to add to the pod spec.
 fn deployment_on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<String> {
     let nodes = run(&["get", "nodes", "-o", "jsonpath={.items[*].metadata.name}"], None).expect("nodes");
-    let (first_node, rest) = nodes.split_once(' ')?;
-    let second_node = rest.split(' ').next()?;
+    let (first, rest) = nodes.split_once(' ')?;
+    let second = rest.split(' ').next()?;
     let terms = format!(
-        "[{{ matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{first_node}, {second_node}] }}] }}]"
+        "[{{ matchExpressions: [{{ key: kubernetes.io/hostname, operator: In, values: [{first}, {second}] }}] }}]"
     );
     let affinity = format!(
         "      affinity:\n        nodeAffinity: {{ requiredDuringSchedulingIgnoredDuringExecution: {{ nodeSelectorTerms: {terms} }} }}\n"

@@ -43,8 +43,8 @@ async fn open(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Con
 
 /// Reads the next chunk of a watch. Returns its size in bytes and its number of events.
 async fn next_chunk(body: &mut Incoming) -> Result<Option<(usize, usize)>> {
-    let Some(event_size) = body.event_size().await.transpose()? else { return Ok(None) };
-    let data = event_size.data_ref().map_or(&[][..], |d| d);
+    let Some(frame) = body.frame().await.transpose()? else { return Ok(None) };
+    let data = frame.data_ref().map_or(&[][..], |d| d);
     Ok(Some((data.len(), memchr::memchr_iter(b'\n', data).count())))
 }
 

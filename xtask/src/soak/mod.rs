@@ -130,7 +130,7 @@ const RANDOM_SOAKS: &[RandomSoak] = &[
     },
     RandomSoak {
         name: "known-bugs",
-        about: "injects bugs known from other stores, and counts the simulations that find each (about 5 minutes)",
+        about: "injects bugs known from other stores; how many simulations does it take to find each? (5 minutes)",
         run: store::known_bugs,
     },
     RandomSoak {

@@ -93,7 +93,7 @@ pub(super) fn run() -> Result<()> {
         ensure!(running == ["deployment", "set", "static"], "{running:?}");
         Ok(())
     })?;
-    ensure!(self::deployment_pod_uid(&cluster)? == original_uid, "the Deployment's pod was replaced");
+    ensure!(deployment_pod_uid(&cluster)? == original_uid, "the Deployment's pod was replaced");
     cluster.retry("the pod has its token", || {
         let list_token = ["exec", "deployment/web", "--", "ls", "/var/run/secrets/kubernetes.io/serviceaccount/token"];
         cluster.kubectl(&list_token)

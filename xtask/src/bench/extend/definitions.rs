@@ -14,7 +14,7 @@ pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresour
 /// The media type for server-side apply.
 pub(super) const APPLY: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
-const DEFINITION_SIZE: usize = 140_000;
+const SIZE: usize = 140_000;
 /// Number of generated kinds in an API group.
 const KINDS_PER_GROUP: usize = 10;
 const COMPONENTS: [&str; 12] = [
@@ -44,7 +44,7 @@ impl Generator {
     /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
     /// every third one has CEL rules.
     pub(super) fn definition(&self, number: usize) -> Value {
-        let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
+        let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
@@ -55,10 +55,10 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(DEFINITION_SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(SIZE / names.len(), number.is_multiple_of(3), &mut words)},
             })
         };
-        let versions: Vec<Value> = version_names.iter().map(version).collect();
+        let versions: Vec<Value> = names.iter().map(version).collect();
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": name(number)},
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!([&first, &second].map(|d| d["spec"]["versions"].as_array().map(Vec::len)), [Some(2), Some(1)]);
         for definition in [first, second] {
             let size = definition.to_string().len();
-            assert!((DEFINITION_SIZE * 9 / 10..DEFINITION_SIZE * 11 / 10).contains(&size), "{size} bytes");
+            assert!((SIZE * 9 / 10..SIZE * 11 / 10).contains(&size), "{size} bytes");
         }
     }
 }
