@@ -1,7 +1,7 @@
 //! The admission chain: the enabled plugins and their order.
 
 use crate::plugin::{AdmissionContext, Plugin, Request};
-use crate::plugins::TABLE;
+use crate::plugins::ALL_PLUGINS;
 use crate::plugins::event_rate_limit::EventLimit;
 use crate::plugins::image_policy::ImagePolicy;
 use crate::plugins::pod_security::PodSecuritySettings;
@@ -55,7 +55,7 @@ impl Chain {
     /// If an option names an unknown plugin, or an enabled plugin has no configuration.
     pub fn new(options: &ChainOptions) -> Result<Self, Error> {
         let all_plugins: Vec<(Arc<dyn Plugin>, bool)> =
-            TABLE.iter().map(|(make, is_default)| (make(options), *is_default)).collect();
+            ALL_PLUGINS.iter().map(|(make, is_default)| (make(options), *is_default)).collect();
         let requested_names = options.enable.iter().chain(&options.disable);
         if let Some(unknown) =
             requested_names.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))

@@ -17,6 +17,6 @@ mod view_cache;
 
 pub use chain::{Chain, ChainOptions, Error};
 pub use plugin::{AdmissionContext, Operation, Plugin, Request};
-pub use plugins::event_rate_limit::{EventLimit, event_limits};
+pub use plugins::event_rate_limit::{EventLimit, parse_event_limits};
 pub use plugins::image_policy::{ImagePolicy, ImagePolicySettings, parse_image_policy_settings};
 pub use plugins::pod_security::{PodSecuritySettings, parse_pod_security_settings};

@@ -49,7 +49,7 @@ impl Request<'_> {
         self.def.group == group && self.def.plural == plural
     }
     /// Returns true if the request is for the main resource (not for a subresource) and performs one of `operations`.
-    pub fn is_main(&self, group: &str, plural: &str, operations: &[Operation]) -> bool {
+    pub fn is_main_resource(&self, group: &str, plural: &str, operations: &[Operation]) -> bool {
         self.subresource.is_empty() && self.is(group, plural) && operations.contains(&self.operation)
     }
     /// Returns a 403 error for this request.

@@ -180,7 +180,7 @@ impl SchemaNode {
     }
     /// True when server-side apply treats `value` as atomic. An undeclared field of a custom resource is atomic unless
     /// its value is an object.
-    pub fn is_atomic_at(&self, value: &Value) -> bool {
+    pub fn is_atomic_for(&self, value: &Value) -> bool {
         if self.is_unknown_field() { !value.is_object() } else { self.is_atomic() }
     }
     /// True when server-side apply treats values with this schema as atomic: scalars, free-form values, and lists and

@@ -71,22 +71,22 @@ pub const STOP_SIGNALS: [&str; 65] = [
 
 /// Returns a signal's number in the CRI's `Signal` enum. Returns 0 for an unknown signal, which lets the runtime choose
 /// the signal.
-pub fn runtime_number(signal: &str) -> i32 {
+pub fn cri_number(signal: &str) -> i32 {
     let position = STOP_SIGNALS.iter().position(|s| *s == signal);
     position.and_then(|p| i32::try_from(p + 1).ok()).unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::runtime_number;
+    use super::cri_number;
 
     #[test]
     fn numbers_match_the_cri() {
         for (signal, number) in
             [("SIGABRT", 1), ("SIGTERM", 23), ("SIGRTMIN", 35), ("SIGRTMAX-14", 51), ("SIGRTMAX", 65)]
         {
-            assert_eq!(runtime_number(signal), number, "{signal}");
+            assert_eq!(cri_number(signal), number, "{signal}");
         }
-        assert_eq!(runtime_number("TERM"), 0);
+        assert_eq!(cri_number("TERM"), 0);
     }
 }

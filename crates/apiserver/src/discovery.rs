@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256, Sha512};
 use std::cmp::Reverse;
 
 /// Content type of aggregated discovery documents.
-pub const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+pub const AGGREGATED_CONTENT_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// True if the Accept header requests aggregated discovery in any of its media ranges, not necessarily the first.
 pub fn wants_aggregated(accept: &str) -> bool {

@@ -1,9 +1,9 @@
 //! Serves the discovery and OpenAPI documents over HTTP, with content negotiation and ETags.
 
 use crate::aggregation::discovery as aggregated;
-use crate::aggregation::openapi::{complete_index, convertible_spec, forward_v3};
+use crate::aggregation::openapi::{add_remote_apis_to_index, convertible_spec, forward_v3};
 use crate::aggregation::services::ApiServices;
-use crate::discovery::{self, AGGREGATED};
+use crate::discovery::{self, AGGREGATED_CONTENT_TYPE};
 use crate::openapi::{Document, OpenApi, ServedKind, wants_protobuf};
 use crate::registry::kinds::{Kind, Kinds};
 use crate::request::query::Query;
@@ -49,7 +49,7 @@ pub(crate) async fn serve(
         "openapi/v2" => return Some(serve_openapi_v2(openapi(server, &services), parts).await),
         "openapi/v3" => {
             let index = openapi(server, &services).v3_index();
-            let index = complete_index(index, &services, &server.connections.aggregator);
+            let index = add_remote_apis_to_index(index, &services, &server.connections.aggregator);
             return Some(Ok(conditional_response(index.to_string(), JSON, parts)));
         }
         _ => {}
@@ -74,7 +74,7 @@ pub(crate) async fn serve(
         if path == "apis" {
             body = aggregated::complete_aggregated(body, &services, |api| server.connections.aggregator.document(api));
         }
-        return Some(Ok(conditional_response(body.to_string(), AGGREGATED, parts)));
+        return Some(Ok(conditional_response(body.to_string(), AGGREGATED_CONTENT_TYPE, parts)));
     }
     let body = discovery_body(&kinds, &services, server.config.advertise_address, path)?;
     // The root document has only one format.

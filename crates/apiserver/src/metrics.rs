@@ -51,7 +51,7 @@ impl RequestLabels {
     }
 
     /// Returns only the verb label, for a request to an unknown resource.
-    pub(crate) fn without_names(&self) -> Self {
+    pub(crate) fn verb_only(&self) -> Self {
         Self { verb: self.verb, ..Self::default() }
     }
 }

@@ -54,7 +54,7 @@ impl PodNetwork {
     pub(crate) async fn connect(&self, address: &Address) -> Result<Box<dyn Io>, Status> {
         let dial = pb::Dial { ip: address.ip.to_string(), port: address.port.into() };
         let opened = self.nodes.open(&address.node, StreamTarget::Dial(dial)).await;
-        let channel = opened.map_err(|status| unreachable(status.message))?.channel;
+        let channel = opened.map_err(|status| unreachable_error(status.message))?.channel;
         let (client_end, relay_end) = tokio::io::duplex(BUFFER_SIZE);
         self.tasks.spawn(relay(relay_end, channel));
         if !address.tls {
@@ -62,7 +62,7 @@ impl PodNetwork {
         }
         let connector = tokio_rustls::TlsConnector::from(TLS_CONFIG.clone());
         let stream =
-            connector.connect(ServerName::IpAddress(address.ip.into()), client_end).await.map_err(unreachable)?;
+            connector.connect(ServerName::IpAddress(address.ip.into()), client_end).await.map_err(unreachable_error)?;
         Ok(Box::new(stream))
     }
 
@@ -78,7 +78,7 @@ impl PodNetwork {
     ) -> Result<Box<dyn Io>, Status> {
         let missing = || unavailable(format!("service {name:?} not found"));
         let service = self.kinds.get("", "services", namespace, name).ok_or_else(missing)?;
-        self.connect(&self.endpoint_of(&service, &port.to_string(), false)?).await
+        self.connect(&self.pick_endpoint(&service, &port.to_string(), false)?).await
     }
 
     /// Returns the address of a randomly chosen ready endpoint of a Service. `port` is the number or the name of a port
@@ -86,13 +86,13 @@ impl PodNetwork {
     ///
     /// # Errors
     /// 503 if the Service has no ready endpoint.
-    pub(crate) fn endpoint_of(&self, service: &Object, port: &str, tls: bool) -> Result<Address, Status> {
+    pub(crate) fn pick_endpoint(&self, service: &Object, port: &str, tls: bool) -> Result<Address, Status> {
         find_endpoint(&self.kinds, &self.nodes, service, port, tls)
     }
 }
 
 /// Returns the 503 error for a target that cannot be reached, with Kubernetes' message.
-pub(crate) fn unreachable(cause: impl std::fmt::Display) -> Status {
+pub(crate) fn unreachable_error(cause: impl std::fmt::Display) -> Status {
     Status::new(Reason::ServiceUnavailable, format!("error trying to reach service: {cause}"))
 }
 

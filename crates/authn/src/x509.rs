@@ -224,7 +224,7 @@ fn verify_chain(
 /// Returns the user that a certificate identifies: the common name is the username, and each organization is a group.
 fn user_from_subject(certificate: &X509Certificate<'_>, der: &[u8]) -> std::result::Result<UserInfo, String> {
     let subject = certificate.subject();
-    let values_of = |oid: &Oid<'_>| crate::pki::subject_texts(subject, oid).map_err(|e| e.to_string());
+    let values_of = |oid: &Oid<'_>| crate::pki::attribute_values(subject, oid).map_err(|e| e.to_string());
     let at_most_one = |mut values: Vec<String>, attribute: &str| match values.len() {
         0 => Ok(String::new()),
         1 => Ok(values.remove(0)),

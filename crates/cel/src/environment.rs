@@ -55,13 +55,13 @@ impl Environment {
     }
     /// Adds a variable without a schema.
     #[must_use]
-    pub fn with_type(self, name: impl Into<Arc<str>>, ty: Type) -> Self {
+    pub fn with_schemaless_variable(self, name: impl Into<Arc<str>>, ty: Type) -> Self {
         self.with_variable(name, Arc::new(DeclType::simple(ty, 0, 1)))
     }
     /// Adds a variable whose value `program` computes on demand. Because the evaluations are nested, the height
     /// (maximum evaluation depth) of `program` counts towards the height of every expression that uses the variable.
     #[must_use]
-    pub fn with_computed(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
+    pub fn with_computed_variable(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
         self.add(Variable {
             name: name.into(),
             decl_type: Arc::new(DeclType::simple(ty, 0, 1)),
@@ -75,7 +75,7 @@ impl Environment {
     }
     /// Hides a variable. The indexes of the other variables do not change.
     #[must_use]
-    pub fn without(mut self, name: &str) -> Self {
+    pub fn without_variable(mut self, name: &str) -> Self {
         self.names.remove(name);
         self
     }

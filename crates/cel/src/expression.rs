@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn compilation_type_and_evaluation_errors_are_reported() {
-        let environment = Environment::new().with_type("a", Type::Dyn);
+        let environment = Environment::new().with_schemaless_variable("a", Type::Dyn);
         let evaluate = |source: &str, types: ResultTypes| {
             let expression = Expression::compile(source, &environment, types);
             expression.evaluate(&[Value::Int(1)]).map(drop)

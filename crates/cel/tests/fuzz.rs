@@ -89,7 +89,7 @@ fn deep_and_long_expressions_are_rejected() {
 
 #[test]
 fn oversized_results_exceed_the_cost_limit() {
-    let environment = Environment::new().with_type("self", Type::Dyn);
+    let environment = Environment::new().with_schemaless_variable("self", Type::Dyn);
     let text = "x".repeat(100_000);
     let document = json!({"text": text, "items": vec![1; 100_000]});
     let expressions = [

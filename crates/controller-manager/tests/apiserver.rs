@@ -137,7 +137,7 @@ impl Cluster {
     async fn create<K: k8s_openapi::Resource>(&self, object: Value) {
         self.create_in::<K>("default", object).await;
     }
-    async fn create_global<K: k8s_openapi::Resource>(&self, object: Value) {
+    async fn create_cluster_scoped<K: k8s_openapi::Resource>(&self, object: Value) {
         self.create_in::<K>("", object).await;
     }
     async fn create_in<K: k8s_openapi::Resource>(&self, namespace: &str, mut object: Value) {
@@ -249,8 +249,8 @@ async fn namespace_deletion_waits_for_unavailable_extension_api_servers() {
     let service = json!({"namespace": "kube-system", "name": "metrics-server"});
     let spec = json!({"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100,
         "versionPriority": 100, "service": service});
-    c.create_global::<APIService>(json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": spec})).await;
-    c.create_global::<Namespace>(json!({"metadata": {"name": "shop"}})).await;
+    c.create_cluster_scoped::<APIService>(json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": spec})).await;
+    c.create_cluster_scoped::<Namespace>(json!({"metadata": {"name": "shop"}})).await;
     c.create_in::<ConfigMap>("shop", json!({"metadata": {"name": "a"}})).await;
     let namespaces = typed::resource::<Namespace>();
     let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
@@ -267,12 +267,12 @@ async fn namespace_deletion_waits_for_unavailable_extension_api_servers() {
 #[tokio::test]
 async fn custom_resources_are_established_garbage_collected_and_deleted_with_their_definition() {
     let c = Cluster::start().await;
-    c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
+    c.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
     c.wait_until::<CustomResourceDefinition>("it is established", |s| {
         has_condition(s, "foos.example.com", "Established")
     })
     .await;
-    c.create_global::<CustomResourceDefinition>(definition("others", "Foo")).await;
+    c.create_cluster_scoped::<CustomResourceDefinition>(definition("others", "Foo")).await;
     let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ListKindConflict";
     c.wait_until::<CustomResourceDefinition>("its kind is taken", has_conflict).await;
@@ -311,12 +311,12 @@ async fn definition_is_established_once_a_conflicting_name_is_released() {
         definition["spec"]["names"]["shortNames"] = json!(["f"]);
         definition
     };
-    c.create_global::<CustomResourceDefinition>(with_short_name("foos", "Foo")).await;
+    c.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("foos", "Foo")).await;
     c.wait_until::<CustomResourceDefinition>("it is established", |s| {
         has_condition(s, "foos.example.com", "Established")
     })
     .await;
-    c.create_global::<CustomResourceDefinition>(with_short_name("others", "Other")).await;
+    c.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("others", "Other")).await;
     let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ShortNamesConflict";
     c.wait_until::<CustomResourceDefinition>("its short name is taken", has_conflict).await;
@@ -338,7 +338,7 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
         ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     for _ in 0..2 {
-        c.create_global::<CustomResourceDefinition>(definition("foos", "Foo")).await;
+        c.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let is_established = |s: &Store| has_condition(s, "foos.example.com", "Established");
         c.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
         c.writer.create(path, &foo).await.expect("no object is left from the earlier definition");
@@ -591,8 +591,9 @@ async fn a_volume_is_provisioned_for_a_claim_and_later_removed_by_the_node() {
     let (claim, node) = (NamespacedName::new("default", "data"), NamespacedName::new("", "n1"));
     let class = json!({"metadata": {"name": "local-path"}, "provisioner": "kybern.io/local-path",
         "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer"});
-    c.create_global::<StorageClass>(class).await;
-    c.create_global::<Node>(json!({"metadata": {"name": "n1", "annotations": {"kybern.io/local-path": "/d"}}})).await;
+    c.create_cluster_scoped::<StorageClass>(class).await;
+    c.create_cluster_scoped::<Node>(json!({"metadata": {"name": "n1", "annotations": {"kybern.io/local-path": "/d"}}}))
+        .await;
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local-path",
         "resources": {"requests": {"storage": "1Gi"}}});
     c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
@@ -630,7 +631,7 @@ async fn validating_admission_policies_are_type_checked_against_schemas() {
     let c = Cluster::start().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["*"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.a == 1"}]});
-    c.create_global::<ValidatingAdmissionPolicy>(json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    c.create_cluster_scoped::<ValidatingAdmissionPolicy>(json!({"metadata": {"name": "p"}, "spec": spec})).await;
     let is_checked = |policy: Value| policy["status"]["typeChecking"]["expressionWarnings"][0].is_object();
     c.wait_until::<ValidatingAdmissionPolicy>("a warning", |s| s.iter().any(|p| p.object.tree().is_ok_and(is_checked)))
         .await;

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kybern_client::memory::MemoryApi;
 use kybern_client::typed;
 use serde_json::{Value, json};
-use sim::{BROKEN_IMAGE, SeededRng, Sim, image, is_available, is_not_deleted, template};
+use sim::{BROKEN_IMAGE, SeededRng, Sim, image, is_available, is_not_deleting, template};
 use std::collections::BTreeMap;
 
 /// Returns the random seeds with which each test runs.
@@ -209,7 +209,7 @@ async fn daemon_sets_update_node_by_node() {
 
         let check = |api: &MemoryApi| {
             let mut on_node: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-            for pod in pods(api).into_iter().filter(is_not_deleted) {
+            for pod in pods(api).into_iter().filter(is_not_deleting) {
                 on_node.entry(node_of(&pod)).or_default().push(pod);
             }
             let available = on_node.values().filter(|pods| pods.iter().any(is_available)).count();

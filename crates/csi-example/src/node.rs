@@ -45,7 +45,7 @@ impl Node for NodeService {
             let staging = Path::new(&request.staging_target_path);
             require("staging_target_path", &request.staging_target_path)?;
             mounts::unmount(staging).map_err(io_error("unmount", staging))?;
-            if let Ok(content) = driver.store.content(&request.volume_id) {
+            if let Ok(content) = driver.store.content_path(&request.volume_id) {
                 loop_devices::detach(&content)?;
             }
             Ok(pb::NodeUnstageVolumeResponse {})
@@ -94,7 +94,7 @@ impl Node for NodeService {
         let expand = move |driver: &Driver| {
             let volume = driver.store.volume(&id)?;
             if volume.block {
-                loop_devices::refresh(&driver.store.content(&id)?)?;
+                loop_devices::refresh(&driver.store.content_path(&id)?)?;
             }
             Ok(pb::NodeExpandVolumeResponse { capacity_bytes: volume.capacity })
         };
@@ -123,7 +123,7 @@ impl Node for NodeService {
 /// Mounts a volume at its staging path. A raw block volume is only attached to a loop device.
 fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::NodeStageVolumeResponse, Status> {
     require("staging_target_path", &request.staging_target_path)?;
-    let content = content(driver, &request.volume_id, request.volume_capability.as_ref())?;
+    let content = content_path(driver, &request.volume_id, request.volume_capability.as_ref())?;
     if is_block(request.volume_capability.as_ref())? {
         loop_devices::attach(&content)?;
     } else {
@@ -134,12 +134,12 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
 }
 
 /// Returns the path of a volume's data, after checking that the requested access type matches the volume.
-fn content(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapability>) -> Result<PathBuf, Status> {
+fn content_path(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapability>) -> Result<PathBuf, Status> {
     let (volume, block) = (driver.store.volume(id)?, is_block(capability)?);
     if volume.block != block {
         return Err(Status::invalid_argument("the requested access type (block or mount) does not match the volume"));
     }
-    driver.store.content(id)
+    driver.store.content_path(id)
 }
 
 /// Mounts a volume for a pod.
@@ -149,12 +149,12 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
     let is_inline = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|value| value == "true");
     let source = if is_inline {
         let (id, _) = driver.store.create_volume(&request.volume_id, Volume::default())?;
-        driver.store.content(&id)?
+        driver.store.content_path(&id)?
     } else if is_block(capability)? {
-        loop_devices::attach(&content(driver, &request.volume_id, capability)?)?
+        loop_devices::attach(&content_path(driver, &request.volume_id, capability)?)?
     } else {
         require("staging_target_path", &request.staging_target_path)?;
-        content(driver, &request.volume_id, capability)?;
+        content_path(driver, &request.volume_id, capability)?;
         let staging = PathBuf::from(&request.staging_target_path);
         if !mounts::is_mounted(&staging).map_err(io_error("find the mount on", &staging))? {
             return Err(Status::failed_precondition("the volume is not staged"));
@@ -189,7 +189,7 @@ fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb:
         vec![pb::VolumeUsage { total: volume.capacity, unit: Unit::Bytes.into(), ..Default::default() }]
     };
     // For an inline volume, `volume_id` is not a valid ID in the store, so it is never reported as missing.
-    let is_missing = driver.store.content(&request.volume_id).is_ok_and(|content| !content.exists());
+    let is_missing = driver.store.content_path(&request.volume_id).is_ok_and(|content| !content.exists());
     let message = if is_missing { "the volume's data is missing" } else { "" }.into();
     let volume_condition = Some(pb::VolumeCondition { abnormal: is_missing, message });
     Ok(pb::NodeGetVolumeStatsResponse { usage, volume_condition })

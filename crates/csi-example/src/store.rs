@@ -1,6 +1,6 @@
 //! Volumes and snapshots on disk.
 //!
-//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content`. The content is a directory, or a file
+//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content_path`. The content is a directory, or a file
 //! for a raw block device. The ID is a hash of the name, so a repeated create request finds the existing item.
 
 use crate::copy::copy;
@@ -157,7 +157,7 @@ impl Store {
     ///
     /// # Errors
     /// When the ID is invalid.
-    pub fn content(&self, id: &str) -> Result<PathBuf, Status> {
+    pub fn content_path(&self, id: &str) -> Result<PathBuf, Status> {
         Ok(self.item_dir("volumes", id)?.join(CONTENT))
     }
 
@@ -279,7 +279,7 @@ impl Store {
             Ok(_) => return Err(Status::already_exists(format!("the snapshot {name:?} belongs to another volume"))),
             Err(_) => {}
         }
-        let (original, content) = (self.volume(volume)?, self.content(volume)?);
+        let (original, content) = (self.volume(volume)?, self.content_path(volume)?);
         let snapshot = Snapshot { volume: volume.into(), capacity: original.capacity, block: original.block };
         self.create("snapshots", &id, &snapshot, |to| copy(&content, to))?;
         Ok((id, snapshot))

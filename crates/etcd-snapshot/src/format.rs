@@ -41,10 +41,10 @@ impl PageHeader {
 
     pub(crate) fn decode(page: &[u8]) -> Option<Self> {
         Some(Self {
-            id: u64::from_le_bytes(array(page, 0)?),
-            page_type: u16::from_le_bytes(array(page, 8)?),
-            count: u16::from_le_bytes(array(page, 10)?),
-            overflow: u32::from_le_bytes(array(page, 12)?),
+            id: u64::from_le_bytes(read_array(page, 0)?),
+            page_type: u16::from_le_bytes(read_array(page, 8)?),
+            count: u16::from_le_bytes(read_array(page, 10)?),
+            overflow: u32::from_le_bytes(read_array(page, 12)?),
         })
     }
 }
@@ -76,8 +76,8 @@ impl Meta {
 
     /// Decodes a page's content. Returns None if the page is damaged or is not a meta page.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let read_u32 = |at| array(bytes, at).map(u32::from_le_bytes);
-        let read_u64 = |at| array(bytes, at).map(u64::from_le_bytes);
+        let read_u32 = |at| read_array(bytes, at).map(u32::from_le_bytes);
+        let read_u64 = |at| read_array(bytes, at).map(u64::from_le_bytes);
         let is_valid = read_u32(0)? == MAGIC && read_u32(4)? == VERSION && read_u64(56)? == fnv1a(bytes.get(..56)?);
         let meta = Self {
             page_size: read_u32(8)?,
@@ -91,7 +91,7 @@ impl Meta {
 }
 
 /// Returns the `N` bytes at an offset, or None if the slice is too short.
-pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub(crate) fn read_array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 

@@ -1,22 +1,32 @@
 //! The buckets (bbolt's tables) in etcd's database, and the keys and protobuf messages that they hold.
 
-use crate::format::array;
+use crate::format::read_array;
 use bytes::Bytes;
 
 /// The bucket with all versions of all keys.
-pub(crate) const KEY: &str = "key";
+pub(crate) const KEY_BUCKET: &str = "key";
 /// The bucket with the leases.
-pub(crate) const LEASE: &str = "lease";
+pub(crate) const LEASE_BUCKET: &str = "lease";
 /// The bucket with the state of the store and of its Raft log.
-pub(crate) const META: &str = "meta";
+pub(crate) const META_BUCKET: &str = "meta";
 
 /// All buckets, sorted by name.
-pub(crate) const BUCKETS: [&str; 10] =
-    ["alarm", "auth", "authRoles", "authUsers", "cluster", KEY, LEASE, "members", "members_removed", META];
+pub(crate) const BUCKETS: [&str; 10] = [
+    "alarm",
+    "auth",
+    "authRoles",
+    "authUsers",
+    "cluster",
+    KEY_BUCKET,
+    LEASE_BUCKET,
+    "members",
+    "members_removed",
+    META_BUCKET,
+];
 
 /// The keys in [`META_BUCKET`] that hold the revisions of the last finished compaction and of the last scheduled
 /// compaction.
-pub(crate) const COMPACTED: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
+pub(crate) const COMPACTION_KEYS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
 
 /// A version of a key: etcd's message `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -53,14 +63,14 @@ pub(crate) struct Lease {
 
 /// The database key under which one version of an etcd key is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Version {
+pub(crate) struct VersionKey {
     /// The revision, and the position of this change among the changes in that revision.
     pub(crate) revision: (i64, i64),
     /// True if the version is a deletion.
     pub(crate) is_deleted: bool,
 }
 
-impl Version {
+impl VersionKey {
     const SIZE: usize = 17;
 
     pub(crate) fn encode(self) -> Vec<u8> {
@@ -70,7 +80,7 @@ impl Version {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let revision = (i64::from_be_bytes(array(bytes, 0)?), i64::from_be_bytes(array(bytes, 9)?));
+        let revision = (i64::from_be_bytes(read_array(bytes, 0)?), i64::from_be_bytes(read_array(bytes, 9)?));
         let is_deleted = match bytes.get(Self::SIZE..)? {
             b"" => false,
             b"t" => true,

@@ -4,7 +4,7 @@
 //! as the file has, and keeps a bounded number of pages in memory.
 
 use crate::ReadError;
-use crate::format::{BUCKET_FLAG, HEADER_SIZE, Meta, PageHeader, array, page_type};
+use crate::format::{BUCKET_FLAG, HEADER_SIZE, Meta, PageHeader, page_type, read_array};
 use bytes::Bytes;
 use std::io::{Read, Seek, SeekFrom};
 
@@ -64,7 +64,7 @@ impl<F: Read + Seek> Pages<F> {
 
     /// Returns a walk through a bucket. `value` is the value under which the bucket is stored in its parent bucket.
     pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
-        let root = array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
+        let root = read_array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
         if root != 0 || value.len() < BUCKET_HEADER_SIZE {
             return self.walk(root);
         }
@@ -131,9 +131,9 @@ impl Page {
     fn entry(&self, index: usize) -> Option<Entry> {
         let start = HEADER_SIZE * (1 + index);
         if self.header.page_type == page_type::BRANCH {
-            return array(&self.bytes, start + 8).map(u64::from_le_bytes).map(Entry::Page);
+            return read_array(&self.bytes, start + 8).map(u64::from_le_bytes).map(Entry::Page);
         }
-        let read_u32 = |at| array(&self.bytes, start + at).map(u32::from_le_bytes);
+        let read_u32 = |at| read_array(&self.bytes, start + at).map(u32::from_le_bytes);
         let (flags, position, key_size, value_size) = (read_u32(0)?, read_u32(4)?, read_u32(8)?, read_u32(12)?);
         let key = start.checked_add(position as usize)?;
         let value = key.checked_add(key_size as usize)?;

@@ -1,6 +1,6 @@
 //! Reads snapshots.
 
-use crate::model::{COMPACTED, KEY, KeyValue, META, Version};
+use crate::model::{COMPACTION_KEYS, KEY_BUCKET, KeyValue, META_BUCKET, VersionKey};
 use crate::pages::{Pages, Walk};
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -78,7 +78,7 @@ impl<F: Read + Seek> Snapshot<F> {
     /// # Errors
     /// `Damaged`, `Incomplete` or `Io`. The iterator can yield the same errors, and ends after the first one.
     pub fn latest_keys(&mut self) -> Result<LatestKeys<'_, F>, ReadError> {
-        let walk = bucket(&mut self.pages, KEY)?;
+        let walk = bucket(&mut self.pages, KEY_BUCKET)?;
         Ok(LatestKeys { pages: &mut self.pages, walk, seen: HashSet::new(), last: None })
     }
 }
@@ -90,13 +90,13 @@ pub struct LatestKeys<'a, F> {
     /// The first half of the SHA-256 of each key seen so far. These 16 bytes are usually less than the key itself would
     /// take.
     seen: HashSet<[u8; 16]>,
-    last: Option<Version>,
+    last: Option<VersionKey>,
 }
 
 impl<F: Read + Seek> LatestKeys<'_, F> {
     fn read(&mut self) -> Result<Option<KeyValue>, ReadError> {
         while let Some(element) = self.walk.next(self.pages)? {
-            let version = Version::decode(&element.key).ok_or(ReadError::Damaged)?;
+            let version = VersionKey::decode(&element.key).ok_or(ReadError::Damaged)?;
             let is_earlier = self.last.is_none_or(|last| version.revision < last.revision);
             let kv = KeyValue::decode(element.value).ok().filter(|_| is_earlier).ok_or(ReadError::Damaged)?;
             self.last = Some(version);
@@ -144,12 +144,12 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
 
 /// Returns the store's revision. It can be higher than every key's revision if the latest changes were compacted away.
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
-    let version = |bytes: &[u8]| Version::decode(bytes).ok_or(ReadError::Damaged);
-    let last = bucket(pages, KEY)?.next(pages)?;
+    let version = |bytes: &[u8]| VersionKey::decode(bytes).ok_or(ReadError::Damaged);
+    let last = bucket(pages, KEY_BUCKET)?.next(pages)?;
     let mut revision = last.map_or(Ok(0), |last| version(&last.key).map(|version| version.revision.0))?;
-    let mut meta = bucket(pages, META)?;
+    let mut meta = bucket(pages, META_BUCKET)?;
     while let Some(element) = meta.next(pages)? {
-        if COMPACTED.iter().any(|name| element.key == name.as_bytes()) {
+        if COMPACTION_KEYS.iter().any(|name| element.key == name.as_bytes()) {
             revision = revision.max(version(&element.value)?.revision.0);
         }
     }

@@ -1,7 +1,7 @@
 //! Tests the reader with files that the writer created, and with damaged files.
 
 use crate::format::{BUCKET_FLAG, Meta, PAGE_SIZE, PageHeader, page_type};
-use crate::model::{BUCKETS, KEY, KeyValue, Version};
+use crate::model::{BUCKETS, KEY_BUCKET, KeyValue, VersionKey};
 use crate::pages::Pages;
 use crate::tree::{PageWriter, Tree};
 use crate::{ReadError, Snapshot, SnapshotWriter, WriteError};
@@ -38,11 +38,11 @@ fn database(versions: &[(i64, i64, KeyValue)]) -> Vec<u8> {
     let mut pages = PageWriter::new(Cursor::new(Vec::new())).unwrap();
     let (mut keys, mut root) = (Tree::new(), Tree::new());
     for (main, sub, kv) in versions {
-        let version = Version { revision: (*main, *sub), is_deleted: kv.version == 0 };
+        let version = VersionKey { revision: (*main, *sub), is_deleted: kv.version == 0 };
         keys.insert(&mut pages, &version.encode(), &kv.encode_to_vec(), 0).unwrap();
     }
     let keys = keys.finish_bucket(&mut pages).unwrap();
-    root.insert(&mut pages, KEY.as_bytes(), &keys, BUCKET_FLAG).unwrap();
+    root.insert(&mut pages, KEY_BUCKET.as_bytes(), &keys, BUCKET_FLAG).unwrap();
     let meta = Tree::new().finish_bucket(&mut pages).unwrap();
     root.insert(&mut pages, b"meta", &meta, BUCKET_FLAG).unwrap();
     let root = root.finish(&mut pages).unwrap();

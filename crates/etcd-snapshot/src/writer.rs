@@ -1,7 +1,7 @@
 //! Writes snapshots.
 
 use crate::format::{BUCKET_FLAG, PAGE_SIZE};
-use crate::model::{BUCKETS, COMPACTED, KEY, KeyValue, LEASE, Lease, META, Version};
+use crate::model::{BUCKETS, COMPACTION_KEYS, KEY_BUCKET, KeyValue, LEASE_BUCKET, Lease, META_BUCKET, VersionKey};
 use crate::tree::{PageWriter, Tree};
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -85,7 +85,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         if kv.key.len().saturating_add(kv.value.len()) > MAX_KEY_VALUE_SIZE {
             return Err(WriteError::TooLarge);
         }
-        let key = Version { revision: self.last, is_deleted: false }.encode();
+        let key = VersionKey { revision: self.last, is_deleted: false }.encode();
         Ok(self.keys.insert(&mut self.pages, &key, &kv.encode_to_vec(), 0)?)
     }
 
@@ -108,7 +108,11 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         for (id, ttl) in leases {
             lease_tree.insert(&mut pages, &id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec(), 0)?;
         }
-        let mut trees = BTreeMap::from([(KEY, keys), (LEASE, lease_tree), (META, meta_tree(&mut pages, revision)?)]);
+        let mut trees = BTreeMap::from([
+            (KEY_BUCKET, keys),
+            (LEASE_BUCKET, lease_tree),
+            (META_BUCKET, meta_tree(&mut pages, revision)?),
+        ]);
         let mut root = Tree::new();
         for name in BUCKETS {
             let bucket = trees.remove(name).unwrap_or_else(Tree::new).finish_bucket(&mut pages)?;
@@ -123,12 +127,12 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
 /// configuration.
 fn meta_tree<F: Write>(pages: &mut PageWriter<F>, revision: i64) -> io::Result<Tree> {
     let position = RAFT_POSITION.to_be_bytes();
-    let compacted = Version { revision: (revision.max(FIRST_REVISION), 0), is_deleted: false }.encode();
+    let compacted = VersionKey { revision: (revision.max(FIRST_REVISION), 0), is_deleted: false }.encode();
     let entries: [(&str, &[u8]); 5] = [
         ("confState", br#"{"voters":[1],"auto_leave":false}"#),
         ("consistent_index", &position),
-        (COMPACTED[0], &compacted),
-        (COMPACTED[1], &compacted),
+        (COMPACTION_KEYS[0], &compacted),
+        (COMPACTION_KEYS[1], &compacted),
         ("term", &position),
     ];
     let mut tree = Tree::new();

@@ -3,7 +3,7 @@
 use crate::access::Access;
 use crate::cluster::Cluster;
 use crate::error::{self, from_store};
-use crate::keys::{Entry, Keyspace, ResourceKeys, compacted};
+use crate::keys::{Entry, Keyspace, ResourceKeys, compacted_revision};
 use crate::lease::deadlines::Deadlines;
 use bytes::Bytes;
 use kybern_api::environment::IdGenerator;
@@ -20,7 +20,7 @@ use tonic::Status;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Maximum size of a request in bytes (1.5 MiB).
-pub(crate) const MAX_REQUEST: usize = 3 << 19;
+pub(crate) const MAX_REQUEST_SIZE: usize = 3 << 19;
 
 /// Maximum number of long requests (those that cover many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
@@ -132,7 +132,7 @@ impl Api {
     /// `OutOfRange` if the revision was compacted or is in the future.
     pub(crate) fn view_at(&self, revision: i64) -> Result<Arc<dyn View>, Status> {
         let current = self.store.view();
-        if revision < compacted(&*current) {
+        if revision < compacted_revision(&*current) {
             return Err(error::COMPACTED.into());
         }
         let revision = Revision::try_from(revision).map_err(|_| error::COMPACTED)?;

@@ -41,17 +41,17 @@ pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
 
 /// Returns the prefix of the index entries that list the keys attached to a lease. An entry can be stale: the lease ID
 /// stored with the attached key is authoritative.
-pub(crate) fn leased_keys(id: i64) -> Bytes {
+pub(crate) fn lease_index_prefix(id: i64) -> Bytes {
     join(LEASE_INDEX, format!("{id:016x}/").as_bytes())
 }
 
 /// Returns the key of the index entry that attaches `key` to a lease.
-pub(crate) fn leased_key(id: i64, key: &[u8]) -> Bytes {
-    join(&leased_keys(id), key)
+pub(crate) fn lease_index_key(id: i64, key: &[u8]) -> Bytes {
+    join(&lease_index_prefix(id), key)
 }
 
 /// Returns the last compacted revision, or -1 before the first compaction.
-pub(crate) fn compacted(view: &dyn View) -> i64 {
+pub(crate) fn compacted_revision(view: &dyn View) -> i64 {
     let kv = view.get(COMPACTED);
     kv.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(-1)
 }
@@ -269,7 +269,7 @@ impl Keyspace {
     }
 
     /// Returns the entries of a range with `changes` applied.
-    pub(crate) fn select_changed(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
+    pub(crate) fn select_with_changes(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
         let before = self.select(view, range, 0).entries;
         let mut found: BTreeMap<Bytes, Entry> = before.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         for (key, change) in changes.iter().filter(|(key, _)| range.contains(key)) {

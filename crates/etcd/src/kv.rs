@@ -92,7 +92,7 @@ impl Api {
         loop {
             self.read_barrier().await?;
             let view = self.store.view();
-            let compacted = keys::compacted(&*view);
+            let compacted = keys::compacted_revision(&*view);
             if revision <= compacted {
                 return Err(error::COMPACTED.into());
             }

@@ -4,7 +4,7 @@ use crate::access::Permission;
 use crate::api::Api;
 use crate::cluster::Member;
 use crate::error;
-use crate::keys::{KeyRange, compacted};
+use crate::keys::{KeyRange, compacted_revision};
 use crate::server::{Handler, Reply};
 use crate::snapshot;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ impl Api {
     /// Returns the hash of the store at a revision; 0 means the current revision.
     fn hash_at(&self, revision: i64) -> Result<wire::HashKvResponse, Status> {
         let view = if revision > 0 { self.view_at(revision)? } else { self.store.view() };
-        let compact_revision = compacted(&*view);
+        let compact_revision = compacted_revision(&*view);
         Ok(wire::HashKvResponse { header: Some(self.current_header()), hash: checksum(&*view), compact_revision })
     }
 }

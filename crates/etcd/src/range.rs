@@ -49,7 +49,7 @@ impl Api {
         let Selection { mut entries, count } = if changes.is_empty() {
             self.keyspace.select(view, &range, fetch_limit)
         } else {
-            self.keyspace.select_changed(view, changes, &range)
+            self.keyspace.select_with_changes(view, changes, &range)
         };
         let count = to_count(count);
         if request.count_only {

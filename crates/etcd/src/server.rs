@@ -1,7 +1,7 @@
 //! Serves the gRPC services to clients with certificates.
 
 use crate::access::ClientCertificates;
-use crate::api::{Api, Dependencies, MAX_REQUEST};
+use crate::api::{Api, Dependencies, MAX_REQUEST_SIZE};
 use crate::lease::expiry;
 use crate::limits::CallLimits;
 use crate::txn::KvService;
@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tonic::{Response, Status};
 
-/// Maximum size of a received message. Like etcd, this adds 512 KiB to [`MAX_REQUEST`] for encoding overhead.
-pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST + (512 << 10);
+/// Maximum size of a received message. Like etcd, this adds 512 KiB to [`MAX_REQUEST_SIZE`] for encoding overhead.
+pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST_SIZE + (512 << 10);
 
 /// Maximum size of a message to the Cluster service. It is low because a list of URLs can take twelve times as much
 /// memory once decoded.

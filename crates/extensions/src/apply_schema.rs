@@ -93,8 +93,8 @@ mod tests {
         assert_eq!(ports.rules().list_type, ListType::Map(Box::new(["port".into()])));
         let port = ports.element().and_then(|item| item.member("port")).expect("a port");
         assert_eq!(port.rules().default.as_deref(), Some("http"));
-        assert!(spec.member("tags").expect("tags").is_atomic_at(&json!(["a"])));
+        assert!(spec.member("tags").expect("tags").is_atomic_for(&json!(["a"])));
         let undeclared = spec.member("anything").expect("an undeclared field");
-        assert!(!undeclared.is_atomic_at(&json!({"a": 1})) && undeclared.is_atomic_at(&json!([1])));
+        assert!(!undeclared.is_atomic_for(&json!({"a": 1})) && undeclared.is_atomic_for(&json!([1])));
     }
 }

@@ -50,7 +50,7 @@ impl Path<'_> {
         self.error("FieldValueInvalid", format!("Invalid value: {value}: {text}"))
     }
     /// Returns the error `Invalid value: <text>`. Used for objects and lists, whose value is not shown.
-    pub fn invalid_only(&self, text: impl fmt::Display) -> Cause {
+    pub fn invalid_without_value(&self, text: impl fmt::Display) -> Cause {
         self.error("FieldValueInvalid", format!("Invalid value: {text}"))
     }
     /// Returns the error `Forbidden: <text>`.

@@ -175,11 +175,11 @@ impl Rules {
     /// Evaluates all rules on an object. `old` is the object that it replaces.
     pub fn evaluate(&self, object: Json<'_>, old: Option<Json<'_>>) -> RulesOutcome {
         let mut budget = OBJECT_COST_BUDGET;
-        self.run_within(object, old, &Path::ROOT, &mut budget)
+        self.evaluate_with_budget(object, old, &Path::ROOT, &mut budget)
     }
 
     /// Like [`Rules::evaluate`], but for a value at `path`. Subtracts the cost from `budget`.
-    pub(crate) fn run_within(
+    pub(crate) fn evaluate_with_budget(
         &self,
         object: Json<'_>,
         old: Option<Json<'_>>,
@@ -420,7 +420,7 @@ impl RulesEvaluation<'_> {
             ("FieldValueRequired", _) => path.required(&message),
             ("FieldValueDuplicate", value_text) => path.duplicate(value_text.unwrap_or_default()),
             (_, Some(value_text)) => path.invalid(value_text, message),
-            (_, None) => path.invalid_only(message),
+            (_, None) => path.invalid_without_value(message),
         })
     }
 }

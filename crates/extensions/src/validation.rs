@@ -241,7 +241,7 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
         validate(schema, value, None, path, &mut errors);
         errors.causes.is_empty()
     };
-    let error = |text: &str| path.invalid_only(format_args!("{:?} {text}", path.to_string()));
+    let error = |text: &str| path.invalid_without_value(format_args!("{:?} {text}", path.to_string()));
     check_all_of(&checks.all_of, value, path, out);
     // Like Kubernetes, also report the errors from one of the alternatives (here, the first).
     if let [first, ..] = &checks.any_of[..]
@@ -279,7 +279,7 @@ fn check_all_of(schemas: &[Schema], value: Json<'_>, path: &Path<'_>, out: &mut 
     if valid_count < schemas.len() {
         let suffix = if valid_count == 0 { ". None validated" } else { "" };
         let text = format!("{:?} must validate all the schemas (allOf){suffix}", path.to_string());
-        out.add(path.invalid_only(text), false);
+        out.add(path.invalid_without_value(text), false);
     }
 }
 

@@ -28,7 +28,7 @@ const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {
     /// The client for Ingresses and IngressClasses. It uses the proxy's service account.
-    pub own: Arc<dyn Transport>,
+    pub proxy_client: Arc<dyn Transport>,
     /// The client for Secrets. It uses the node's identity, which may read the Secrets that the Ingresses on this node
     /// refer to.
     pub node: Arc<dyn Transport>,
@@ -64,7 +64,7 @@ impl Ingress {
         let tls = tls::server(certificates.clone(), self.provider.clone())?;
         let start = |plural| {
             let resource = Resource::new("networking.k8s.io", "v1", plural);
-            Informer::start(self.sources.own.clone(), resource, Selection::default(), None, cancel.clone())
+            Informer::start(self.sources.proxy_client.clone(), resource, Selection::default(), None, cancel.clone())
         };
         let (ingresses, classes) = (start("ingresses"), start("ingressclasses"));
         let controller = Controller {

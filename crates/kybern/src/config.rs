@@ -23,9 +23,11 @@ pub use snapshots::SnapshotConfig;
 
 use crate::cli::{AgentArgs, ServerArgs};
 use crate::{defaults, manifests};
-use addresses::{PODS, SERVICES, node_name, own_addresses, parse_cidrs, upstream_dns, vip};
+use addresses::{
+    POD_CIDR_FLAG, SERVICE_CIDR_FLAG, node_name, own_addresses, parse_cidrs, parse_upstream_dns, validate_vip,
+};
 use anyhow::{Context, Result, bail};
-use components::{component_warnings, parse_components, skipped_components, split_names};
+use components::{component_warnings, parse_components, skipped_components, split_components_and_manifests};
 use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
@@ -194,7 +196,7 @@ impl ServerConfig {
         }
         let snapshots = snapshots::resolve(&args, &data_dir)?;
         let has_manifest = |name: &str| manifests::has_manifest(&data_dir, name);
-        let (disable, disabled_manifests) = split_names(args.disable, has_manifest);
+        let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
         let mut warnings = component_warnings(&disable);
         for name in disabled_manifests.iter().filter(|name| !has_manifest(name.as_str())) {
             warnings.push(format!("--disable {name} has no effect: no component or manifest has this name"));
@@ -212,11 +214,11 @@ impl ServerConfig {
             // A witness has no data to serve.
             etcd_listen: args.etcd_listen.filter(|_| !args.witness),
             sans: args.tls_san,
-            vip: vip(args.vip, address)?,
-            cluster_cidr: parse_cidrs(&PODS, args.cluster_cidr)?,
-            service_cidr: parse_cidrs(&SERVICES, args.service_cidr)?,
+            vip: validate_vip(args.vip, address)?,
+            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
+            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
             kubeconfig: args.write_kubeconfig.unwrap_or_else(|| crate::kubeconfig::DEFAULT_PATH.into()),
-            kubeconfig_mode: args.write_kubeconfig_mode.map(file_mode).transpose()?,
+            kubeconfig_mode: args.write_kubeconfig_mode.map(parse_file_mode).transpose()?,
             scheduler: read_scheduler_settings(args.kube_scheduler_config)?,
             admission,
             external,
@@ -266,14 +268,14 @@ impl AgentConfig {
         Ok(Self {
             server,
             token: args.token,
-            upstream_dns: upstream_dns(&args.upstream_dns)?,
+            upstream_dns: parse_upstream_dns(&args.upstream_dns)?,
             registries: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
             unsafe_sysctls: args.allowed_unsafe_sysctls,
             static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
             resource_managers,
             eviction_hard: args.eviction_hard,
-            image_gc: image_gc(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
+            image_gc: image_gc_thresholds(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
             image_verification,
             offline_restart: args.offline_restart,
             data_dir,
@@ -287,8 +289,8 @@ impl AgentConfig {
             taints: args.node_taint,
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),
             runtime_endpoint: args.runtime_endpoint,
-            cluster_cidr: parse_cidrs(&PODS, args.cluster_cidr)?,
-            service_cidr: parse_cidrs(&SERVICES, args.service_cidr)?,
+            cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
+            service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
             ingress_ports: (
                 args.ingress_http_port.unwrap_or(defaults::INGRESS_HTTP_PORT),
                 args.ingress_https_port.unwrap_or(defaults::INGRESS_HTTPS_PORT),
@@ -342,7 +344,7 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
 }
 
 /// Parses a file mode such as `600` or `0640`.
-fn file_mode(text: String) -> Result<u32> {
+fn parse_file_mode(text: String) -> Result<u32> {
     match u32::from_str_radix(&text, 8) {
         Ok(mode) if mode <= 0o777 && mode & 0o400 != 0 => Ok(mode),
         _ => bail!("--write-kubeconfig-mode {text}: must be a file mode such as 600 or 640"),
@@ -357,7 +359,7 @@ fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<C
     Ok(disabled)
 }
 
-fn image_gc(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
+fn image_gc_thresholds(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
     let high = high.unwrap_or(defaults::IMAGE_GC_HIGH);
     let low = low.unwrap_or(high.saturating_sub(5).min(defaults::IMAGE_GC_LOW));
     if high > 100 || low > high {

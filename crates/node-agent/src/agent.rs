@@ -22,7 +22,7 @@ use crate::pods::lookup::RuntimeContainerLookup;
 use crate::resource_managers::policies::ResourcePolicies;
 use crate::runtime::Runtime;
 use crate::runtime::engine::ContainerEngine;
-use crate::stream::{HostHandler, ReverseStreams, StreamServices};
+use crate::stream::{HostHandler, ReverseStreams, StreamHandlers};
 use crate::volumes::csi::CsiVolumes;
 use crate::volumes::kubelet_dir;
 use kybern_api::environment::{Clock, IdGenerator};
@@ -143,7 +143,7 @@ impl Agent {
             net_check: self.net_check(&api),
             connect: tls_connect(tls_config),
             runtime: engine.runtime(),
-            registry_credentials: engine.pull_credentials(registries),
+            registry_credentials: engine.registries_for_pulls(registries),
             pull_records: self.pull_records(),
             api,
             node_tls,
@@ -239,7 +239,7 @@ impl Agent {
         let api = self.new_api_connection(move || node_tls.client_config(), bearer)?;
         let stop = cancel.child_token();
         let _stop_on_return = stop.clone().drop_guard();
-        let request = certificate::request_certificate(Arc::new(api.clone()), &self.config.name, &*self.ids);
+        let request = certificate::request_client_certificate(Arc::new(api.clone()), &self.config.name, &*self.ids);
         let credential = tokio::select! {
             credential = request => credential?,
             None = supervise::catch_panic("api-connection", api.run(stop)) => {
@@ -269,7 +269,7 @@ impl Agent {
     /// for logs, exec, attach and port-forward. Also serves the kubelet API if it is enabled.
     fn serve_node_requests(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
         let (runtime, paths) = (components.runtime.clone(), self.config.paths());
-        let services = Arc::new(StreamServices {
+        let handlers = Arc::new(StreamHandlers {
             containers: Arc::new(RuntimeContainerLookup::new(runtime.clone(), paths, components.node_pods.clone())),
             runtime,
             clock: self.clock.clone(),
@@ -281,13 +281,13 @@ impl Agent {
             host: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());
-        let streams = (ReverseStreams { node, connect, services: services.clone() }, components.api.clone());
+        let streams = (ReverseStreams { node, connect, handlers: handlers.clone() }, components.api.clone());
         tasks.spawn(
             "reverse-streams",
             streams,
             |(streams, api), cancel| async move { streams.run(&api, cancel).await },
         );
-        let api = KubeletApi::new(&self.config, Arc::new(components.api.fail_fast()), services, self.ids.clone());
+        let api = KubeletApi::new(&self.config, Arc::new(components.api.fail_fast()), handlers, self.ids.clone());
         if let Some(api) = api {
             tasks.spawn_once("kubelet API", api.run(tasks.cancel.clone()));
         }

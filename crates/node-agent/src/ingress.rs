@@ -65,7 +65,7 @@ impl IngressRunner {
             node: self.node.clone(),
             config: self.config,
             sources: Sources {
-                own: Arc::new(proxy_api.clone()),
+                proxy_client: Arc::new(proxy_api.clone()),
                 node: Arc::new(self.api.clone()),
                 nodes: self.nodes(),
                 services: all("", "v1", "services"),

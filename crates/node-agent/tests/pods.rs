@@ -105,7 +105,7 @@ fn run_node(
         clock,
         services: informer("services"),
         node_pods: pod_informer.clone(),
-        capacity: Capacity::probe(paths.data_dir()),
+        capacity: Capacity::detect(paths.data_dir()),
         allocatable: Capacity { cpu_milli: 4000, memory: 4 << 30, disk: 4 << 30, ..Default::default() },
         nodes: informer("nodes"),
         huge_page_sizes: Vec::new(),

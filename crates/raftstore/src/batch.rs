@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// Identifies a proposal by the proposing member's run (one process lifetime) and a sequence number within that run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ProposalId {
-    /// Identifies one run of a member, from start to stop. See `pending::new_run`.
+    /// Identifies one run of a member, from start to stop. See `pending::new_run_id`.
     pub(crate) run: u64,
     /// Counts from 0 in each run.
     pub(crate) number: u64,

@@ -6,7 +6,7 @@ use crate::column_families::{Identity, WITNESS_FORMAT, open_read_only};
 use crate::config::StartError;
 use crate::data_health::recorded_difference;
 use crate::model::KeyValue;
-use crate::node::{damaged, read_identity};
+use crate::node::{damaged_error, read_identity};
 use crate::state_machine::load::{apply_log, load_state};
 use crate::state_machine::state::State;
 use crate::store::View;
@@ -69,8 +69,8 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
     }
     let db = open_with_all_rows(data_dir, open_read_only)?;
     let Some(identity) = read_server_identity(&db, data_dir)? else { return Ok(None) };
-    let damage = recorded_difference(&db).map_err(|error| damaged(data_dir, error))?;
-    let (state, membership) = read_state(&db).map_err(|error| damaged(data_dir, error))?;
+    let damage = recorded_difference(&db).map_err(|error| damaged_error(data_dir, error))?;
+    let (state, membership) = read_state(&db).map_err(|error| damaged_error(data_dir, error))?;
     let member = membership.get_node(&identity.member).cloned().unwrap_or_default();
     Ok(Some(MemberData { cluster: identity.cluster, member, damage, state }))
 }

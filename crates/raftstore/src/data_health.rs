@@ -155,7 +155,7 @@ pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
 }
 
 /// Periodically compares the members' data (on the leader) and verifies the local disk. Runs until the member stops.
-pub(crate) async fn watch_data(context: Arc<MemberContext>) {
+pub(crate) async fn monitor_data(context: Arc<MemberContext>) {
     let mut next_verification = Instant::now() + VERIFY_DISK_INTERVAL;
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;

@@ -75,7 +75,7 @@ pub(crate) struct Database {
     thread: Option<JoinHandle<()>>,
     /// A callback that simulations set to be told about each flush.
     #[cfg(test)]
-    pub(crate) flushed: Option<Box<dyn Fn() + Send + Sync>>,
+    pub(crate) on_flush: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Database {
@@ -109,7 +109,7 @@ impl Database {
             jobs: Some(Box::new(jobs)),
             thread: None,
             #[cfg(test)]
-            flushed: None,
+            on_flush: None,
         };
         (database, writer)
     }
@@ -156,8 +156,8 @@ impl Database {
         let families: Vec<_> = families.iter().collect();
         self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(std::io::Error::other)?;
         #[cfg(test)]
-        if let Some(flushed) = &self.flushed {
-            flushed();
+        if let Some(on_flush) = &self.on_flush {
+            on_flush();
         }
         Ok(())
     }

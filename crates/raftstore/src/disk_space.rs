@@ -175,7 +175,7 @@ impl DiskSpace {
     }
 
     /// Records another member's report about its disk.
-    pub(crate) fn report(&self, member: MemberId, full: bool) {
+    pub(crate) fn record_report(&self, member: MemberId, full: bool) {
         let previous_report = self.reports.lock().insert(member, (Instant::now(), full));
         if previous_report.is_some_and(|(_, was_full)| was_full) != full {
             self.report_changed.notify_one();
@@ -238,7 +238,7 @@ impl DiskSpace {
 
 /// Periodically measures the disk and, on the leader, decides whether new data is accepted. Runs until the member
 /// stops.
-pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
+pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
     let mut leadership = context.leadership.subscribe();
     let mut leader_since: Option<(u64, Instant)> = None;
     loop {
@@ -267,7 +267,7 @@ pub(crate) async fn watch_disks(context: Arc<MemberContext>) {
 /// if this member's data is damaged.
 async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
     let space = &context.space;
-    witness::record_replicated(context);
+    witness::record_replicated_index(context);
     let voters = context.voters();
     let own_state = if space.is_full() { DiskState::Full } else { DiskState::Free };
     let disk_state = |id: MemberId| if id == context.id { own_state } else { space.disk_state(id, time_as_leader) };

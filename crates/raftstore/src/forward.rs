@@ -89,7 +89,7 @@ impl Forwarder {
             match client.propose(request).await {
                 Ok(response) if response.get_ref().proposed => return None,
                 Ok(response) if response.get_ref().full => {
-                    group = group.unclaim(&context.pending)?.reject_data(&context.pending)?;
+                    group = group.unclaim(&context.pending)?.reject_new_data(&context.pending)?;
                 }
                 Ok(_) => return group.unclaim(&context.pending),
                 // The request was refused before it was processed: another member uses that address now.

@@ -94,7 +94,7 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
 
 /// Checks that no other process is running as the member that wants to join. `run` is the run ID of the joining
 /// process; old versions send 0.
-pub(crate) async fn check_copy(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
+pub(crate) async fn check_not_copied(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
         if id == context.id { Some(context.pending.run()) } else { request_run_id(context, id, &member.peer).await };
@@ -188,7 +188,7 @@ async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, in
 /// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
 /// leader were lost, the witness could not send those entries to the new member.
 fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index: u64) -> bool {
-    let needed = index.max(reports.replicated().unwrap_or_default());
+    let needed = index.max(reports.replicated_index().unwrap_or_default());
     // Without replication metrics this member is no longer the leader. Stop waiting: the next membership change will
     // fail.
     let Some(replicated) = &metrics.replication else { return true };
@@ -262,7 +262,7 @@ async fn change_members(
 /// A change has two steps (joint consensus). Between them, a quorum needs a majority of the old voters and a majority
 /// of the new voters, so the cluster can stall although most members are running. The leader normally takes the second
 /// step right away. That step is skipped if the leader, or the member that requested the change, fails in between.
-pub(crate) async fn complete_changes(context: Arc<MemberContext>) {
+pub(crate) async fn complete_interrupted_changes(context: Arc<MemberContext>) {
     // This receiver is also notified when the membership changes.
     let mut leadership = context.leadership.subscribe();
     loop {
@@ -372,7 +372,7 @@ pub(crate) async fn join(
 }
 
 /// Asks the leader to remove member `id`, starting with the members at `addresses`.
-pub(crate) async fn leave(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
+pub(crate) async fn request_removal(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
     let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
         let response = client.remove(wire::RemoveRequest { id }).await.map_err(|status| status.message().to_owned())?;
@@ -491,7 +491,7 @@ mod tests {
         let reports = Reports::default();
         assert!(has_log(&metrics, &reports, 2, 7) && !has_log(&metrics, &reports, 2, 8));
         assert!(!has_log(&metrics, &reports, 3, 0), "it has received nothing yet");
-        reports.raise_replicated(8);
+        reports.raise_replicated_index(8);
         assert!(has_log(&metrics, &reports, 1, 7) && !has_log(&metrics, &reports, 2, 7));
     }
 }

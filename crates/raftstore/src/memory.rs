@@ -119,8 +119,8 @@ impl Store for MemoryStore {
         self.replica.oldest()
     }
 
-    fn release_window(&self) {
-        self.replica.release_window();
+    fn shrink_replay_window(&self) {
+        self.replica.shrink_replay_window();
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {

@@ -32,7 +32,7 @@ use crate::net::connect::{Connection, Connector, TlsConnections};
 use crate::net::listen::accept;
 use crate::net::peers::Peers;
 use crate::net::server;
-use crate::pending::{Pending, new_run};
+use crate::pending::{Pending, new_run_id};
 use crate::propose::{self, ProposalQueue, propose, queue};
 use crate::purge;
 use crate::replica::Replica;
@@ -95,7 +95,7 @@ impl RaftStore {
     /// If the directory holds data that cannot be read.
     pub fn identity(data_dir: &Path) -> Result<Option<(String, MemberId)>, StartError> {
         if !data_dir.join("CURRENT").exists() {
-            return if has_data(data_dir) { Err(damaged(data_dir, "CURRENT is missing")) } else { Ok(None) };
+            return if has_data(data_dir) { Err(damaged_error(data_dir, "CURRENT is missing")) } else { Ok(None) };
         }
         let db = open(data_dir)?;
         Ok(read_identity(&db, data_dir)?.map(|identity| (identity.cluster, identity.member)))
@@ -130,7 +130,7 @@ impl RaftStore {
         let Platform { disk, metrics, connector, address, accept } = platform;
         let identity = load_identity(&config, &disk).await?;
         let (proposals, proposal_receiver) = queue();
-        let log = Log::open(disk.clone(), config.log).map_err(|error| damaged(&config.data_dir, error))?;
+        let log = Log::open(disk.clone(), config.log).map_err(|error| damaged_error(&config.data_dir, error))?;
         let peers = Peers::new(connector, &identity.cluster, identity.member).map_err(StartError::Invalid)?;
         let context = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
         let (barrier, barrier_receiver) = read_barrier();
@@ -142,12 +142,12 @@ impl RaftStore {
         tasks.spawn(propose::run(context.clone(), proposal_receiver));
         tasks.spawn(barrier::run(context.clone(), barrier_receiver));
         tasks.spawn(leadership::watch_leadership(context.clone(), members_sender, config.timing.election_max));
-        tasks.spawn(membership::complete_changes(context.clone()));
-        tasks.spawn(disk_space::watch_disks(context.clone()));
+        tasks.spawn(membership::complete_interrupted_changes(context.clone()));
+        tasks.spawn(disk_space::monitor_disks(context.clone()));
         tasks.spawn(purge::run(context.clone(), log));
-        tasks.spawn(data_health::watch_data(context.clone()));
+        tasks.spawn(data_health::monitor_data(context.clone()));
         if context.is_witness {
-            tasks.spawn(witness::hand_over(context.clone()));
+            tasks.spawn(witness::hand_over_leadership(context.clone()));
         }
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
         let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
@@ -278,7 +278,7 @@ impl RaftStore {
                 return membership::remove_member(&self.context, id).await.map_err(Error::NoLeader);
             }
             let addresses: Vec<String> = self.members().iter().map(|m| m.member.peer.clone()).collect();
-            membership::leave(&self.context.peers, id, &addresses).await
+            membership::request_removal(&self.context.peers, id, &addresses).await
         })
     }
 
@@ -412,8 +412,8 @@ impl Store for RaftStore {
         self.context.replica.oldest()
     }
 
-    fn release_window(&self) {
-        self.context.replica.release_window();
+    fn shrink_replay_window(&self) {
+        self.context.replica.shrink_replay_window();
     }
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
@@ -425,14 +425,14 @@ pub(crate) fn open(data_dir: &Path) -> Result<rocksdb::DB, StartError> {
     let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
     std::fs::create_dir_all(data_dir).map_err(|error| open_error(error.to_string()))?;
     column_families::open(data_dir).map_err(|error| match error.kind() {
-        rocksdb::ErrorKind::Corruption => damaged(data_dir, error),
+        rocksdb::ErrorKind::Corruption => damaged_error(data_dir, error),
         // RocksDB's manifest refers to a file that is missing.
-        _ if error.as_ref().contains("No such file") => damaged(data_dir, error),
+        _ if error.as_ref().contains("No such file") => damaged_error(data_dir, error),
         _ => open_error(error.to_string()),
     })
 }
 
-pub(crate) fn damaged(data_dir: &Path, reason: impl std::fmt::Display) -> StartError {
+pub(crate) fn damaged_error(data_dir: &Path, reason: impl std::fmt::Display) -> StartError {
     StartError::Damaged { path: data_dir.to_owned(), reason: reason.to_string() }
 }
 
@@ -454,9 +454,10 @@ fn open_disk(config: &Config, metrics: &Metrics) -> Result<Arc<Database>, StartE
 }
 
 pub(crate) fn read_identity(db: &rocksdb::DB, data_dir: &Path) -> Result<Option<Identity>, StartError> {
-    let row = db.get(meta::IDENTITY).map_err(|error| damaged(data_dir, error))?;
+    let row = db.get(meta::IDENTITY).map_err(|error| damaged_error(data_dir, error))?;
     let Some(row) = row else { return Ok(None) };
-    let identity: Identity = column_families::decode(&row, "identity").map_err(|error| damaged(data_dir, error))?;
+    let identity: Identity =
+        column_families::decode(&row, "identity").map_err(|error| damaged_error(data_dir, error))?;
     if identity.format > NEWEST_FORMAT {
         return Err(StartError::NewerFormat { path: data_dir.to_owned(), found: identity.format });
     }
@@ -508,10 +509,10 @@ async fn start_raft(
     (queue, peers): (ProposalQueue, Peers),
 ) -> Result<MemberContext, StartError> {
     let dir = &config.data_dir;
-    let loaded = load(&disk, config.retention.bytes).map_err(|error| damaged(dir, error))?;
+    let loaded = load(&disk, config.retention.bytes).map_err(|error| damaged_error(dir, error))?;
     let replica = Arc::new(Replica::new(loaded.state.clone(), &loaded.commits, config.retention));
-    let pending = Arc::new(Pending::new(new_run()));
-    let data = Arc::new(DataHealth::load(&disk, metrics.clone()).map_err(|error| damaged(dir, error))?);
+    let pending = Arc::new(Pending::new(new_run_id()));
+    let data = Arc::new(DataHealth::load(&disk, metrics.clone()).map_err(|error| damaged_error(dir, error))?);
     let applier = Applier::new(disk, replica.clone(), pending.clone(), metrics.clone(), loaded, config.retention);
     let is_witness = identity.format == WITNESS_FORMAT;
     let applier = if is_witness { applier.into_witness() } else { applier };
@@ -530,7 +531,7 @@ async fn start_raft(
     Ok(MemberContext {
         id: identity.member,
         cluster: identity.cluster,
-        raft: raft.map_err(|fatal| damaged(dir, fatal))?,
+        raft: raft.map_err(|fatal| damaged_error(dir, fatal))?,
         replica,
         pending,
         peers,

@@ -37,7 +37,7 @@ struct Inner {
 /// Returns an ID for a new run. A run lasts from a member's start to its stop. The ID is random: a counter stored in
 /// the member's data would repeat on a restored disk or a cloned machine, and the results of one run would be mistaken
 /// for the results of another.
-pub(crate) fn new_run() -> u64 {
+pub(crate) fn new_run_id() -> u64 {
     RandomState::new().hash_one(0_u8).max(1)
 }
 
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn every_run_gets_a_different_id() {
-        let runs: HashSet<u64> = (0..1_000).map(|_| new_run()).collect();
+        let runs: HashSet<u64> = (0..1_000).map(|_| new_run_id()).collect();
         assert_eq!(runs.len(), 1_000);
     }
 }

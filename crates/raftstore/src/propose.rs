@@ -209,7 +209,7 @@ impl ProposalGroup {
     }
 
     /// Called when the disks are full. Fails the proposals that add data, and returns the others for another attempt.
-    pub(crate) fn reject_data(self, pending: &Pending) -> Option<Self> {
+    pub(crate) fn reject_new_data(self, pending: &Pending) -> Option<Self> {
         let (data_proposals, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| Batch(item.batch.clone()).adds_data());
         Self { items: data_proposals }.fail(pending, &Error::NoSpace);

@@ -37,14 +37,14 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
         return log.wait_for_growth().await;
     }
-    let target_index = context.reports.replicated().unwrap_or_default() + WITNESS_PURGE_STEP;
-    let is_reached = || context.reports.replicated() >= Some(target_index);
+    let target_index = context.reports.replicated_index().unwrap_or_default() + WITNESS_PURGE_STEP;
+    let is_reached = || context.reports.replicated_index() >= Some(target_index);
     while tokio::time::timeout(WITNESS_CHECK_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
 }
 
 async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     let (disk, limit) = (log.disk(), log.limit());
-    let replicated = context.reports.replicated().filter(|_| context.is_witness);
+    let replicated = context.reports.replicated_index().filter(|_| context.is_witness);
     let purgeable = run_blocking(move || last_purgeable_index(&disk, limit, replicated)).await??;
     let upto = purgeable.filter(|upto| Some(*upto) > log.purged());
     if context.is_witness {
@@ -63,7 +63,7 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
 }
 
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
-/// of the state, if that is larger), and at least up to `replicated`, the last entry that every server has. However,
+/// of the state, if that is larger), and at least up to `replicated_index`, the last entry that every server has. However,
 /// entries that this member would need after a crash are never included.
 pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
     disk.flush()?;

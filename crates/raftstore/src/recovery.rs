@@ -13,7 +13,7 @@ use crate::disk::Database;
 use crate::membership::members_of;
 use crate::metrics::Metrics;
 use crate::model::{KeyValue, Revision};
-use crate::node::{RaftStore, damaged, open};
+use crate::node::{RaftStore, damaged_error, open};
 use crate::state_machine::load::{LoadedState, apply_log, load};
 use crate::state_machine::state::State;
 use crate::store::View;
@@ -55,12 +55,12 @@ impl StoppedMember {
         RaftStore::identity(data_dir)?.ok_or_else(uninitialized)?;
         let db = open(data_dir)?;
         let identity = read_server_identity(&db, data_dir)?.ok_or_else(uninitialized)?;
-        let damage = recorded_difference(&db).map_err(|error| damaged(data_dir, error))?;
+        let damage = recorded_difference(&db).map_err(|error| damaged_error(data_dir, error))?;
         let disk = Database::start(db, Metrics::new(&mut Registry::default()));
-        let disk = disk.map_err(|error| damaged(data_dir, error))?;
-        let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged(data_dir, error))?;
+        let disk = disk.map_err(|error| damaged_error(data_dir, error))?;
+        let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged_error(data_dir, error))?;
         let generation = applied.generation;
-        let replay_result = apply_log(disk.db(), state, applied).map_err(|error| damaged(data_dir, error))?;
+        let replay_result = apply_log(disk.db(), state, applied).map_err(|error| damaged_error(data_dir, error))?;
         let (state, membership, last) = replay_result;
         let last = last.ok_or_else(uninitialized)?;
         Ok(Self {

@@ -96,9 +96,9 @@ impl Replica {
         self.hub.oldest()
     }
 
-    /// See [`crate::store::Store::release_window`].
-    pub(crate) fn release_window(&self) {
-        self.hub.release_window();
+    /// See [`crate::store::Store::shrink_replay_window`].
+    pub(crate) fn shrink_replay_window(&self) {
+        self.hub.shrink_replay_window();
     }
 
     /// Makes idle watchers report the current revision, because a caller is about to rely on it.

@@ -87,12 +87,12 @@ impl Reports {
     }
 
     /// Returns the index up to which every server has the log, as far as it is known.
-    pub(crate) fn replicated(&self) -> Option<u64> {
+    pub(crate) fn replicated_index(&self) -> Option<u64> {
         Some(self.replicated.load(Ordering::Relaxed)).filter(|replicated| *replicated > 0)
     }
 
     /// Records that every server has the log up to an index. The recorded index never decreases.
-    pub(crate) fn raise_replicated(&self, index: u64) {
+    pub(crate) fn raise_replicated_index(&self, index: u64) {
         self.replicated.fetch_max(index, Ordering::Relaxed);
     }
 
@@ -104,7 +104,7 @@ impl Reports {
     /// Returns the status of this witness's log, given the index of its last purged entry. `None` on a server.
     pub(crate) fn own_log(&self, purged: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.own_log.lock())?;
-        let is_incomplete = self.replicated().is_some_and(|replicated| purged > Some(replicated));
+        let is_incomplete = self.replicated_index().is_some_and(|replicated| purged > Some(replicated));
         Some(WitnessLog { bytes, limit, is_incomplete })
     }
 }
@@ -159,8 +159,8 @@ mod tests {
         reports.set_own_log(5, 10);
         let is_incomplete = |purged| reports.own_log(purged).unwrap().is_incomplete;
         assert!(!is_incomplete(Some(7)), "the replicated index is still unknown");
-        reports.raise_replicated(7);
-        reports.raise_replicated(3);
+        reports.raise_replicated_index(7);
+        reports.raise_replicated_index(3);
         assert_eq!((is_incomplete(None), is_incomplete(Some(7)), is_incomplete(Some(8))), (false, false, true));
     }
 }

@@ -97,7 +97,7 @@ pub trait Store: Send + Sync + 'static {
     fn oldest(&self) -> Revision;
     /// Shrinks the replay window in memory to the size that a slow watcher needs. Call it once the long-lived watchers
     /// have read the past events at startup. The copy on disk, which is loaded after a restart, keeps its size.
-    fn release_window(&self);
+    fn shrink_replay_window(&self);
     /// Returns a receiver for the current leadership.
     fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership>;
     /// Returns a key from the current view.

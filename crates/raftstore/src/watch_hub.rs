@@ -133,7 +133,7 @@ impl WatchHub {
     }
 
     /// Keeps only the newest part of the history from now on.
-    pub(crate) fn release_window(&self) {
+    pub(crate) fn shrink_replay_window(&self) {
         self.inner.lock().history.shrink();
     }
 

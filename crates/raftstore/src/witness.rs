@@ -63,9 +63,9 @@ pub(crate) fn check_join(others: &[MemberInfo], joining: &Member) -> Result<(), 
 }
 
 /// On the leader, records the index up to which every server has the log, to be sent to the witness.
-pub(crate) fn record_replicated(context: &MemberContext) {
+pub(crate) fn record_replicated_index(context: &MemberContext) {
     if let Some(index) = replicated_to_servers(&context.raft.metrics().borrow_watched()) {
-        context.reports.raise_replicated(index);
+        context.reports.raise_replicated_index(index);
     }
 }
 
@@ -87,7 +87,7 @@ fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
 }
 
 /// Hands leadership over whenever this witness is the leader and a server has every entry. Runs until the member stops.
-pub(crate) async fn hand_over(context: Arc<MemberContext>) {
+pub(crate) async fn hand_over_leadership(context: Arc<MemberContext>) {
     let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.metrics());
     let mut leader_since: Option<Instant> = None;
     loop {

@@ -2,7 +2,7 @@
 
 use crate::authorizer::{AccessCheck, UnionAuthorizer};
 use crate::index::GROUP;
-use crate::rules::{Rule, covers_path, covers_resource, has, rules_of};
+use crate::rules::{Rule, covers_path, covers_resource, covers_value, rules_of};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::tree;
@@ -218,7 +218,7 @@ fn single_permissions(rule: &Rule) -> Vec<Rule> {
 /// Returns true if `rule` covers `permission`, which must come from [`single_permissions`]. A wildcard in the
 /// permission is only covered by a wildcard in the rule.
 fn contains(rule: &Rule, permission: &Rule) -> bool {
-    if !permission.verbs.iter().all(|verb| has(&rule.verbs, verb)) {
+    if !permission.verbs.iter().all(|verb| covers_value(&rule.verbs, verb)) {
         return false;
     }
     if let Some(url) = permission.non_resource_urls.first() {
@@ -228,7 +228,7 @@ fn contains(rule: &Rule, permission: &Rule) -> bool {
         let (resource, subresource) = permission.split_once('/').unwrap_or((permission, ""));
         rule.resources.iter().any(|held| held == permission || covers_resource(held, resource, subresource))
     };
-    permission.api_groups.iter().all(|group| has(&rule.api_groups, group))
+    permission.api_groups.iter().all(|group| covers_value(&rule.api_groups, group))
         && permission.resources.iter().all(resource_held)
         && (rule.resource_names.is_empty()
             || (!permission.resource_names.is_empty()

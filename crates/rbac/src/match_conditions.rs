@@ -101,7 +101,7 @@ fn environment() -> Environment {
         ("extra", Type::map(Type::String, string_list())),
         ("uid", Type::String),
     ];
-    Environment::new().with_type("request", object_type("kubernetes.SubjectAccessReviewSpec", spec))
+    Environment::new().with_schemaless_variable("request", object_type("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
 /// Returns the value of the variable `request`. Unlike the review that is sent to the webhook, it includes empty

@@ -29,13 +29,13 @@ pub struct Rule {
 impl Rule {
     /// Returns true if the rule allows the request.
     pub fn covers(&self, request: &Attributes) -> bool {
-        if !has(&self.verbs, &request.verb) {
+        if !covers_value(&self.verbs, &request.verb) {
             return false;
         }
         if !request.is_resource() {
             return self.non_resource_urls.iter().any(|pattern| covers_path(pattern, &request.path));
         }
-        has(&self.api_groups, &request.group)
+        covers_value(&self.api_groups, &request.group)
             && self.resources.iter().any(|pattern| covers_resource(pattern, &request.resource, &request.subresource))
             && (self.resource_names.is_empty() || self.resource_names.contains(&request.name))
     }
@@ -46,7 +46,7 @@ pub fn rules_of(role: &serde_json::Value) -> Vec<Rule> {
     role.get("rules").and_then(|rules| Vec::<Rule>::deserialize(rules).ok()).unwrap_or_default()
 }
 
-pub(crate) fn has(list: &[String], value: &str) -> bool {
+pub(crate) fn covers_value(list: &[String], value: &str) -> bool {
     list.iter().any(|item| item == ALL || item == value)
 }
 

@@ -200,14 +200,14 @@ impl Binder {
 
     /// Reports why a pod is unschedulable, and sets its nominated node: `None` leaves it unchanged, and an empty name
     /// clears it. Only patches the status fields that differ.
-    pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated: Option<&SmolStr>) {
+    pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
         self.record_event(pod, true, "FailedScheduling", message.to_owned());
         let mut status = serde_json::Map::new();
         if pod.unschedulable_message.as_deref() != Some(message) {
             let condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
             status.insert("conditions".into(), json!([condition]));
         }
-        if let Some(node) = nominated.filter(|n| **n != pod.nominated) {
+        if let Some(node) = nominated_node.filter(|n| **n != pod.nominated_node) {
             status.insert("nominatedNodeName".into(), if node.is_empty() { Value::Null } else { json!(node) });
         }
         self.patch_status(pod, status).await;
@@ -309,7 +309,7 @@ fn binding_error(message: String) -> Status {
 fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
     let read_claim = |claim: &Claim| {
         let found = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
-        found.ok_or_else(|| binding_error(crate::volume::not_found(&claim.name.name)))
+        found.ok_or_else(|| binding_error(crate::volume::claim_not_found_message(&claim.name.name)))
     };
     let mut all_bound = true;
     for (_, claim) in &plan.bind {

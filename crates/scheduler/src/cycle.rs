@@ -1,7 +1,7 @@
 //! The scheduling cycle, which decides where one pod goes. The result depends only on the pod, the profile, the
 //! snapshot and the random numbers.
 
-use crate::filters::{Histogram, PreparedFilters};
+use crate::filters::{PreparedFilters, ReasonCounts};
 use crate::framework::{FilterStatus, WhatIf};
 use crate::pod::PodInfo;
 use crate::preempt::{self, PreemptionOutcome, RandomBelow};
@@ -44,7 +44,7 @@ pub(crate) enum Nomination {
 #[derive(Default)]
 struct FeasibleNodes {
     candidates: Vec<usize>,
-    reasons: Histogram,
+    reasons: ReasonCounts,
     rejected_by: UnschedulablePlugins,
     /// Slots of the rejected nodes on which preemption might help.
     potential_nodes: Vec<usize>,
@@ -67,9 +67,9 @@ pub(crate) fn decide(
             nomination: Nomination::Clear,
         });
     }
-    snapshot.refresh(pod, &profile.topologies);
+    snapshot.refresh(pod, &profile.default_topology_keys);
     let (decision, examined) = evaluate(pod, profile, snapshot, random_below);
-    snapshot.next_start_slot = (snapshot.next_start_slot + examined) % snapshot.slots();
+    snapshot.next_start_slot = (snapshot.next_start_slot + examined) % snapshot.slot_count();
     decision
 }
 
@@ -96,8 +96,8 @@ fn find_feasible_nodes(
     filters: &PreparedFilters<'_>,
 ) -> FeasibleNodes {
     let mut result = FeasibleNodes::default();
-    let nominated = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
-    if let Some(slot) = snapshot.slot(nominated) {
+    let nominated_node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated_node);
+    if let Some(slot) = snapshot.slot(nominated_node) {
         let mut nominated_only = FeasibleNodes::default();
         nominated_only.test_node(slot, filters, &mut FilterStatus::default());
         if !nominated_only.candidates.is_empty() {
@@ -116,11 +116,11 @@ fn find_feasible_nodes(
         }
         return result;
     }
-    let (slots, nodes_to_find) = (snapshot.slots(), profile.feasible_nodes_to_find(snapshot.len()));
+    let (slots, nodes_to_find) = (snapshot.slot_count(), profile.feasible_nodes_to_find(snapshot.len()));
     let first = snapshot.next_start_slot.min(slots);
     for slot in (first..slots).chain(0..first) {
         result.examined += 1;
-        if !snapshot.is_used(slot) {
+        if !snapshot.has_node(slot) {
             continue;
         }
         result.test_node(slot, filters, &mut status);
@@ -160,9 +160,9 @@ fn rejected_by_pre_filter(
     let mut message = format!("0/{nodes} nodes are available: {reason}.");
     let mut nomination = Nomination::Clear;
     if profile.preemption.is_some() {
-        let mut reasons = Histogram::default();
+        let mut reasons = ReasonCounts::default();
         reasons.add(&"Preemption is not helpful for scheduling".into(), nodes);
-        let text = if pod.preempts {
+        let text = if pod.may_preempt {
             format!(" preemption: {}", reasons.message(nodes))
         } else {
             nomination = Nomination::Keep;
@@ -235,7 +235,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
 /// Returns the feasible nodes, for tests that compare them.
 #[cfg(test)]
 pub(crate) fn feasible(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot) -> Vec<usize> {
-    snapshot.refresh(pod, &profile.topologies);
+    snapshot.refresh(pod, &profile.default_topology_keys);
     match PreparedFilters::new(profile, pod, snapshot) {
         Ok(filters) => find_feasible_nodes(pod, profile, snapshot, &filters).candidates,
         Err(_) => Vec::new(),

@@ -54,7 +54,7 @@ fn snapshot(case: &Case) -> Snapshot {
         let pod = Arc::new(pod);
         match pod.node.is_empty() {
             false => _ = snapshot.add_pod(Arc::clone(&pod), &pod.node, false),
-            true => snapshot.nominations.put(Arc::clone(&pod), pod.nominated.clone()),
+            true => snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone()),
         }
     }
     snapshot

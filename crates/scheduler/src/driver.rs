@@ -9,7 +9,7 @@ use crate::devices::ClaimPlan;
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
 use crate::plugins::dynamic_resources;
-use crate::pod::{PodInfo, scheduler_of_unassigned};
+use crate::pod::{PodInfo, scheduler_name_if_unassigned};
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::{Placement, Snapshot};
@@ -196,7 +196,7 @@ impl Scheduler {
     /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
         let profile = self.profiles.get(&pod.scheduler);
-        if !profile.is_some_and(|profile| profile.is_rejected_by(rejected_by, dynamic_resources::NAME)) {
+        if !profile.is_some_and(|profile| profile.is_rejecting_filter(rejected_by, dynamic_resources::NAME)) {
             return;
         }
         let Some(claim) = self.snapshot.objects.devices.stranded_claim(pod) else { return };
@@ -211,7 +211,7 @@ impl Scheduler {
     /// Nominates a node for a pod that is waiting for its preemption victims to terminate. Lower-priority pods that
     /// were nominated for that node lose their nomination and are requeued.
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
-        let lower_priority = self.snapshot.nominations.on(node).iter().filter(|p| p.priority < pod.priority);
+        let lower_priority = self.snapshot.nominations.pods_on(node).iter().filter(|p| p.priority < pod.priority);
         let lower_priority: Vec<Arc<PodInfo>> = lower_priority.cloned().collect();
         for displaced in lower_priority {
             self.snapshot.nominations.remove(&displaced.uid);
@@ -249,15 +249,15 @@ impl Scheduler {
         });
     }
 
-    fn spawn_report_unschedulable(&mut self, pod: Arc<PodInfo>, message: String, nominated: Option<SmolStr>) {
-        let has_nomination_changed = nominated.as_ref().is_some_and(|n| *n != pod.nominated);
+    fn spawn_report_unschedulable(&mut self, pod: Arc<PodInfo>, message: String, nominated_node: Option<SmolStr>) {
+        let has_nomination_changed = nominated_node.as_ref().is_some_and(|n| *n != pod.nominated_node);
         if !self.queue.should_report(&pod.uid, &message, Instant::now()) && !has_nomination_changed {
             return;
         }
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
-            binder.report_unschedulable(&pod, &message, nominated.as_ref()).await;
+            binder.report_unschedulable(&pod, &message, nominated_node.as_ref()).await;
             TaskResult::Reported
         });
     }
@@ -334,7 +334,7 @@ impl Scheduler {
             queue.handle_event(event, profiles, now);
         });
         if namespace_labels_changed {
-            self.snapshot.namespaces_changed();
+            self.snapshot.invalidate_pod_counts();
         }
         if let Err(e) = result {
             let name = delta.latest().map(|i| i.object.metadata.key());
@@ -370,7 +370,7 @@ impl Scheduler {
         // A pod that belongs to another scheduler matters only once it has a node. There is nothing to clean up: it
         // cannot be in the queue or the snapshot, because `schedulerName` never changes and `nodeName` is never
         // cleared.
-        if scheduler_of_unassigned(&new.object.metadata).is_some_and(|name| !self.profiles.contains_key(name)) {
+        if scheduler_name_if_unassigned(&new.object.metadata).is_some_and(|name| !self.profiles.contains_key(name)) {
             return;
         }
         let pod = match PodInfo::read(&new.object) {
@@ -385,13 +385,13 @@ impl Scheduler {
         } else if !pod.node.is_empty() {
             self.queue.remove(&pod.uid);
             let pod = Arc::new(pod.without_constraints());
-            let was_assumed = self.snapshot.placed_on(&pod.uid).is_some();
+            let was_assumed = self.snapshot.node_of_pod(&pod.uid).is_some();
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, false) {
                 Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
                 Placement::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
                 Placement::New | Placement::Same => {}
             }
-        } else if pod.is_waiting() && self.profiles.contains_key(&pod.scheduler) {
+        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler) {
             self.enqueue(Arc::new(pod));
         } else {
             self.snapshot.nominations.remove(&pod.uid);
@@ -401,13 +401,13 @@ impl Scheduler {
 
     fn enqueue(&mut self, pod: Arc<PodInfo>) {
         // While a pod is being bound, updates that still show it as pending can arrive.
-        if self.snapshot.placed_on(&pod.uid).is_some() {
+        if self.snapshot.node_of_pod(&pod.uid).is_some() {
             return;
         }
         let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();
-        if !has_nomination && !pod.nominated.is_empty() && self.queue.is_new(&pod.uid) {
+        if !has_nomination && !pod.nominated_node.is_empty() && self.queue.is_new(&pod.uid) {
             // The pod was nominated by a previous instance of the scheduler.
-            self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated.clone());
+            self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone());
         }
         self.queue.add(pod, Instant::now());
     }

@@ -124,7 +124,7 @@ impl ExistingTerms {
         }
     }
     /// Recomputes the weights after nodes have changed.
-    pub(crate) fn recount<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
+    pub(crate) fn recompute_weights<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
         for existing in self.by_key.values_mut() {
             match topology(&existing.term.topology_key) {
                 Some(topology) => existing.recompute_domain_weights(topology),
@@ -133,7 +133,7 @@ impl ExistingTerms {
         }
     }
     /// Returns the topology keys of all terms.
-    pub(crate) fn topologies(&self) -> impl Iterator<Item = &smol_str::SmolStr> {
+    pub(crate) fn topology_keys(&self) -> impl Iterator<Item = &smol_str::SmolStr> {
         self.by_key.values().map(|existing| &existing.term.topology_key)
     }
     /// Returns the terms that select a pod.

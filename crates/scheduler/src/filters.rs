@@ -9,9 +9,9 @@ use std::collections::HashSet;
 
 /// The number of rejected nodes for each reason.
 #[derive(Debug, Default)]
-pub(crate) struct Histogram(Vec<(Reason, usize)>);
+pub(crate) struct ReasonCounts(Vec<(Reason, usize)>);
 
-impl Histogram {
+impl ReasonCounts {
     /// Counts `n` more nodes for a reason.
     pub(crate) fn add(&mut self, reason: &Reason, n: usize) {
         match self.0.iter_mut().find(|(r, _)| r == reason) {

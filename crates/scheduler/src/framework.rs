@@ -131,7 +131,7 @@ impl<'a> PreFilterResult<'a> {
 pub(crate) type ScoreFn<'a> = Box<dyn Fn(usize) -> i64 + 'a>;
 
 /// The raw score that a plugin returns for a node that it ignores. It is normalized to 0.
-pub(crate) const IGNORED: i64 = i64::MIN;
+pub(crate) const UNSCORED: i64 = i64::MIN;
 
 /// A plugin that excludes nodes.
 pub(crate) trait Filter: Send + Sync {
@@ -176,7 +176,7 @@ impl Normalize {
     /// Converts raw scores to 0..=100.
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
     pub(crate) fn apply(self, scores: &mut [i64]) {
-        let scored = || scores.iter().copied().filter(|s| *s != IGNORED);
+        let scored = || scores.iter().copied().filter(|s| *s != UNSCORED);
         let (max, min) = (scored().max().unwrap_or(0), scored().min().unwrap_or(0));
         let convert: &dyn Fn(i64) -> i64 = &match self {
             Self::AsIs => return,
@@ -192,6 +192,6 @@ impl Normalize {
                 Self::MinMax => (100.0 * ((s - min) as f64 / (max - min) as f64)) as i64,
             },
         };
-        scores.iter_mut().for_each(|s| *s = if *s == IGNORED { 0 } else { convert(*s) });
+        scores.iter_mut().for_each(|s| *s = if *s == UNSCORED { 0 } else { convert(*s) });
     }
 }

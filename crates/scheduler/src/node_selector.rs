@@ -25,10 +25,10 @@ impl RequiredNodeAffinity {
     /// Returns true if the node matches.
     pub(crate) fn fits(&self, node: &NodeInfo) -> bool {
         self.selector.iter().all(|(k, v)| node.label(k) == Some(v.as_str()))
-            && self.required.as_ref().is_none_or(|r| any_matches(r, node))
+            && self.required.as_ref().is_none_or(|r| any_term_matches(r, node))
     }
     /// Returns the names of the only eligible nodes, if every term restricts `metadata.name`.
-    pub(crate) fn names(&self) -> Option<HashSet<SmolStr>> {
+    pub(crate) fn eligible_node_names(&self) -> Option<HashSet<SmolStr>> {
         let mut names = HashSet::new();
         for term in &self.required.as_ref()?.node_selector_terms {
             let fields = term.match_fields.as_deref().unwrap_or_default();
@@ -43,7 +43,7 @@ impl RequiredNodeAffinity {
 }
 
 /// Returns true if a node matches one of the terms.
-pub(crate) fn any_matches(selector: &NodeSelector, node: &NodeInfo) -> bool {
+pub(crate) fn any_term_matches(selector: &NodeSelector, node: &NodeInfo) -> bool {
     selector.node_selector_terms.iter().any(|t| term_matches(t, node))
 }
 

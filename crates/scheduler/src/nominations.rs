@@ -40,10 +40,10 @@ impl Nominations {
     }
     /// Returns the other pods that are nominated for a node and have at least the priority of `pod`.
     pub(crate) fn ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
-        self.on(node).iter().filter(|p| p.priority >= pod.priority && p.uid != pod.uid)
+        self.pods_on(node).iter().filter(|p| p.priority >= pod.priority && p.uid != pod.uid)
     }
     /// Returns the pods nominated for a node.
-    pub(crate) fn on(&self, node: &str) -> &[Arc<PodInfo>] {
+    pub(crate) fn pods_on(&self, node: &str) -> &[Arc<PodInfo>] {
         self.by_node.get(node).map_or(&[], Vec::as_slice)
     }
 }

@@ -59,7 +59,7 @@ pub(crate) struct PodInfo {
     pub(crate) ports: Vec<HostPort>,
     pub(crate) priority: i32,
     /// True if the pod may preempt others.
-    pub(crate) preempts: bool,
+    pub(crate) may_preempt: bool,
     /// `spec.nodeName`, or empty.
     pub(crate) node: SmolStr,
     pub(crate) scheduler: SmolStr,
@@ -88,7 +88,7 @@ pub(crate) struct PodInfo {
     /// `status.startTime` as text, which sorts by time. Empty if the pod has not started.
     pub(crate) start_time: SmolStr,
     /// `status.nominatedNodeName`, or empty.
-    pub(crate) nominated: SmolStr,
+    pub(crate) nominated_node: SmolStr,
     /// The message of the PodScheduled condition, if its status is False.
     pub(crate) unschedulable_message: Option<String>,
 }
@@ -123,7 +123,7 @@ impl PodInfo {
             non_zero_requests,
             ports,
             priority: spec.priority,
-            preempts: spec.preemption_policy != "Never",
+            may_preempt: spec.preemption_policy != "Never",
             node: spec.node_name,
             scheduler: spec.scheduler_name,
             required_node_affinity: RequiredNodeAffinity::new(
@@ -150,12 +150,12 @@ impl PodInfo {
             deleting: metadata.deletion_timestamp.is_some(),
             preempted,
             start_time: status.start_time.unwrap_or_default(),
-            nominated: status.nominated_node_name,
+            nominated_node: status.nominated_node_name,
             unschedulable_message,
         })
     }
     /// Returns true if the pod needs a scheduling decision.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub(crate) fn needs_scheduling(&self) -> bool {
         self.node.is_empty() && !self.is_terminal && !self.deleting
     }
     /// Returns true if the pod may need devices from dynamic resource allocation (DRA).
@@ -193,7 +193,7 @@ fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a Smol
 
 /// Returns the `schedulerName` of a pod that has no node, without parsing the pod. Returns `None` if the pod has a
 /// node, or if its metadata lacks the selectable fields.
-pub(crate) fn scheduler_of_unassigned(metadata: &ObjectMeta) -> Option<&SmolStr> {
+pub(crate) fn scheduler_name_if_unassigned(metadata: &ObjectMeta) -> Option<&SmolStr> {
     let is_unassigned = selectable_field(metadata, "spec.nodeName")?.is_empty();
     if is_unassigned { selectable_field(metadata, "spec.schedulerName") } else { None }
 }
@@ -279,8 +279,8 @@ mod tests {
             let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&tree)).collect();
             let metadata = ObjectMeta { selectable_fields, ..ObjectMeta::default() };
             let pod = testing::pod(&tree);
-            assert_eq!(scheduler_of_unassigned(&metadata), pod.node.is_empty().then_some(&pod.scheduler));
-            assert_eq!(scheduler_of_unassigned(&testing::object(&tree).metadata), None);
+            assert_eq!(scheduler_name_if_unassigned(&metadata), pod.node.is_empty().then_some(&pod.scheduler));
+            assert_eq!(scheduler_name_if_unassigned(&testing::object(&tree).metadata), None);
         }
     }
 }

@@ -171,12 +171,16 @@ impl PodCountCache {
     }
     /// Returns the number of pods that `selector` selects, by slot. `count` computes the numbers if they are not
     /// cached.
-    pub(crate) fn by_slot(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> Arc<Vec<i64>> {
+    pub(crate) fn matching_pods_by_slot(
+        &mut self,
+        selector: &PodSelector,
+        count: impl FnOnce() -> Vec<i64>,
+    ) -> Arc<Vec<i64>> {
         Arc::clone(&self.get_or_compute(selector, count).by_slot)
     }
     /// Returns the number of pods that `selector` selects in each domain of a topology. Only nodes for which `eligible`
     /// returns true are counted; `eligibility_key` identifies that predicate in the cache.
-    pub(crate) fn domains(
+    pub(crate) fn matching_pods_by_domain(
         &mut self,
         selector: &PodSelector,
         (topology_key, topology): (&SmolStr, &Topology),

@@ -2,7 +2,7 @@
 //! then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
 
 use crate::cluster_objects::Budget;
-use crate::filters::{Histogram, PreparedFilters};
+use crate::filters::{PreparedFilters, ReasonCounts};
 use crate::framework::{FilterStatus, WhatIf};
 use crate::pod::PodInfo;
 use crate::profile::PreemptionArgs;
@@ -43,14 +43,14 @@ pub(crate) fn search(
     potential_nodes: &[usize],
     random_below: RandomBelow<'_>,
 ) -> PreemptionOutcome {
-    if !pod.preempts {
+    if !pod.may_preempt {
         return PreemptionOutcome::NotEligible("preemption: not eligible due to preemptionPolicy=Never.".into());
     }
     if waits_for_victims(pod, snapshot, potential_nodes) {
         let text = "preemption: not eligible due to a terminating pod on the nominated node.";
         return PreemptionOutcome::NotEligible(text.into());
     }
-    let mut reasons = Histogram::default();
+    let mut reasons = ReasonCounts::default();
     let found = find_candidates(pod, args, snapshot, filters, potential_nodes, random_below, &mut reasons);
     match found.into_iter().reduce(|best, next| if rank(&next) < rank(&best) { next } else { best }) {
         Some(best) => {
@@ -68,7 +68,7 @@ pub(crate) fn search(
 /// Returns true if the pod's victims are still terminating on its nominated node. Returns false if preemption can no
 /// longer help on that node, because then there is no point in waiting.
 fn waits_for_victims(pod: &PodInfo, snapshot: &Snapshot, potential_nodes: &[usize]) -> bool {
-    let node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated);
+    let node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated_node);
     let Some(slot) = snapshot.slot(node).filter(|s| potential_nodes.contains(s)) else { return false };
     snapshot.pods(slot).iter().any(|p| p.priority < pod.priority && p.deleting && p.preempted)
 }
@@ -80,7 +80,7 @@ fn find_candidates(
     filters: &PreparedFilters<'_>,
     potential_nodes: &[usize],
     random_below: RandomBelow<'_>,
-    reasons: &mut Histogram,
+    reasons: &mut ReasonCounts,
 ) -> Vec<Candidate> {
     let candidates_to_find = (potential_nodes.len() * args.percentage / 100).max(args.absolute);
     let offset = if potential_nodes.is_empty() { 0 } else { random_below(potential_nodes.len()) };

@@ -2,7 +2,7 @@
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, Score};
-use crate::plugins::{PLUGINS, PluginArgs, default_topologies};
+use crate::plugins::{PLUGINS, PluginArgs, default_topology_keys};
 use crate::pod::PodInfo;
 use smol_str::SmolStr;
 use std::collections::HashMap;
@@ -47,7 +47,7 @@ pub(crate) struct ProfileSettings {
     pub(crate) filters: Vec<&'static str>,
     /// Score plugins with their weights.
     pub(crate) scores: Vec<(&'static str, i64)>,
-    pub(crate) preempts: bool,
+    pub(crate) may_preempt: bool,
     pub(crate) args: PluginArgs,
     pub(crate) preemption: PreemptionArgs,
     /// Filtering stops once this percentage of all nodes has been found feasible (`percentageOfNodesToScore`). If 0,
@@ -64,7 +64,7 @@ impl ProfileSettings {
             name: name.into(),
             filters: PLUGINS.iter().filter(|p| p.filter.is_some()).map(|p| p.name).collect(),
             scores: PLUGINS.iter().filter(|p| p.score.is_some()).map(|p| (p.name, p.weight)).collect(),
-            preempts: true,
+            may_preempt: true,
             args: PluginArgs::default(),
             preemption: PreemptionArgs::default(),
             percentage: 0,
@@ -80,7 +80,7 @@ pub(crate) struct Profile {
     /// None if preemption is disabled in this profile.
     pub(crate) preemption: Option<PreemptionArgs>,
     /// Topology keys of the default spread constraints.
-    pub(crate) topologies: Vec<SmolStr>,
+    pub(crate) default_topology_keys: Vec<SmolStr>,
     pub(crate) bind_timeout: std::time::Duration,
     percentage: usize,
 }
@@ -95,8 +95,8 @@ impl Profile {
         Self {
             filters: filters.collect(),
             scores: scores.collect(),
-            preemption: settings.preempts.then_some(settings.preemption),
-            topologies: default_topologies(args.spread.as_deref()),
+            preemption: settings.may_preempt.then_some(settings.preemption),
+            default_topology_keys: default_topology_keys(args.spread.as_deref()),
             bind_timeout: settings.bind_timeout,
             percentage: settings.percentage,
         }
@@ -113,7 +113,7 @@ impl Profile {
         (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
     }
     /// Returns true if the filter called `name` is among those that rejected a pod.
-    pub(crate) fn is_rejected_by(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
+    pub(crate) fn is_rejecting_filter(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {
         self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }
 

@@ -355,7 +355,7 @@ impl Queue {
 fn is_equal_ignoring_own_updates(a: &PodInfo, b: &PodInfo) -> bool {
     let without_own_status = |pod: &PodInfo| PodInfo {
         unschedulable_message: None,
-        nominated: SmolStr::default(),
+        nominated_node: SmolStr::default(),
         generation: 0,
         ..pod.clone()
     };

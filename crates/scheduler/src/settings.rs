@@ -133,7 +133,7 @@ fn read_profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -
     settings.scores =
         select_plugins(&multi_point, &scores, |p| p.score.is_some()).into_iter().map(|(p, w)| (p.name, w)).collect();
     let post_filters = PluginSet::read(&plugins.field("postFilter"));
-    settings.preempts =
+    settings.may_preempt =
         select_plugins(&multi_point, &post_filters, |p| p.name == "DefaultPreemption").into_iter().next().is_some();
     args::read(&field.field("pluginConfig"), &mut settings, out);
     settings

@@ -36,7 +36,7 @@ fn plugins_are_disabled_and_weighted_for_one_or_all_extension_points() {
     assert_eq!(p.scores[0], ("NodeAffinity", 9), "plugins enabled at the extension point come first");
     assert!(p.scores.contains(&("TaintToleration", 7)));
     assert!(!p.scores.iter().any(|(n, _)| ["ImageLocality", "PodTopologySpread"].contains(n)));
-    assert!(!p.preempts);
+    assert!(!p.may_preempt);
 }
 
 #[test]

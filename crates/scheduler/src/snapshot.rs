@@ -112,7 +112,7 @@ impl Snapshot {
         self.slots.len()
     }
     /// Returns the number of slots, including unused ones.
-    pub(crate) fn slots(&self) -> usize {
+    pub(crate) fn slot_count(&self) -> usize {
         self.nodes.len()
     }
     /// Returns the node in a slot.
@@ -120,7 +120,7 @@ impl Snapshot {
         self.nodes.get(slot)?.as_ref()
     }
     /// Returns true if a slot has a node.
-    pub(crate) fn is_used(&self, slot: usize) -> bool {
+    pub(crate) fn has_node(&self, slot: usize) -> bool {
         self.nodes.get(slot).is_some_and(Option::is_some)
     }
     /// Returns the slot of a node.
@@ -151,15 +151,15 @@ impl Snapshot {
         &self.pods[slot]
     }
     /// Returns the node on which a pod is bound or assumed.
-    pub(crate) fn placed_on(&self, uid: &str) -> Option<&SmolStr> {
+    pub(crate) fn node_of_pod(&self, uid: &str) -> Option<&SmolStr> {
         self.placed.get(uid).map(|p| &p.node)
     }
     /// Returns the number of nodes that have an image.
-    pub(crate) fn nodes_with_image(&self, image: &str) -> u32 {
+    pub(crate) fn count_nodes_with_image(&self, image: &str) -> u32 {
         self.images.get(image).copied().unwrap_or(0)
     }
     /// Returns the number of placed pods that use a claim.
-    pub(crate) fn claim_users(&self, claim: &NamespacedName) -> u32 {
+    pub(crate) fn count_claim_users(&self, claim: &NamespacedName) -> u32 {
         self.claims.get(claim).copied().unwrap_or(0)
     }
     /// Returns a topology that [`Snapshot::refresh`] has prepared.
@@ -177,7 +177,7 @@ impl Snapshot {
     /// Returns the number of pods that `selector` selects in each domain of a topology. Only nodes for which `eligible`
     /// returns true are counted; `eligibility_key` identifies that predicate in the cache. Returns None if
     /// [`Snapshot::refresh`] has not prepared the topology.
-    pub(crate) fn domains(
+    pub(crate) fn matching_pods_by_domain(
         &self,
         selector: &PodSelector,
         topology_key: &SmolStr,
@@ -186,7 +186,7 @@ impl Snapshot {
     ) -> Option<Arc<DomainCounts>> {
         let topology = self.topologies.get(topology_key)?;
         let fits = |slot: usize| self.node(slot).is_some_and(&eligible);
-        Some(self.pod_counts.borrow_mut().domains(
+        Some(self.pod_counts.borrow_mut().matching_pods_by_domain(
             selector,
             (topology_key, topology),
             eligibility_key,
@@ -195,8 +195,8 @@ impl Snapshot {
         ))
     }
     /// Returns the number of pods that `selector` selects, by slot.
-    pub(crate) fn by_slot(&self, selector: &PodSelector) -> Arc<Vec<i64>> {
-        self.pod_counts.borrow_mut().by_slot(selector, || self.count_pods(selector))
+    pub(crate) fn matching_pods_by_slot(&self, selector: &PodSelector) -> Arc<Vec<i64>> {
+        self.pod_counts.borrow_mut().matching_pods_by_slot(selector, || self.count_pods(selector))
     }
     fn count_pods(&self, selector: &PodSelector) -> Vec<i64> {
         let count_matching = |pods: &Vec<Arc<PodInfo>>| pods.iter().filter(|p| self.matches(selector, p)).count();
@@ -217,11 +217,11 @@ impl Snapshot {
             self.topologies.ensure(key, all_nodes());
         }
         if std::mem::take(&mut self.are_term_weights_stale) {
-            for key in self.existing_terms.topologies() {
+            for key in self.existing_terms.topology_keys() {
                 self.topologies.ensure(key, all_nodes());
             }
             let topologies = &self.topologies;
-            self.existing_terms.recount(|key| topologies.get(key));
+            self.existing_terms.recompute_weights(|key| topologies.get(key));
         }
     }
 
@@ -283,7 +283,7 @@ impl Snapshot {
     }
     /// Drops the cached pod counts. Must be called when the labels of a namespace change, because selectors can depend
     /// on them.
-    pub(crate) fn namespaces_changed(&mut self) {
+    pub(crate) fn invalidate_pod_counts(&mut self) {
         self.pod_counts.get_mut().clear();
     }
     /// Adds a pod to a node, or updates it. `assumed` is true if its binding has not been observed yet.
@@ -501,7 +501,7 @@ mod tests {
         assert_eq!(used(&s, "a"), Some(100));
         s.remove_node("a");
         s.set_node(node("b", 500));
-        assert_eq!((used(&s, "b"), s.len(), s.slots()), (Some(0), 1, 1));
+        assert_eq!((used(&s, "b"), s.len(), s.slot_count()), (Some(0), 1, 1));
         s.set_node(node("a", 1000));
         assert_eq!((used(&s, "a"), s.pods(1).len()), (Some(100), 1));
     }

@@ -347,7 +347,7 @@ impl StorageObjects {
             return Err(if claim_ref.ephemeral {
                 format!("waiting for ephemeral volume controller to create the persistentvolumeclaim \"{name}\"")
             } else {
-                not_found(name)
+                claim_not_found_message(name)
             });
         };
         if claim.lost {
@@ -448,6 +448,6 @@ impl StorageObjects {
 }
 
 /// Returns the API's message for a missing claim.
-pub(crate) fn not_found(claim: &str) -> String {
+pub(crate) fn claim_not_found_message(claim: &str) -> String {
     format!("persistentvolumeclaim \"{claim}\" not found")
 }

@@ -241,7 +241,7 @@ impl Sender {
                 None => Ok(()),
             },
             Outgoing::WebSocket { sink, protocol, .. } => {
-                sink.send(protocol.data(channel.number(), &bytes)).await.map_err(websocket::error)
+                sink.send(protocol.data(channel.number(), &bytes)).await.map_err(websocket::convert_error)
             }
         }
     }
@@ -256,7 +256,7 @@ impl Sender {
                 None => Ok(()),
             },
             Outgoing::WebSocket { sink, protocol, role: Role::Client } => match protocol.end(channel.number()) {
-                Some(message) => sink.send(message).await.map_err(websocket::error),
+                Some(message) => sink.send(message).await.map_err(websocket::convert_error),
                 None => Ok(()),
             },
             Outgoing::WebSocket { .. } => Ok(()),
@@ -264,8 +264,8 @@ impl Sender {
     }
     /// Returns true if the peer expects the final status as plain text instead of JSON. Such a peer expects no status
     /// at all if the command succeeds.
-    pub fn plain_status(&self) -> bool {
-        matches!(&self.0, Outgoing::WebSocket { protocol, .. } if protocol.plain_status())
+    pub fn uses_plain_text_status(&self) -> bool {
+        matches!(&self.0, Outgoing::WebSocket { protocol, .. } if protocol.uses_plain_text_status())
     }
 }
 

@@ -117,7 +117,7 @@ impl Builder {
         self
     }
     /// Skips creating the system namespaces and priority classes.
-    pub fn empty(mut self) -> Self {
+    pub fn without_bootstrap(mut self) -> Self {
         self.bootstrap = false;
         self
     }

@@ -24,7 +24,8 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
     }
     let name = tree::text(attachment, "spec.source.persistentVolumeName");
     let volume = cluster.get(Kind::Volume, "", name).with_context(|| format!("there is no volume {name}"))?;
-    let handle = driver.handle(&volume).with_context(|| format!("the volume {name} belongs to another driver"))?;
+    let handle =
+        driver.volume_handle(&volume).with_context(|| format!("the volume {name} belongs to another driver"))?;
     let node = node_id(cluster, driver, tree::text(attachment, "spec.nodeName"));
     if is_deleting(attachment) {
         if driver.has(Capability::PublishUnpublishVolume) {

@@ -49,7 +49,7 @@ impl Driver {
     }
 
     /// Returns a PersistentVolume's volume handle, or None if the volume does not belong to this driver.
-    pub fn handle<'a>(&self, volume: &'a Value) -> Option<&'a str> {
+    pub fn volume_handle<'a>(&self, volume: &'a Value) -> Option<&'a str> {
         let handle = tree::text(volume, "spec.csi.volumeHandle");
         (tree::text(volume, "spec.csi.driver") == self.name && !handle.is_empty()).then_some(handle)
     }

@@ -161,7 +161,7 @@ fn persistent_volume(
 /// Deletes a released volume: first its data in the driver, then the PersistentVolume. The finalizer keeps the object
 /// until the data is gone.
 async fn delete(cluster: &Cluster, driver: &Driver, volume: &Value) -> Result<()> {
-    let Some(handle) = driver.handle(volume) else { return Ok(()) };
+    let Some(handle) = driver.volume_handle(volume) else { return Ok(()) };
     let is_provisioned_by_driver = annotation(volume, PROVISIONED_BY) == driver.name;
     let is_unneeded = tree::text(volume, "status.phase") == "Released"
         && tree::text(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";

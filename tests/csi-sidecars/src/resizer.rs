@@ -21,7 +21,8 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
 async fn expand(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()> {
     let volume = cluster.get(Kind::Volume, "", tree::text(claim, "spec.volumeName"));
     let Some(volume) = volume.filter(|_| tree::text(claim, "status.phase") == "Bound") else { return Ok(()) };
-    let (Some(handle), Some(current)) = (driver.handle(&volume), tree::at(claim, "status.capacity.storage")) else {
+    let (Some(handle), Some(current)) = (driver.volume_handle(&volume), tree::at(claim, "status.capacity.storage"))
+    else {
         return Ok(());
     };
     let requested = requested_size(claim)?;

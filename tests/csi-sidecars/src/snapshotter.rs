@@ -55,7 +55,7 @@ async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, na
         return Ok(());
     };
     let volume = cluster.get(Kind::Volume, "", tree::text(&claim, "spec.volumeName"));
-    let Some(handle) = volume.as_ref().and_then(|volume| driver.handle(volume)) else { return Ok(()) };
+    let Some(handle) = volume.as_ref().and_then(|volume| driver.volume_handle(volume)) else { return Ok(()) };
     let class_name = tree::text(snapshot, "spec.volumeSnapshotClassName");
     let is_chosen = |class: &Value| match class_name {
         "" => annotation(class, DEFAULT_CLASS_ANNOTATION) == "true" && tree::text(class, "driver") == driver.name,

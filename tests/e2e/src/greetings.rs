@@ -66,7 +66,7 @@ impl Greetings {
     ///
     /// # Errors
     /// If it is rejected.
-    pub fn try_create(&self, text: &str) -> Result<Value> {
+    pub fn create_dry_run(&self, text: &str) -> Result<Value> {
         let args = ["create", "--dry-run=server", "-o", "json", "-f", "-"];
         Ok(serde_json::from_str(&self.client.run(&args, Some(&self.manifest("trial", text)))?)?)
     }
@@ -87,7 +87,7 @@ impl Greetings {
     /// If that does not happen within a minute. The message includes the last response.
     pub fn wait_until_rejected(&self, text: &str, reason: &str) {
         eventually(&format!("a Greeting {text:?} is rejected with: {reason}"), || {
-            let response = match self.try_create(text) {
+            let response = match self.create_dry_run(text) {
                 Ok(accepted) => format!("accepted: {accepted}"),
                 Err(error) => format!("{error:#}"),
             };

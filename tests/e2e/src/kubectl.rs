@@ -119,7 +119,7 @@ impl Kubectl {
     /// # Panics
     /// If it cannot be started.
     pub fn background(&self, args: &[&str]) -> BackgroundKubectl {
-        self.background_with(args, "")
+        self.background_with_input(args, "")
     }
 
     /// Like [`Kubectl::output`], but reads the output only after a pause.
@@ -136,7 +136,7 @@ impl Kubectl {
     ///
     /// # Panics
     /// If it cannot be started.
-    pub fn background_with(&self, args: &[&str], input: &str) -> BackgroundKubectl {
+    pub fn background_with_input(&self, args: &[&str], input: &str) -> BackgroundKubectl {
         let mut command = self.command(args);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("kubectl");
         let mut stdin = child.stdin.take().expect("its standard input");

@@ -52,7 +52,7 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
 
     // The operator is not allowed to create its certificate, so it starts only if the pre-install hook has created it.
     release.run("install", &[&chart]).unwrap();
-    let accepted = eventually("the webhooks have their certificate", || greetings.try_create(" hello "));
+    let accepted = eventually("the webhooks have their certificate", || greetings.create_dry_run(" hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
     greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
     greetings.create("first", "hello");
@@ -62,14 +62,14 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
 
     release.run("upgrade", &[&chart, "--set", "forbidden=eggs,replicas=2"]).unwrap();
     greetings.wait_until_rejected("eggs", "the text must not contain \"eggs\"");
-    eventually("the previously forbidden word is allowed", || greetings.try_create("spam"));
+    eventually("the previously forbidden word is allowed", || greetings.create_dry_run("spam"));
     let revision = r"{.metadata.annotations.e2e\.example\.com/revision}";
     assert_eq!(ns.jsonpath(&[&plural, "first"], revision).unwrap(), "2", "the post-upgrade hook rewrites all objects");
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();
     greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
-    eventually("the word that the upgrade forbade is allowed again", || greetings.try_create("eggs"));
+    eventually("the word that the upgrade forbade is allowed again", || greetings.create_dry_run("eggs"));
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.spec.replicas}").unwrap(), "1");
 
     // Delete the Greeting before uninstalling, while the operator is still there to remove its finalizer.

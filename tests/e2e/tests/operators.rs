@@ -207,7 +207,7 @@ fn test_operator(framework: Framework) {
         create_certificate(&ns);
     }
     ns.run(&["rollout", "status", "deployment/operator", "--timeout=90s"]);
-    let accepted = eventually("the webhooks have their certificate", || greetings.try_create("  hello "));
+    let accepted = eventually("the webhooks have their certificate", || greetings.create_dry_run("  hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
     greetings.wait_until_rejected("no spam", "denied the request: the text must not contain \"spam\"");
 

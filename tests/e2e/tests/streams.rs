@@ -106,7 +106,7 @@ fn attach_connects_to_the_main_process() {
     ns.apply(&manifest.replace("    image:", "    stdin: true\n    image:"));
     ns.wait_until_ready("p");
     let client = ns.client();
-    let attached = client.background_with(&["attach", "-i", "p"], "hello\n");
+    let attached = client.background_with_input(&["attach", "-i", "p"], "hello\n");
     eventually("the process answers", || {
         ensure(attached.output_so_far().contains("heard hello"), || attached.output_so_far())
     });

@@ -90,7 +90,7 @@ impl Cluster {
     }
 
     /// Runs a `kybern dev` command, such as stop or start, for one of the cluster's hosts.
-    pub(crate) fn host(&self, verb: &str, host: &str) -> Result<()> {
+    pub(crate) fn run_dev_command(&self, verb: &str, host: &str) -> Result<()> {
         self.kybern(&["dev", verb, host, "--name", CLUSTER_NAME]).map(drop)
     }
 
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// Starts simulated ("hollow") nodes in addition to the real ones, and waits until they are registered.
-    pub(crate) fn hollow(&self, nodes: usize) -> Result<Hollow> {
+    pub(crate) fn start_hollow_nodes(&self, nodes: usize) -> Result<HollowNodes> {
         let mut child = Command::new(&self.program)
             .args(["bench", "hollow", "--nodes", &nodes.to_string()])
             .env("KUBECONFIG", &self.kubeconfig)
@@ -128,7 +128,7 @@ impl Cluster {
             .spawn()
             .context("kybern bench hollow")?;
         let out = child.stdout.take().context("the output of kybern bench hollow")?;
-        let hollow = Hollow(child);
+        let hollow = HollowNodes(child);
         let mut line = String::new();
         BufReader::new(out).read_line(&mut line)?;
         if line.is_empty() {
@@ -140,16 +140,16 @@ impl Cluster {
 }
 
 /// The process that simulates the hollow nodes. It is killed when this value is dropped.
-pub(crate) struct Hollow(Child);
+pub(crate) struct HollowNodes(Child);
 
-impl Hollow {
+impl HollowNodes {
     /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.0.id()
     }
 }
 
-impl Drop for Hollow {
+impl Drop for HollowNodes {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

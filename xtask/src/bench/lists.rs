@@ -22,12 +22,12 @@ const FORMATS: [(&str, &str, &str); 3] = [
 /// Lists all pods repeatedly with one client; returns the size of one list in JSON.
 pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<usize> {
     let max_records_per_second =
-        tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::RECORD, 8)).await??;
+        tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::MAX_RECORD_SIZE, 8)).await??;
     let mut largest_size = 0;
     for (name, media_type, target) in FORMATS {
         let (rate, bytes, first_byte) = list_repeatedly(api, media_type, duration).await?;
         // The factor by which the list took longer than the machine needs just to transfer the bytes.
-        let factor = max_records_per_second * machine_limits::RECORD as f64 / bytes as f64 / rate;
+        let factor = max_records_per_second * machine_limits::MAX_RECORD_SIZE as f64 / bytes as f64 / rate;
         let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
         let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte:.1} ms");
         print_row(&label, format!("{rate:.1}/s"), &details);
@@ -59,7 +59,7 @@ async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) 
 }
 
 async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let memory_before = process::servers_mb(cluster)?;
+    let memory_before = process::servers_rss_mb(cluster)?;
     let mut stalled_lists = Vec::with_capacity(STALLED_LISTS);
     for _ in 0..STALLED_LISTS {
         let mut connection = api.connect(0).await?;
@@ -68,7 +68,7 @@ async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()>
         stalled_lists.push((connection, body));
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let mb_per_list = (process::servers_mb(cluster)? - memory_before) / STALLED_LISTS as f64;
+    let mb_per_list = (process::servers_rss_mb(cluster)? - memory_before) / STALLED_LISTS as f64;
     drop(stalled_lists);
     print_row("memory of a list whose client stopped reading", format!("{mb_per_list:.2} MB"), "<= 2 MB");
     Ok(())

@@ -104,7 +104,7 @@ async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 /// Returns the CPU time in milliseconds that all servers spend on one apply.
 async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<f64> {
     let mut connection = api.connect(0).await?;
-    let cpu_before = process::servers_cpu(cluster)?;
+    let cpu_before = process::servers_cpu_seconds(cluster)?;
     for i in 0..APPLIES {
         let fields: Vec<String> =
             (0..100).map(|f| format!(r#""field-{f}":"{}""#, if f == i % 100 { i } else { f })).collect();
@@ -113,7 +113,7 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"applied"}},"data":{{{fields}}}}}"#);
         connection.call("PATCH", path, "application/apply-patch+yaml", map.into()).await?;
     }
-    Ok((process::servers_cpu(cluster)? - cpu_before) * 1e3 / APPLIES as f64)
+    Ok((process::servers_cpu_seconds(cluster)? - cpu_before) * 1e3 / APPLIES as f64)
 }
 
 /// Method, path, media type and body of a request.
@@ -176,12 +176,12 @@ impl Load {
 
 impl LoadResult {
     /// Returns a quantile of the request latencies, in milliseconds.
-    pub(super) fn milliseconds(&self, quantile: f64) -> f64 {
+    pub(super) fn latency_ms(&self, quantile: f64) -> f64 {
         self.times.get((self.times.len() as f64 * quantile) as usize).map_or(0.0, |time| time.as_secs_f64() * 1e3)
     }
 
     fn print(&self, label: &str, target: &str) {
-        let ms = |quantile| self.milliseconds(quantile);
+        let ms = |quantile| self.latency_ms(quantile);
         let details =
             format!("p50 {:.1} ms, p99 {:.1} ms, CPU of all servers {:.0} us", ms(0.5), ms(0.99), self.cpu_time);
         print_row(label, format!("{:.0}/s", self.rate), &format!("{target}   {details}"));

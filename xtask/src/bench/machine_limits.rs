@@ -26,7 +26,7 @@ pub(crate) async fn run() -> Result<()> {
 
 /// Returns the shortest possible time for a replicated write, in milliseconds: one disk sync plus one network round
 /// trip.
-pub(crate) async fn write_time() -> Result<f64> {
+pub(crate) async fn min_write_time_ms() -> Result<f64> {
     let task = tokio::task::spawn_blocking(|| anyhow::Ok(measure_sync()? + measure_round_trip()?));
     Ok(task.await??.as_secs_f64() * 1e3)
 }
@@ -124,7 +124,7 @@ fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plain: &[u8], sequence: 
 /// Measures AES-256-GCM on 16 KB records, as in TLS.
 fn measure_encryption() -> Result<()> {
     let mut encrypter = Cipher::new()?.encrypter();
-    let plain = vec![0u8; RECORD];
+    let plain = vec![0u8; MAX_RECORD_SIZE];
     let (start_time, mut bytes, mut sequence) = (Instant::now(), 0usize, 0);
     while start_time.elapsed() < DURATION {
         std::hint::black_box(encrypt_record(encrypter.as_mut(), &plain, sequence)?);
@@ -137,7 +137,7 @@ fn measure_encryption() -> Result<()> {
 }
 
 /// The maximum plaintext size of a TLS record, in bytes.
-pub(crate) const RECORD: usize = 16 << 10;
+pub(crate) const MAX_RECORD_SIZE: usize = 16 << 10;
 
 /// Returns how many watch events per second this machine could deliver if each event only had to be copied, encrypted,
 /// sent over loopback, received and decrypted. `event_size` is in bytes, and `events_per_write` must be at least 1.
@@ -174,7 +174,7 @@ pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Resu
     while start_time.elapsed() < DURATION {
         let copy = std::hint::black_box(shared.clone());
         let mut write = Vec::with_capacity(size + 256);
-        for plain in copy.chunks(RECORD) {
+        for plain in copy.chunks(MAX_RECORD_SIZE) {
             write.extend_from_slice(&encrypt_record(encrypter.as_mut(), plain, sequence)?);
             sequence += 1;
         }

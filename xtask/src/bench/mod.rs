@@ -150,7 +150,7 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     let runtime = runtime()?;
     let speed = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
     let cluster = Cluster::create(3, 0)?;
-    let hollow = cluster.hollow(nodes)?;
+    let hollow = cluster.start_hollow_nodes(nodes)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(scale::run(&api, speed, nodes, pods))?;
     process::print_memory(&cluster, "at the end")?;
@@ -164,7 +164,7 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
 /// Fails if the cluster cannot be created, or if a request other than those that cause the overload is rejected.
 pub fn overload() -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
-    let _hollow = cluster.hollow(overload::NODES)?;
+    let _hollow = cluster.start_hollow_nodes(overload::NODES)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime()?.block_on(overload::run(&cluster, &api))
 }

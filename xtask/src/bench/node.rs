@@ -27,9 +27,13 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
         print_row(&format!("{call} alone, p50"), format!("{:.0} ms", container_runtime[step]), "");
     }
     let times = runtime.block_on(start_sequentially(api))?;
-    let (p50, runtime_total) = (quantile(&times, 0.5), container_runtime["whole"]);
+    let (p50, runtime_total) = (quantile_ms(&times, 0.5), container_runtime["whole"]);
     print_row("pod created to Running, one at a time, p50", format!("{p50:.0} ms"), "<= 250 ms");
-    print_row("pod created to Running, one at a time, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 800 ms");
+    print_row(
+        "pod created to Running, one at a time, p99",
+        format!("{:.0} ms", quantile_ms(&times, 0.99)),
+        "<= 800 ms",
+    );
     print_row("the same minus the runtime's time, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
     let rate = runtime.block_on(start_concurrently(api))?;
     let percentage = rate / container_runtime["rate"] * 100.0;
@@ -41,23 +45,23 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     );
     process::print_idle_usage_of(cluster, |host| (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods"))?;
     let times = runtime.block_on(measure_config_map(api))?;
-    print_row("ConfigMap changed to file changed, p99", format!("{:.0} ms", quantile(&times, 0.99)), "<= 2,000 ms");
+    print_row("ConfigMap changed to file changed, p99", format!("{:.0} ms", quantile_ms(&times, 0.99)), "<= 2,000 ms");
     Ok(())
 }
 
 /// Measures the container runtime alone, while the agent is stopped. Returns the milliseconds for each CRI call and for
 /// all of them together (`whole`), and the pods started per second (`rate`).
 fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
-    cluster.host("stop", NODE)?;
+    cluster.run_dev_command("stop", NODE)?;
     let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
     let (sequential, concurrent) = (SEQUENTIAL_PODS.to_string(), CONCURRENT_PODS.to_string());
     let args = ["--socket", &socket, "--image", "kybern.local/web:1", "--alone", &sequential, "--many", &concurrent];
     let output = cluster.kybern(&[&["bench", "runtime"][..], &args].concat())?;
-    cluster.host("start", NODE)?;
+    cluster.run_dev_command("start", NODE)?;
     Ok(serde_json::from_str(output.trim())?)
 }
 
-pub(super) fn quantile(times: &[Duration], q: f64) -> f64 {
+pub(super) fn quantile_ms(times: &[Duration], q: f64) -> f64 {
     let mut times = times.to_vec();
     times.sort_unstable();
     let index = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
@@ -78,25 +82,29 @@ fn pod_directory(response: &[u8]) -> Result<PathBuf> {
     Ok(Cluster::directories(NODE).0.join("pods").join(uid))
 }
 
-pub(super) async fn watch(api: &ApiClient) -> Result<Watch> {
+pub(super) async fn watch_pods(api: &ApiClient) -> Result<Watch> {
     Watch::open(api, &format!("{PODS}?watch=1&labelSelector=app%3Dbench")).await
 }
 
 /// Starts pods one by one; each is created once the node has cleaned up the previous one.
 async fn start_sequentially(api: &ApiClient) -> Result<Vec<Duration>> {
-    let mut events = watch(api).await?;
+    let mut events = watch_pods(api).await?;
     let mut connection = api.connect(0).await?;
     let mut times = Vec::new();
     // The first pod is not counted, since the agent has just started.
     for i in 0..=SEQUENTIAL_PODS {
-        times.push(start_alone(&mut connection, &mut events, &pod(&format!("alone-{i}"))).await?);
+        times.push(measure_pod_start(&mut connection, &mut events, &pod(&format!("alone-{i}"))).await?);
     }
     Ok(times.split_off(1))
 }
 
 /// Creates a pod and returns the time until it is Running. Before returning, deletes the pod and waits until the node
 /// has cleaned up after it.
-pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch, pod: &Value) -> Result<Duration> {
+pub(super) async fn measure_pod_start(
+    connection: &mut Connection,
+    events: &mut Watch,
+    pod: &Value,
+) -> Result<Duration> {
     let start_time = Instant::now();
     let directory = pod_directory(&connection.call("POST", PODS, "application/json", pod.to_string().into()).await?)?;
     while events.next().await?["object"]["status"]["phase"] != "Running" {}
@@ -112,7 +120,7 @@ pub(super) async fn start_alone(connection: &mut Connection, events: &mut Watch,
 
 /// Creates many pods at once, and returns how many of them become Running per second. The pods are left running.
 async fn start_concurrently(api: &ApiClient) -> Result<f64> {
-    let mut events = watch(api).await?;
+    let mut events = watch_pods(api).await?;
     let mut connection = api.connect(0).await?;
     let start_time = Instant::now();
     for i in 0..CONCURRENT_PODS {
@@ -138,7 +146,7 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     let mut reader = pod("reader");
     reader["spec"]["volumes"] = json!([{ "name": "v", "configMap": { "name": "bench" } }]);
     reader["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
-    let mut events = watch(api).await?;
+    let mut events = watch_pods(api).await?;
     let response = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
     loop {
         let pod = events.next().await?["object"].take();

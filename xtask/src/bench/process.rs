@@ -53,12 +53,12 @@ pub(crate) fn written_kb(pid: u32) -> f64 {
 }
 
 /// Returns the CPU seconds that all servers together have used.
-pub(crate) fn servers_cpu(cluster: &Cluster) -> Result<f64> {
+pub(crate) fn servers_cpu_seconds(cluster: &Cluster) -> Result<f64> {
     sum_over_servers(cluster, cpu_seconds)
 }
 
 /// Returns the resident memory of all servers together.
-pub(crate) fn servers_mb(cluster: &Cluster) -> Result<f64> {
+pub(crate) fn servers_rss_mb(cluster: &Cluster) -> Result<f64> {
     sum_over_servers(cluster, rss_mb)
 }
 

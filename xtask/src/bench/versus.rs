@@ -120,7 +120,7 @@ fn medians<R>(runs: &[Vec<R>; 2], metric: impl Fn(&R) -> f64) -> [f64; 2] {
 
 fn print_loads<R>(label: &str, runs: &[Vec<R>; 2], select_result: impl Fn(&R) -> &LoadResult) {
     let [our_cpu, their_cpu] = medians(runs, |run| select_result(run).cpu_time);
-    let [our_p99, their_p99] = medians(runs, |run| select_result(run).milliseconds(0.99));
+    let [our_p99, their_p99] = medians(runs, |run| select_result(run).latency_ms(0.99));
     let details = format!("p99 {our_p99:.0} vs. {their_p99:.0} ms, CPU {our_cpu:.0} vs. {their_cpu:.0} us");
     print_rates(label, medians(runs, |run| select_result(run).rate), &details);
 }

@@ -2,7 +2,7 @@
 
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
-use super::node::{NODE, PODS, pod, quantile, start_alone, watch};
+use super::node::{NODE, PODS, measure_pod_start, pod, quantile_ms, watch_pods};
 use super::{median, print_row, process};
 use crate::csi_driver;
 use anyhow::{Context, Result, ensure};
@@ -144,11 +144,11 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
     attach(connection, 1).await?;
     wait_until_running(connection, "holder").await?;
 
-    let (mut events, mut without_volume, mut with_volume) = (watch(api).await?, Vec::new(), Vec::new());
+    let (mut events, mut without_volume, mut with_volume) = (watch_pods(api).await?, Vec::new(), Vec::new());
     for pair in 0..PAIRS {
-        without_volume.push(start_alone(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
+        without_volume.push(measure_pod_start(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
         let pod = pod_with_volumes(&format!("with-{pair}"), [claim_volume(0)].into_iter());
-        with_volume.push(start_alone(connection, &mut events, &pod).await?);
+        with_volume.push(measure_pod_start(connection, &mut events, &pod).await?);
     }
     let milliseconds = |time: &Duration| time.as_secs_f64() * 1e3;
     let extra_time = without_volume
@@ -157,8 +157,8 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
         .map(|(without_volume, with_volume)| milliseconds(with_volume) - milliseconds(without_volume));
     let (extra_time, driver_ms) = (median(extra_time.collect()), driver_time(connection).await?);
     let row = |label: &str, time: f64, target: &str| print_row(label, format!("{time:.1} ms"), target);
-    row("pod without a volume to Running, p50", quantile(&without_volume, 0.5), "");
-    row("pod with an attached CSI volume, p50", quantile(&with_volume, 0.5), "");
+    row("pod without a volume to Running, p50", quantile_ms(&without_volume, 0.5), "");
+    row("pod with an attached CSI volume, p50", quantile_ms(&with_volume, 0.5), "");
     row("NodePublishVolume in the driver, p50", driver_ms, "");
     row("added by the volume, excluding the driver, p50", extra_time - driver_ms, "<= 20 ms");
     Ok(())

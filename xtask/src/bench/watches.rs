@@ -224,7 +224,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
 }
 
 async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    let memory_before = process::servers_mb(cluster)?;
+    let memory_before = process::servers_rss_mb(cluster)?;
     let tasks = (0..MAX_CONCURRENT).map(|first| {
         let api = api.clone();
         tokio::spawn(async move {
@@ -236,7 +236,7 @@ async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
         })
     });
     let watches = try_join_all(tasks).await?.into_iter().collect::<Result<Vec<_>>>()?;
-    let kb_per_watch = (process::servers_mb(cluster)? - memory_before) * 1024.0 / IDLE_WATCHES as f64;
+    let kb_per_watch = (process::servers_rss_mb(cluster)? - memory_before) * 1024.0 / IDLE_WATCHES as f64;
     drop(watches);
     print_row(
         &format!("memory per watch, with {IDLE_WATCHES} idle watches"),

@@ -19,7 +19,7 @@ const TOO_LATE_MESSAGE: &str =
     "the cluster took longer than expected: the year had ended before its CronJobs were created";
 
 pub(super) fn run() -> Result<()> {
-    let program = build()?;
+    let program = build_with_shiftable_clock()?;
     let inventory = Inventory::take()?;
     let new_year = new_year()?;
     let offset = new_year - SECONDS_TO_NEW_YEAR - now()?;
@@ -40,7 +40,7 @@ pub(super) fn run() -> Result<()> {
 }
 
 /// Builds a `kybern` whose clock can be shifted, in addition to the regular one. Returns its path.
-pub(super) fn build() -> Result<PathBuf> {
+pub(super) fn build_with_shiftable_clock() -> Result<PathBuf> {
     let (regular, shiftable) = (program_path("kybern")?, program_path("kybern-moved-clock")?);
     let cargo = |extra_args: &[&str]| -> Result<()> {
         let mut command = Command::new("cargo");

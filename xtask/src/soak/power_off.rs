@@ -3,7 +3,7 @@
 //! administrator and service accounts must all be renewed automatically. The cluster is put under load before and
 //! after, and no request may fail.
 
-use super::clock::build;
+use super::clock::build_with_shiftable_clock;
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
 use anyhow::{Result, ensure};
@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 const CLOCK_OFFSET: &str = "-9600h";
 
 pub(super) fn run() -> Result<()> {
-    let program = build()?;
+    let program = build_with_shiftable_clock()?;
     let inventory = Inventory::take()?;
     let config =
         ClusterConfig { program, clock_offset: CLOCK_OFFSET.to_owned(), servers: 3, ..ClusterConfig::new("poweroff")? };

@@ -18,15 +18,15 @@ impl Plugin for CertificateSubjectRestriction {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(csr) =
-            obj.filter(|_| req.is_main("certificates.k8s.io", "certificatesigningrequests", &[Operation::Create]))
-        else {
+        let Some(csr) = obj.filter(|_| {
+            req.is_main_resource("certificates.k8s.io", "certificatesigningrequests", &[Operation::Create])
+        }) else {
             return Ok(());
         };
         if text(csr, "/spec/signerName") != "kubernetes.io/kube-apiserver-client" {
             return Ok(());
         }
-        let Some(subject) = subject(csr) else { return Err(req.forbidden("spec.request cannot be read")) };
+        let Some(subject) = parse_subject(csr) else { return Err(req.forbidden("spec.request cannot be read")) };
         match FORBIDDEN_GROUPS.iter().find(|group| subject.organizations.iter().any(|o| o == *group)) {
             Some(group) => Err(req.forbidden(&format!(
                 "use of kubernetes.io/kube-apiserver-client signer with {group} group is not allowed"
@@ -43,7 +43,7 @@ pub(crate) struct Subject {
 }
 
 /// Returns the subject of a CertificateSigningRequest, or `None` if its request cannot be decoded.
-pub(crate) fn subject(csr: &Value) -> Option<Subject> {
+pub(crate) fn parse_subject(csr: &Value) -> Option<Subject> {
     let pem = STANDARD.decode(text(csr, "/spec/request")).ok()?;
     let (_, block) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&block.contents).ok()?;

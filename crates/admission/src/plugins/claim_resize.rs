@@ -15,7 +15,7 @@ impl Plugin for PersistentVolumeClaimResize {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_update = req.is_main("", "persistentvolumeclaims", &[Operation::Update]);
+        let is_update = req.is_main_resource("", "persistentvolumeclaims", &[Operation::Update]);
         let (Some(claim), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
         let size = |claim: &Value| {
             let requested = claim.pointer("/spec/resources/requests/storage")?;

@@ -20,7 +20,7 @@ impl Plugin for DefaultStorageClass {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_create = req.is_main("", "persistentvolumeclaims", &[Operation::Create]);
+        let is_create = req.is_main_resource("", "persistentvolumeclaims", &[Operation::Create]);
         let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
         // The annotation is the deprecated form of `storageClassName`. An empty class name explicitly requests no
         // class.
@@ -45,7 +45,7 @@ impl Plugin for DefaultIngressClass {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_create = req.is_main("networking.k8s.io", "ingresses", &[Operation::Create]);
+        let is_create = req.is_main_resource("networking.k8s.io", "ingresses", &[Operation::Create]);
         let Some(ingress) = obj.filter(|_| is_create) else { return Ok(()) };
         let annotated = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
         if annotated || !text(ingress, "/spec/ingressClassName").is_empty() {

@@ -18,7 +18,7 @@ impl Plugin for DefaultTolerationSeconds {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
-        let Some(pod) = obj.filter(|_| req.is_main("", "pods", &operations)) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &operations)) else { return Ok(()) };
         let Some(tolerations) = object_mut(pod, "spec").and_then(|spec| list_mut(spec, "tolerations")) else {
             return Ok(());
         };

@@ -39,7 +39,7 @@ pub struct EventLimit {
 ///
 /// # Errors
 /// The path of the invalid field and the reason.
-pub fn event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
+pub fn parse_event_limits(configuration: &Value) -> Result<Vec<EventLimit>, String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Configuration {
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn valid_limits_are_parsed_and_invalid_limits_are_rejected() {
         let parse = |limits: Value| {
-            event_limits(&json!({"apiVersion": API_VERSION, "kind": "Configuration", "limits": limits}))
+            parse_event_limits(&json!({"apiVersion": API_VERSION, "kind": "Configuration", "limits": limits}))
         };
         let valid = json!([
             {"type": "Server", "qps": 1, "burst": 2},
@@ -218,6 +218,6 @@ mod tests {
         ] {
             assert!(parse(invalid.clone()).is_err(), "{invalid}");
         }
-        assert!(event_limits(&json!({"apiVersion": "v1", "kind": "Configuration", "limits": []})).is_err());
+        assert!(parse_event_limits(&json!({"apiVersion": "v1", "kind": "Configuration", "limits": []})).is_err());
     }
 }

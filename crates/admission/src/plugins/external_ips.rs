@@ -16,7 +16,7 @@ impl Plugin for DenyServiceExternalIPs {
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
-        let Some(service) = obj.filter(|_| req.is_main("", "services", &operations)) else { return Ok(()) };
+        let Some(service) = obj.filter(|_| req.is_main_resource("", "services", &operations)) else { return Ok(()) };
         let path = "/spec/externalIPs";
         let old_ips = req.old.map_or(&[][..], |old| list(old, path));
         if list(service, path).iter().any(|address| !old_ips.contains(address)) {

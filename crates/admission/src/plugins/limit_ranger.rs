@@ -19,7 +19,7 @@ impl Plugin for LimitRanger {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &[Operation::Create])) else { return Ok(()) };
         let limits = limit_range_items(req, ctx);
         let mut notes = Vec::new();
         for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
@@ -39,9 +39,9 @@ impl Plugin for LimitRanger {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_pod = req.is_main("", "pods", &[Operation::Create])
+        let is_pod = req.is_main_resource("", "pods", &[Operation::Create])
             || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
-        let is_claim = req.is_main("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
+        let is_claim = req.is_main_resource("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
         let Some(object) = obj.filter(|_| is_pod || is_claim) else { return Ok(()) };
         // It must be possible to remove the finalizers from an object that is being deleted, even if the LimitRange has
         // changed since the object was created.

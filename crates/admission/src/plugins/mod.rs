@@ -33,7 +33,7 @@ use std::sync::Arc;
 type PluginEntry = (fn(&ChainOptions) -> Arc<dyn Plugin>, bool);
 
 /// The plugins in the order in which they run, as in Kubernetes.
-pub(crate) static TABLE: &[PluginEntry] = &[
+pub(crate) static ALL_PLUGINS: &[PluginEntry] = &[
     (|_| Arc::new(namespace_lifecycle::NamespaceLifecycle), true),
     (|_| Arc::new(limit_ranger::LimitRanger), true),
     (|_| Arc::new(service_account::ServiceAccount::default()), true),

@@ -18,7 +18,7 @@ impl Plugin for NamespaceLifecycle {
     // This check changes nothing, but runs in the mutating phase so that it precedes the other plugins, which look up
     // objects in the namespace.
     fn mutate(&self, req: &Request<'_>, _obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        if req.is_main("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
+        if req.is_main_resource("", "namespaces", &[Operation::Delete]) && UNDELETABLE_NAMESPACES.contains(&req.name) {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);

@@ -3,7 +3,7 @@
 
 use crate::paths::{is_mirror_pod, list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
-use crate::plugins::certificate_subject::subject;
+use crate::plugins::certificate_subject::parse_subject;
 use kybern_api::error::Status;
 use serde_json::Value;
 
@@ -96,7 +96,7 @@ impl NodeRequest<'_> {
         if !["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"].contains(&signer) {
             return Ok(());
         }
-        match subject(csr) {
+        match parse_subject(csr) {
             Some(subject) if subject.common_names == [self.req.user.name.as_str()] => Ok(()),
             _ => self.deny("can only create a node certificate request for itself"),
         }

@@ -16,7 +16,7 @@ impl Plugin for TaintNodesByCondition {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(node) = obj.filter(|_| req.is_main("", "nodes", &[Operation::Create])) else { return Ok(()) };
+        let Some(node) = obj.filter(|_| req.is_main_resource("", "nodes", &[Operation::Create])) else { return Ok(()) };
         if let Some(taints) = object_mut(node, "spec").and_then(|spec| list_mut(spec, "taints"))
             && !taints.iter().any(|t| text(t, "/key") == NOT_READY && text(t, "/effect") == "NoSchedule")
         {

@@ -52,11 +52,13 @@ impl Plugin for Priority {
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_system = SYSTEM_PRIORITIES.iter().any(|(name, _)| *name == req.name);
-        if is_system && req.is_main(GROUP, "priorityclasses", &[Operation::Delete]) {
+        if is_system && req.is_main_resource(GROUP, "priorityclasses", &[Operation::Delete]) {
             return Err(req.forbidden("this is a system priority class and cannot be deleted"));
         }
         let operations = [Operation::Create, Operation::Update];
-        let Some(class) = obj.filter(|_| req.is_main(GROUP, "priorityclasses", &operations)) else { return Ok(()) };
+        let Some(class) = obj.filter(|_| req.is_main_resource(GROUP, "priorityclasses", &operations)) else {
+            return Ok(());
+        };
         if !is_default(class) {
             return Ok(());
         }

@@ -14,7 +14,7 @@ impl Plugin for RuntimeClass {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &[Operation::Create])) else { return Ok(()) };
         let Some(class) = class_of(req, pod, ctx)? else { return Ok(()) };
         let Some(spec) = object_mut(pod, "spec") else { return Ok(()) };
         if let Some(overhead) = class.pointer("/overhead/podFixed") {
@@ -36,7 +36,7 @@ impl Plugin for RuntimeClass {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &[Operation::Create])) else { return Ok(()) };
         let class_overhead = class_of(req, pod, ctx)?.and_then(|class| class.pointer("/overhead/podFixed").cloned());
         let pod_overhead = pod.pointer("/spec/overhead").filter(|value| !value.is_null());
         if pod_overhead.is_some() && pod_overhead != class_overhead.as_ref() {

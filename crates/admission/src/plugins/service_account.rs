@@ -46,7 +46,7 @@ impl Plugin for ServiceAccount {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(pod) = obj.filter(|_| req.is_main("", "pods", &[Operation::Create])) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &[Operation::Create])) else { return Ok(()) };
         if is_mirror_pod(pod) {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl Plugin for ServiceAccount {
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_ephemeral_update =
             req.is("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
-        let applies = is_ephemeral_update || req.is_main("", "pods", &[Operation::Create]);
+        let applies = is_ephemeral_update || req.is_main_resource("", "pods", &[Operation::Create]);
         let Some(pod) = obj.filter(|_| applies) else { return Ok(()) };
         let name = text(pod, "/spec/serviceAccountName");
         if is_ephemeral_update && name.is_empty() {

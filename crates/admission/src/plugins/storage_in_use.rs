@@ -22,7 +22,8 @@ impl Plugin for StorageObjectInUseProtection {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let entry = FINALIZERS.iter().find(|(group, resource, _)| req.is_main(group, resource, &[Operation::Create]));
+        let entry =
+            FINALIZERS.iter().find(|(group, resource, _)| req.is_main_resource(group, resource, &[Operation::Create]));
         let (Some((_, _, finalizer)), Some(object)) = (entry, obj) else { return Ok(()) };
         if let Some(list) = object_mut(object, "metadata").and_then(|metadata| list_mut(metadata, "finalizers"))
             && !list.iter().any(|found| found == finalizer)

@@ -389,7 +389,7 @@ fn rate_limit_rejects_excess_events_but_no_other_kinds() {
         "apiVersion": "eventratelimit.admission.k8s.io/v1alpha1", "kind": "Configuration",
         "limits": [{ "type": "Namespace", "qps": 1, "burst": 2 }, { "type": "User", "qps": 1, "burst": 3 }],
     });
-    let event_limits = kybern_admission::event_limits(&limits).expect("limits");
+    let event_limits = kybern_admission::parse_event_limits(&limits).expect("limits");
     let options = ChainOptions { enable: vec!["EventRateLimit".into()], event_limits, ..ChainOptions::default() };
     let (lister, chain) = (FakeLister::new(), Chain::new(&options).expect("a chain"));
     let send = |group: &'static str, resource: &'static str, namespace: &'static str| {

@@ -1,6 +1,6 @@
 //! Decodes apply configurations: the partial objects that clients send in server-side apply requests.
 
-use super::check::Seed;
+use super::check::SchemaSeed;
 use super::decode::{
     BodyType, Decoded, ExpectedType, cannot_be_handled, finish, mismatch_text, prune, read_body, schema_node,
 };
@@ -29,7 +29,7 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 ///   wrong type, and for list items with duplicate or missing keys, because apply could not track the ownership
 ///   of such fields.
 /// - 400 for duplicate fields when `validation` is strict; otherwise they are warnings.
-pub fn decode_config(
+pub fn decode_apply_config(
     bytes: &[u8],
     def: &KindDef,
     served: &ServedVersion,
@@ -40,7 +40,7 @@ pub fn decode_config(
     // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
     let body_type = if is_json { BodyType::Json } else { BodyType::Yaml };
-    let mut findings = Findings { applied: true, ..Findings::default() };
+    let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
     let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)
@@ -79,10 +79,14 @@ pub fn decode_config(
 ///
 /// # Errors
 /// Returns Kubernetes' message for values of the wrong type, unknown fields, and list items with duplicate keys.
-pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomVersion>) -> Result<Value, String> {
+pub fn check_apply_config(
+    config: Value,
+    definition: &str,
+    custom: Option<&dyn CustomVersion>,
+) -> Result<Value, String> {
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
-    let mut findings = Findings { applied: true, ..Findings::default() };
-    let result = Seed { node: &node, findings: &mut findings }.deserialize(config);
+    let mut findings = Findings { is_apply_config: true, ..Findings::default() };
+    let result = SchemaSeed { node: &node, findings: &mut findings }.deserialize(config);
     let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
     prune(custom, &mut config, &mut findings);
     let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_inapplicable).collect();
@@ -92,7 +96,7 @@ pub fn check_config(config: Value, definition: &str, custom: Option<&dyn CustomV
 /// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.
 fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
     let tree = serde_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
-    let mut findings = Findings { applied: true, ..Findings::default() };
+    let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     typed::check(node, &tree, &mut findings);
     (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))
 }

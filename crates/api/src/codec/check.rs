@@ -21,7 +21,7 @@ pub(super) fn read_changed(
         (Type::Object(link), Value::Object(old), Value::Object(map)) if !link.definition().free_form => {
             (link.definition(), old, map)
         }
-        (_, _, new) => return Seed { node, findings }.deserialize(new),
+        (_, _, new) => return SchemaSeed { node, findings }.deserialize(new),
     };
     let mut dropped_keys = Vec::new();
     for (key, value) in &mut map {
@@ -37,7 +37,7 @@ pub(super) fn read_changed(
         let first_problem = findings.problems.len();
         let result = match old_value {
             Some(old_value) => read_changed(&field.node, old_value, value.take(), findings),
-            None => Seed { node: &field.node, findings }.deserialize(value.take()),
+            None => SchemaSeed { node: &field.node, findings }.deserialize(value.take()),
         };
         *value = findings.add_location(first_problem, definition, field, result)?;
         if !findings.keeps(definition, field, value) {
@@ -51,12 +51,12 @@ pub(super) fn read_changed(
 }
 
 /// A `DeserializeSeed` that deserialises a value and checks it against the schema `node`.
-pub(super) struct Seed<'a> {
+pub(super) struct SchemaSeed<'a> {
     pub(super) node: &'a SchemaNode,
     pub(super) findings: &'a mut Findings,
 }
 
-impl<'de> DeserializeSeed<'de> for Seed<'_> {
+impl<'de> DeserializeSeed<'de> for SchemaSeed<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         match &self.node.ty {
@@ -67,7 +67,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     }
 }
 
-impl Seed<'_> {
+impl SchemaSeed<'_> {
     fn type_error<E: serde::de::Error>(self, found: impl Into<String>) -> Result<Value, E> {
         let mismatch = Mismatch { found: found.into(), expected: go_type(self.node), ..Mismatch::default() };
         self.findings.mismatch = Some(mismatch);
@@ -138,7 +138,7 @@ impl Seed<'_> {
                 self.findings.duplicate_field(&field.name);
             }
             let first_problem = self.findings.problems.len();
-            let result = access.next_value_seed(Seed { node: &field.node, findings: self.findings });
+            let result = access.next_value_seed(SchemaSeed { node: &field.node, findings: self.findings });
             let value = self.findings.add_location(first_problem, definition, field, result)?;
             if self.findings.keeps(definition, field, &value) {
                 map.insert(field.name.as_str().to_owned(), value);
@@ -157,9 +157,9 @@ impl Seed<'_> {
                 self.findings.duplicate_field(&key);
             }
             let first_problem = self.findings.problems.len();
-            let result = access.next_value_seed(Seed { node, findings: self.findings });
+            let result = access.next_value_seed(SchemaSeed { node, findings: self.findings });
             if self.findings.problems.len() > first_problem || result.is_err() {
-                self.findings.prefix(first_problem, &key, false);
+                self.findings.prefix_paths(first_problem, &key, false);
             }
             let value = result?;
             map.insert(key, if value.is_null() { zero_value(node) } else { value });
@@ -168,7 +168,7 @@ impl Seed<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Seed<'_> {
+impl<'de> Visitor<'de> for SchemaSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -214,11 +214,12 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let mut items = Vec::new();
         loop {
             let first_problem = self.findings.problems.len();
-            let result = access.next_element_seed(Seed { node: item, findings: self.findings });
+            let result = access.next_element_seed(SchemaSeed { node: item, findings: self.findings });
             if self.findings.problems.len() > first_problem || result.is_err() {
                 let key = result.iter().flatten().find_map(|value| list_keys::path_segment(self.node, value));
-                let element = key.filter(|_| self.findings.applied).unwrap_or_else(|| format!("[{}]", items.len()));
-                self.findings.prefix(first_problem, &element, true);
+                let element =
+                    key.filter(|_| self.findings.is_apply_config).unwrap_or_else(|| format!("[{}]", items.len()));
+                self.findings.prefix_paths(first_problem, &element, true);
             }
             match result? {
                 Some(Value::Null) => items.push(zero_value(item)),
@@ -226,7 +227,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
                 None => break,
             }
         }
-        if self.findings.applied {
+        if self.findings.is_apply_config {
             list_keys::check(self.node, &items, self.findings);
         }
         Ok(Value::Array(items))

@@ -1,8 +1,8 @@
 //! Decodes request bodies, patch results and stored bytes into JSON trees (`serde_json::Value`).
 
-use super::check::{Seed, read_changed};
+use super::check::{SchemaSeed, read_changed};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
-use super::paths::Paths;
+use super::paths::PathSelection;
 use super::untyped;
 use super::{protobuf, zeros};
 use crate::custom::{self, CustomVersion};
@@ -169,7 +169,7 @@ pub fn decode_tree(
     let unchanged_spec = before.and_then(|before| take_unchanged_spec(def, &mut tree, before));
     let result = match before {
         Some(before) => read_changed(&node, before, tree, &mut findings),
-        None => Seed { node: &node, findings: &mut findings }.deserialize(tree),
+        None => SchemaSeed { node: &node, findings: &mut findings }.deserialize(tree),
     };
     let mut tree =
         result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
@@ -226,7 +226,7 @@ pub fn reset_status(def: &KindDef, tree: &mut Value) {
 pub fn keep_stored_template(def: &KindDef, tree: &mut Value, stored: &[u8]) {
     let Some(pointer) = def.pod_template else { return };
     let path = pointer.trim_start_matches('/').replace('/', ".");
-    let Ok(stored) = Paths::new([path.as_str()]).read(stored) else { return };
+    let Ok(stored) = PathSelection::new([path.as_str()]).read(stored) else { return };
     let (Some(stored_template), Some(template)) = (stored.pointer(pointer), tree.pointer_mut(pointer)) else { return };
     if stored_template != template {
         let mut normalized = stored_template.clone();
@@ -278,7 +278,7 @@ fn stored_node(def: &KindDef) -> Option<SchemaNode> {
 fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
     let text = untyped::json_text(bytes);
     let mut parser = serde_json::Deserializer::from_str(&text);
-    let tree = Seed { node, findings }.deserialize(&mut parser).map_err(|e| e.to_string())?;
+    let tree = SchemaSeed { node, findings }.deserialize(&mut parser).map_err(|e| e.to_string())?;
     parser.end().map_err(|e| e.to_string())?;
     Ok(tree)
 }
@@ -289,7 +289,7 @@ fn read_yaml(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result
         duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false
     };
     serde_saphyr::with_deserializer_from_slice_with_options(bytes, options, |parser| {
-        Seed { node, findings }.deserialize(parser)
+        SchemaSeed { node, findings }.deserialize(parser)
     })
     .map_err(|e| match e {
         serde_saphyr::Error::MultipleDocuments { .. } => "it has more than one YAML document".to_owned(),
@@ -312,7 +312,7 @@ fn read_protobuf(
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
         let object = protobuf::decode_object(envelope.message, definition).map_err(|e| e.to_string())?;
-        tree = Seed { node, findings }.deserialize(object).map_err(|e| e.to_string())?;
+        tree = SchemaSeed { node, findings }.deserialize(object).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();
     tree["apiVersion"] = envelope.api_version.into();

@@ -81,7 +81,7 @@ pub(super) struct Findings {
     pub(super) mismatch: Option<Mismatch>,
     /// True if the body is a server-side apply configuration. Empty lists and maps are then kept, since the field
     /// manager owns them, and problems that prevent an apply are recorded.
-    pub(super) applied: bool,
+    pub(super) is_apply_config: bool,
 }
 
 /// Maximum number of problems reported for one body, as in Kubernetes.
@@ -108,7 +108,7 @@ impl Findings {
     }
 
     pub(super) fn unknown_field(&mut self, name: &str) {
-        let kind = if self.applied {
+        let kind = if self.is_apply_config {
             ProblemKind::Inapplicable("field not declared in schema".into())
         } else {
             ProblemKind::UnknownField
@@ -128,12 +128,12 @@ impl Findings {
     /// True if the field stays in the tree. Null counts as absent, and empty lists and maps are dropped as in Go,
     /// except in an apply configuration.
     pub(super) fn keeps(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
-        !value.is_null() && (self.applied || !definition.omits_empty(field, value))
+        !value.is_null() && (self.is_apply_config || !definition.omits_empty(field, value))
     }
 
     /// Prepends `segment` to the path of each problem in `problems[from..]`. Paths are built from the inside out and
     /// only for problems, so a valid body costs nothing.
-    pub(super) fn prefix(&mut self, from: usize, segment: &str, is_index: bool) {
+    pub(super) fn prefix_paths(&mut self, from: usize, segment: &str, is_index: bool) {
         let segment = truncate_path(segment);
         for problem in &mut self.problems[from..] {
             let dot = if problem.path.is_empty() || problem.path.starts_with('[') { "" } else { "." };
@@ -159,7 +159,7 @@ impl Findings {
             if let Some(m) = self.mismatch.as_mut().filter(|m| m.owner.is_empty()) {
                 definition.short_name().clone_into(&mut m.owner);
             }
-            self.prefix(from, &field.name, false);
+            self.prefix_paths(from, &field.name, false);
         }
         result
     }

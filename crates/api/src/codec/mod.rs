@@ -3,7 +3,7 @@
 //! Inside the server, an object is handled as a "tree": a `serde_json::Value` in the stored version, without `kind` and
 //! `apiVersion`, that is pruned, type-checked, canonical and defaulted. [`decode_body`] builds a tree from a request
 //! body, [`decode_tree`] from the result of a patch, and [`decode_stored`] from stored bytes; [`encode`] turns it into
-//! the bytes that are stored, listed and watched. Defaults are set here and nowhere else. [`decode_config`] decodes the
+//! the bytes that are stored, listed and watched. Defaults are set here and nowhere else. [`decode_apply_config`] decodes the
 //! body of a server-side apply. Writes decode the stored object with [`decode_for_update`], which leaves the managed
 //! fields unparsed.
 
@@ -29,7 +29,7 @@ mod typed;
 mod untyped;
 mod zeros;
 
-pub use apply_configuration::{check_config, decode_config};
+pub use apply_configuration::{check_apply_config, decode_apply_config};
 pub use decode::{
     BodyType, Decoded, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
     keep_stored_template, reset_status,

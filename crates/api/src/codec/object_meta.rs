@@ -1,7 +1,7 @@
 //! Extracts an object's `ObjectMeta` from its JSON tree or from its stored bytes.
 
 use super::json_reader::{JsonReader, ParseError};
-use super::paths::Paths;
+use super::paths::PathSelection;
 use crate::error::Status;
 use crate::kind::KindDef;
 use crate::meta::time;
@@ -36,14 +36,14 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
 #[derive(Debug)]
 pub struct ObjectMetaReader {
     def: Arc<KindDef>,
-    selectable: Paths,
+    selectable: PathSelection,
 }
 
 impl ObjectMetaReader {
     /// Creates a reader for a kind.
     pub fn new(def: Arc<KindDef>) -> Self {
         let sources = def.selectable_fields.iter().flat_map(|s| [Some(&s.source), s.fallback.as_ref()]);
-        let selectable = Paths::new(sources.flatten().map(SmolStr::as_str));
+        let selectable = PathSelection::new(sources.flatten().map(SmolStr::as_str));
         Self { def, selectable }
     }
 

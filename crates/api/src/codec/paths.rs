@@ -6,14 +6,14 @@ use serde_json::{Map, Value};
 
 /// A reusable selection of paths into an object.
 #[derive(Debug, Default)]
-pub(super) struct Paths {
+pub(super) struct PathSelection {
     /// True when the whole value is selected.
     whole: bool,
     /// The selected members, each with its nested selection.
-    children: Vec<(Box<str>, Paths)>,
+    children: Vec<(Box<str>, PathSelection)>,
 }
 
-impl Paths {
+impl PathSelection {
     /// Creates a selection from dotted paths.
     pub(super) fn new<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         let mut root = Self::default();
@@ -74,8 +74,8 @@ mod tests {
             (vec![], json!({})),
         ];
         for (paths, expected) in cases {
-            assert_eq!(Paths::new(paths.iter().copied()).read(text).unwrap(), expected, "{paths:?}");
+            assert_eq!(PathSelection::new(paths.iter().copied()).read(text).unwrap(), expected, "{paths:?}");
         }
-        assert!(Paths::new(["a"]).read(b"{\"a\":").is_err());
+        assert!(PathSelection::new(["a"]).read(b"{\"a\":").is_err());
     }
 }

@@ -296,7 +296,7 @@ fn metadata_is_read_for_a_kind_without_selectable_fields() {
 #[test]
 fn apply_configuration_is_canonicalised_and_requires_kind_and_api_version() {
     let def = deployment_kind();
-    let read = |text: &str| decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn);
+    let read = |text: &str| decode_apply_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn);
     let spec = "{template: {spec: {containers: [{name: c, resources: {limits: {cpu: 1000m}}}]}}}";
     let decoded = read(&format!("{{apiVersion: apps/v1, kind: Deployment, spec: {spec}}}")).unwrap();
     assert_eq!(decoded.tree["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"], "1");
@@ -309,7 +309,7 @@ fn apply_configuration_keeps_empty_and_zero_values() {
     let def = deployment_kind();
     let text = r#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","labels":{},"annotations":null},
         "spec":{"paused":false,"template":{"spec":{"volumes":[],"containers":[{"name":"c","env":[{"name":"A","value":""}]}]}}}}"#;
-    let decoded = decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Strict).unwrap();
+    let decoded = decode_apply_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Strict).unwrap();
     let container = json!({"name": "c", "env": [{"name": "A", "value": ""}]});
     let spec = json!({"paused": false, "template": {"spec": {"volumes": [], "containers": [container]}}});
     assert_eq!(decoded.tree, json!({"metadata": {"name": "a", "labels": {}}, "spec": spec}));
@@ -321,7 +321,7 @@ fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
     let read = |spec: &str, validation| {
         let meta = r#""apiVersion":"apps/v1","kind":"Deployment","metadata":{"namespace":"n","name":"a"}"#;
         let text = format!("{{{meta},\"spec\":{spec}}}");
-        decode_config(text.as_bytes(), &def, &def.served[0], validation)
+        decode_apply_config(text.as_bytes(), &def, &def.served[0], validation)
             .map(|d| d.warnings)
             .map_err(|s| (s.code, s.message))
     };
@@ -377,7 +377,7 @@ fn wrong_types_in_yaml_are_rejected_as_in_json() {
     let read = |spec: &str| {
         let meta = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {namespace: ns, name: a}\n";
         let text = format!("{meta}spec:\n  {spec}\n");
-        let error = decode_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn).unwrap_err();
+        let error = decode_apply_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Warn).unwrap_err();
         (error.code, error.message)
     };
     let message = "failed to create typed patch object (ns/a; apps/v1, Kind=Deployment): errors:\n  \
@@ -391,7 +391,7 @@ fn wrong_types_in_yaml_are_rejected_as_in_json() {
 fn apply_configuration_with_managed_fields_is_rejected() {
     let def = deployment_kind();
     let text = br#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"managedFields":[]}}"#;
-    let status = decode_config(text, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
+    let status = decode_apply_config(text, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
     assert_eq!((status.code, status.message.as_str()), (400, "metadata.managedFields must be nil"));
 }
 

@@ -61,7 +61,7 @@ fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, 
     let first_problem = findings.problems.len();
     check(node, value, findings);
     if findings.problems.len() > first_problem {
-        findings.prefix(first_problem, segment, is_index);
+        findings.prefix_paths(first_problem, segment, is_index);
     }
 }
 

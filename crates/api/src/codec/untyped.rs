@@ -83,7 +83,7 @@ impl<'de> Visitor<'de> for Untyped<'_> {
             let first_problem = findings.problems.len();
             let item = access.next_element_seed(Untyped(findings))?;
             if findings.problems.len() > first_problem {
-                findings.prefix(first_problem, &format!("[{}]", items.len()), true);
+                findings.prefix_paths(first_problem, &format!("[{}]", items.len()), true);
             }
             match item {
                 Some(item) => items.push(item),
@@ -113,7 +113,7 @@ pub(super) fn read_member<'de, A: MapAccess<'de>>(
     let first_problem = findings.problems.len();
     let value = access.next_value_seed(Untyped(findings))?;
     if findings.problems.len() > first_problem {
-        findings.prefix(first_problem, &key, false);
+        findings.prefix_paths(first_problem, &key, false);
     }
     map.insert(key, value);
     Ok(())

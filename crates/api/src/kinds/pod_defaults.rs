@@ -1,7 +1,7 @@
 //! Defaults for pod specs. Most apply to pods and pod templates, some only to pods.
 
 use crate::meta::quantity::Quantity;
-use crate::quota::pod::containers_resources;
+use crate::quota::pod::peak_container_resources;
 use crate::tree::{
     at, at_mut, for_each, is_unset, object_or_insert, remove, set_default, set_default_if_zero, set_if_absent, text,
 };
@@ -87,7 +87,7 @@ fn set_default_pod_level_requests(spec: &mut Value) {
     if at(spec, "resources.limits").and_then(Value::as_object).is_none_or(Map::is_empty) {
         return;
     }
-    let container_requests = containers_resources(spec, "requests");
+    let container_requests = peak_container_resources(spec, "requests");
     let Some(resources) = spec.get_mut("resources") else { return };
     for name in POD_LEVEL_RESOURCES {
         if let Some(amount) = container_requests.get(name)

@@ -44,6 +44,6 @@ pub(super) fn validate_replica_status(status: &Field<'_, '_>, out: &mut Causes) 
     validate::non_negative_counts(status, &["replicas"], out);
     validate::non_negative_counts(status, &counts, out);
     validate::non_negative_counts(status, &["terminatingReplicas", "observedGeneration"], out);
-    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
-    validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
+    validate::reject_counts_above(status, &counts, "replicas", "status.replicas", out);
+    validate::reject_counts_above(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
 }

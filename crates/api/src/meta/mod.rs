@@ -7,5 +7,5 @@ pub mod selector;
 pub mod time;
 mod validate;
 
-pub(crate) use validate::finalizer_domain;
+pub(crate) use validate::validate_finalizer_domain;
 pub use validate::{ANNOTATIONS_MAX, annotations, labels, validate};

@@ -82,7 +82,7 @@ pub fn annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
 
 /// Checks that a finalizer has a domain prefix, or is one of Kubernetes' own.
-pub(crate) fn finalizer_domain(finalizer: &Field<'_, '_>, out: &mut Causes) {
+pub(crate) fn validate_finalizer_domain(finalizer: &Field<'_, '_>, out: &mut Causes) {
     if !finalizer.text().contains('/') && !STANDARD_FINALIZERS.contains(&finalizer.text()) {
         finalizer.invalid("name is neither a standard finalizer name nor is it fully qualified", out);
     }
@@ -98,7 +98,7 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
     }
     // Custom resources and CRDs have always allowed finalizers without a domain.
     if !def.is_custom() && def.group != "apiextensions.k8s.io" {
-        finalizers.items().for_each(|finalizer| finalizer_domain(&finalizer, out));
+        finalizers.items().for_each(|finalizer| validate_finalizer_domain(&finalizer, out));
     }
 }
 

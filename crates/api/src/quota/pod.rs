@@ -50,7 +50,7 @@ fn is_extended_resource(name: &str) -> bool {
 /// Returns a pod's peak usage: the amounts that its containers need, or the pod-level amounts where they are set, plus
 /// the overhead. `list_name` is `requests` or `limits`.
 pub fn pod_resources(spec: &Value, list_name: &str) -> ResourceList {
-    let mut sum = containers_resources(spec, list_name);
+    let mut sum = peak_container_resources(spec, list_name);
     sum.extend(declared_resources(spec, list_name));
     let mut overhead = resource_list(spec.get("overhead"));
     if list_name == "limits" {
@@ -68,7 +68,7 @@ fn declared_resources(container_or_pod: &Value, list_name: &str) -> ResourceList
 
 /// Returns the peak usage of a pod's containers. This is the larger of two amounts: all containers and sidecars
 /// together, or an init container plus the sidecars that start before it.
-pub fn containers_resources(spec: &Value, list_name: &str) -> ResourceList {
+pub fn peak_container_resources(spec: &Value, list_name: &str) -> ResourceList {
     let resources_of = |c: &Value| declared_resources(c, list_name);
     let mut sum = ResourceList::new();
     tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &resources_of(c)));

@@ -27,7 +27,7 @@ impl Encoding {
 
 /// Validates the keys and the total size of the data. `maps` lists the fields that hold it, such as `data` and
 /// `binaryData`.
-pub fn data_keys(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Causes) {
+pub fn data_keys_and_size(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Causes) {
     let mut size = 0;
     for (i, (name, encoding)) in maps.iter().enumerate() {
         for (key, value) in root.field(name).entries() {
@@ -73,7 +73,7 @@ mod tests {
     fn size_limit_applies_to_decoded_values() {
         let error_count = |encoding: Encoding, length: usize| {
             let (obj, mut out) = (json!({"data": {"k": "A".repeat(length)}}), Causes::new());
-            data_keys(&Field::root(&obj), &[("data", encoding)], &mut out);
+            data_keys_and_size(&Field::root(&obj), &[("data", encoding)], &mut out);
             out.len()
         };
         for (encoding, max_length) in [(Encoding::Plain, DATA_BYTES_MAX), (Encoding::Base64, DATA_BYTES_MAX / 3 * 4)] {

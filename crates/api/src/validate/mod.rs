@@ -30,7 +30,7 @@ pub use addresses::{
     MUST_BE_DNS_NAME, endpoint_ip_error, validate_cidr, validate_endpoint_ip, validate_ip,
     validate_load_balancer_status,
 };
-pub use data::{Encoding, data_keys, immutable_data};
+pub use data::{Encoding, data_keys_and_size, immutable_data};
 pub(crate) use domain_path::domain_prefixed_path;
 pub use field::Field;
 pub use go_struct::{GoStruct, GoType};
@@ -43,8 +43,8 @@ pub use scheduling::{taints, tolerations};
 pub use template::{TemplateOwner, template};
 pub(crate) use volumes::{claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options};
 pub use workload::{
-    collision_count, counts_up_to, immutable_selector, int_or_percent, is_zero_int_or_percent, non_negative_counts,
-    percent_up_to_100,
+    collision_count, immutable_selector, int_or_percent, is_zero_int_or_percent, non_negative_counts,
+    percent_up_to_100, reject_counts_above,
 };
 
 use crate::kind::{Causes, Context};

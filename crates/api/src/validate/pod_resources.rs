@@ -3,7 +3,7 @@
 use super::Field;
 use super::quantities::{is_hugepages, non_negative_quantity, quantity, validate_resource_requirements};
 use crate::kind::Causes;
-use crate::quota::{ResourceList, pod::containers_resources};
+use crate::quota::{ResourceList, pod::peak_container_resources};
 use serde_json::Value;
 
 /// Validates `spec.resources`, both on its own and against the containers' resources.
@@ -22,10 +22,10 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     validate_resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
-    validate_at_least_container_sums(&requests, &containers_resources(spec.value, "requests"), "requests", out);
+    validate_at_least_container_sums(&requests, &peak_container_resources(spec.value, "requests"), "requests", out);
     // Only huge pages are checked. For other resources, the containers' limits may add up to more than the pod's limit,
     // because the containers need not reach them at the same time.
-    let mut hugepage_limits = containers_resources(spec.value, "limits");
+    let mut hugepage_limits = peak_container_resources(spec.value, "limits");
     hugepage_limits.retain(|name, _| is_hugepages(name));
     validate_at_least_container_sums(&limits, &hugepage_limits, "limits", out);
     validate_container_limits(&resources, &spec.field("containers"), out);

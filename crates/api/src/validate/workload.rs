@@ -22,7 +22,7 @@ pub fn non_negative_counts(status: &Field<'_, '_>, count_fields: &[&str], out: &
 
 /// Rejects values in the status fields `count_fields` that exceed the status field `limit_field`. Error messages refer
 /// to that field as `limit_name`.
-pub fn counts_up_to(
+pub fn reject_counts_above(
     status: &Field<'_, '_>,
     count_fields: &[&str],
     limit_field: &str,

@@ -19,7 +19,7 @@ impl AdmissionPipeline<'_> {
         if hook.conditions.is_empty() {
             return Ok(true);
         }
-        let (name, documents) = (review.name(), review.documents(&Value::Null, &Value::Null));
+        let (name, documents) = (review.name(), review.cel_variables(&Value::Null, &Value::Null));
         let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
             hook.conditions.all_match(&ExpressionInputs::new(

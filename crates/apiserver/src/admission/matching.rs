@@ -11,7 +11,7 @@ use serde_json::Value;
 impl AdmissionPipeline<'_> {
     /// Returns true for requests on webhook configurations and admission policies. They are exempt from webhooks, so
     /// that a broken one can always be deleted.
-    pub(super) fn is_exempt(&self) -> bool {
+    pub(super) fn is_exempt_from_webhooks(&self) -> bool {
         self.def.group == GROUP && EXEMPT_RESOURCES.contains(&self.def.plural.as_str())
     }
 
@@ -59,7 +59,7 @@ impl AdmissionPipeline<'_> {
     }
 
     fn matches_namespace(&self, criteria: &MatchResources, request: &Request<'_>, obj: Option<&Value>) -> bool {
-        if self.is_namespace() {
+        if self.is_namespace_request() {
             let labels = obj.or(request.old).map(|namespace| &namespace["metadata"]["labels"]);
             return criteria.matches_namespace(labels);
         }
@@ -72,7 +72,7 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    pub(super) fn is_namespace(&self) -> bool {
+    pub(super) fn is_namespace_request(&self) -> bool {
         self.def.group.is_empty() && self.def.plural == "namespaces"
     }
 }

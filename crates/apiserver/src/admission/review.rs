@@ -55,7 +55,7 @@ impl ReviewRequest {
         });
         for (key, text) in [
             ("name", request.name),
-            ("namespace", if pipeline.is_namespace() { request.name } else { pipeline.namespace }),
+            ("namespace", if pipeline.is_namespace_request() { request.name } else { pipeline.namespace }),
             ("subResource", pipeline.subresource),
             ("requestSubResource", pipeline.subresource),
         ] {
@@ -72,7 +72,7 @@ impl ReviewRequest {
     }
 
     /// Returns the values of the CEL variables `object`, `oldObject`, `request`, `params` and `namespaceObject`.
-    pub(super) fn documents<'a>(&'a self, parameter: &'a Value, namespace: &'a Value) -> [&'a Value; 5] {
+    pub(super) fn cel_variables<'a>(&'a self, parameter: &'a Value, namespace: &'a Value) -> [&'a Value; 5] {
         [&self.object, &self.old_object, &self.attributes, parameter, namespace]
     }
 
@@ -104,9 +104,9 @@ impl ReviewRequest {
 /// Caches the review requests during validating admission, when the object no longer changes. There is one for each API
 /// version in which the object is reviewed.
 #[derive(Default)]
-pub(crate) struct Reviews(Vec<(Resource, Arc<ReviewRequest>)>);
+pub(crate) struct ReviewCache(Vec<(Resource, Arc<ReviewRequest>)>);
 
-impl Reviews {
+impl ReviewCache {
     /// Returns the request for `matched`, which is created on first use.
     ///
     /// # Errors

@@ -15,7 +15,7 @@
 
 use super::pipeline::AdmissionPipeline;
 use super::reinvocation::MutationRounds;
-use super::review::Reviews;
+use super::review::ReviewCache;
 use crate::access::external_calls::ExternalCalls;
 use crate::registry::scale::{scale_from_tree, set_replicas};
 use kybern_admission::{AdmissionContext, Chain, Operation, Request};
@@ -116,7 +116,7 @@ impl AdmissionPipeline<'_> {
     async fn validate_object(&self, request: &Request<'_>, obj: Option<&Value>) -> Result<(), Status> {
         let is_connect = request.operation == Operation::Connect;
         self.run_plugins(|chain, env| chain.validate(request, obj.filter(|_| !is_connect), env)).await?;
-        let (request, mut reviews) = (request_for_review(request), Reviews::default());
+        let (request, mut reviews) = (request_for_review(request), ReviewCache::default());
         self.enforce_policies(&request, obj, &mut reviews).await?;
         self.call_validating_webhooks(&request, obj, &mut reviews).await
     }

@@ -2,7 +2,7 @@
 
 use super::pipeline::AdmissionPipeline;
 use super::reinvocation::MutationRounds;
-use super::review::{Response, ReviewRequest, Reviews};
+use super::review::{Response, ReviewCache, ReviewRequest};
 use super::webhook_cache::Webhook;
 use crate::audit::Level;
 use crate::registry::kinds::Resource;
@@ -43,7 +43,7 @@ impl AdmissionPipeline<'_> {
         obj: &mut Option<&mut Value>,
         rounds: &mut MutationRounds,
     ) -> Result<(), Status> {
-        if self.is_exempt() {
+        if self.is_exempt_from_webhooks() {
             return Ok(());
         }
         let load = || self.server.admission.webhooks.load(&self.server.storage.kinds, MUTATING_CONFIGURATIONS);
@@ -104,9 +104,9 @@ impl AdmissionPipeline<'_> {
         &self,
         request: &Request<'_>,
         obj: Option<&Value>,
-        reviews: &mut Reviews,
+        reviews: &mut ReviewCache,
     ) -> Result<(), Status> {
-        if self.is_exempt() {
+        if self.is_exempt_from_webhooks() {
             return Ok(());
         }
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);

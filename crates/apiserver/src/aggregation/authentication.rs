@@ -3,7 +3,7 @@
 
 use super::headers;
 use crate::config::ClientAuthorities;
-use crate::registry::bootstrap::ensure;
+use crate::registry::bootstrap::create_if_missing;
 use crate::state::ServerState;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kybern_api::certificates::{CLIENT_CA_CONFIG_MAP as NAME, CLIENT_CA_KEY, NAMESPACE};
@@ -65,7 +65,7 @@ async fn sync_config_map(
         let metadata = json!({"name": NAME, "namespace": NAMESPACE});
         let data = desired_data(authorities, &BTreeMap::new());
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        let created = ensure(client, &config_map_resource(), NAMESPACE, body).await;
+        let created = create_if_missing(client, &config_map_resource(), NAMESPACE, body).await;
         return created.map_err(|error| Status::internal(error.to_string()));
     };
     let stored = stored.data.unwrap_or_default();

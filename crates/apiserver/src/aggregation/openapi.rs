@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Adds the documents of extension API servers to the index of `/openapi/v3`.
-pub(crate) fn complete_index(mut index: Value, services: &ApiServices, aggregator: &Aggregator) -> Value {
+pub(crate) fn add_remote_apis_to_index(mut index: Value, services: &ApiServices, aggregator: &Aggregator) -> Value {
     for api in services.remote() {
         let (document, path) = (aggregator.document(api), api.path());
         let converted_url = || Some(format!("/openapi/v3{path}?hash={}", document.spec.as_ref()?.hash));

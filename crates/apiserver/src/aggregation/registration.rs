@@ -6,7 +6,7 @@
 
 use super::priorities::{group_priority, version_priority};
 use super::{GROUP, PLURAL};
-use crate::registry::bootstrap::ensure;
+use crate::registry::bootstrap::create_if_missing;
 use crate::storage::Storage;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use kybern_api::error::{Reason, Status};
@@ -116,7 +116,7 @@ impl Registration<'_> {
                 "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
                 "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: self.label}}, "spec": spec,
             });
-            let created = ensure(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
+            let created = create_if_missing(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
             return created.map_err(|error| Status::internal(error.to_string()));
         };
         let is_managed = matches!(item.object.metadata.label(AUTOMANAGED_LABEL), Some(ON_START | ALWAYS));

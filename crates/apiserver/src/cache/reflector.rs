@@ -53,7 +53,7 @@ impl PastRevisions {
 pub struct Caches {
     table: ArcSwap<Table>,
     applied: watch::Sender<u64>,
-    oldest_listed: AtomicU64,
+    oldest_listable_revision: AtomicU64,
     clock: Arc<dyn Clock>,
 }
 
@@ -66,7 +66,12 @@ impl std::fmt::Debug for Caches {
 impl Caches {
     /// Creates an empty set of caches.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { table: ArcSwap::default(), applied: watch::Sender::new(0), oldest_listed: AtomicU64::new(0), clock }
+        Self {
+            table: ArcSwap::default(),
+            applied: watch::Sender::new(0),
+            oldest_listable_revision: AtomicU64::new(0),
+            clock,
+        }
     }
 
     /// Adds the cache of a kind. It is filled when the reflector starts or restarts.
@@ -107,8 +112,8 @@ impl Caches {
 
     /// Returns the oldest revision whose state may be listed. The cache of a kind that rarely changes could serve older
     /// states, but clients expect every continue token to expire eventually.
-    pub fn oldest_listed(&self) -> u64 {
-        self.oldest_listed.load(Ordering::Relaxed)
+    pub fn oldest_listable_revision(&self) -> u64 {
+        self.oldest_listable_revision.load(Ordering::Relaxed)
     }
 
     /// Waits until all caches are complete up to `revision`. Returns false if that takes longer than `timeout`.
@@ -170,7 +175,7 @@ impl Caches {
             Err(e) => return e,
         };
         // The store can release its history: the caches contain the earlier changes, and each keeps its own window.
-        store.release_window();
+        store.shrink_replay_window();
         let mut last_pruned = self.clock.now().as_second();
         let mut past_revisions = PastRevisions::default();
         loop {
@@ -186,7 +191,7 @@ impl Caches {
             if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
                 self.table.load().values().for_each(|entry| entry.cache.drop_old_changes(now));
                 if let Some(expired) = past_revisions.add(now, revision) {
-                    self.oldest_listed.fetch_max(expired, Ordering::Relaxed);
+                    self.oldest_listable_revision.fetch_max(expired, Ordering::Relaxed);
                 }
                 last_pruned = now;
             }

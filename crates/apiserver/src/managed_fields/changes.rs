@@ -125,8 +125,8 @@ impl Walk {
     }
 
     fn end(&mut self, (touched, removed): (usize, usize)) {
-        self.touched.end_nested(touched);
-        self.removed.end_nested(removed);
+        self.touched.end_non_member(touched);
+        self.removed.end_non_member(removed);
     }
 
     /// Compares the old and new value of one element. `always_present` marks structs that are not optional in
@@ -153,7 +153,7 @@ impl Walk {
                     self.end(nested);
                 } else {
                     self.touched.end();
-                    self.removed.end_nested(nested.1);
+                    self.removed.end_non_member(nested.1);
                 }
             }
             _ => {}
@@ -162,7 +162,7 @@ impl Walk {
 
     /// Compares the fields or items of two values. Returns false, without comparing them, if the value is atomic.
     fn descend(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
-        if node.is_atomic_at(new) {
+        if node.is_atomic_for(new) {
             return false;
         }
         match (old, new) {
@@ -270,7 +270,7 @@ fn add_paths(set: &mut FieldSetBuilder, element: Element<'_>, node: &SchemaNode,
 
 /// Adds every path below a value. Atomic values have no such paths.
 fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) {
-    if node.is_atomic_at(value) {
+    if node.is_atomic_for(value) {
         return;
     }
     match value {
@@ -293,7 +293,7 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
 /// themselves, but for a struct field, only what it contains. Returns None if nothing is owned, as for an empty list
 /// whose items are owned individually.
 fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>> {
-    if node.is_atomic_at(value) {
+    if node.is_atomic_for(value) {
         return Some(Map::new());
     }
     let children: Map<String, Value> = match value {

@@ -280,7 +280,7 @@ impl FieldSetBuilder {
         self.0.push('}');
     }
     /// Ends an element that is not a member itself. Removes the element if it has no children.
-    pub(super) fn end_nested(&mut self, start: usize) {
+    pub(super) fn end_non_member(&mut self, start: usize) {
         if self.0.ends_with('{') {
             self.0.truncate(start);
         } else {

@@ -26,7 +26,7 @@ impl ToNodeQueue for mpsc::UnboundedSender<ToNode> {
 }
 
 /// Converts a node's message on an open channel into a channel frame. Returns `None` for `Hello` and `Opened`.
-pub(crate) fn to_body(frame: from_node::Frame) -> Option<FrameBody> {
+pub(crate) fn to_frame_body(frame: from_node::Frame) -> Option<FrameBody> {
     Some(match frame {
         from_node::Frame::Data(d) => FrameBody::Data(Data { stream: d.stream, bytes: d.bytes, end: d.end }),
         from_node::Frame::Close(c) => FrameBody::Close(c.error),
@@ -46,6 +46,6 @@ pub(crate) fn from_body(channel: u64, body: FrameBody) -> FromNode {
 }
 
 /// Parses the error with which a node rejected a channel: either a Status in JSON or plain text.
-pub(crate) fn close_reason(text: &str) -> Status {
+pub(crate) fn parse_close_reason(text: &str) -> Status {
     Status::from_json(500, text.as_bytes()).unwrap_or_else(|| Status::internal(text))
 }

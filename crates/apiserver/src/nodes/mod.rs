@@ -10,7 +10,7 @@ pub(crate) mod policy;
 pub(crate) mod summaries;
 
 use bytes::Bytes;
-use frames::{ToNodeQueue, close_reason, to_body};
+use frames::{ToNodeQueue, parse_close_reason, to_frame_body};
 use futures::Stream;
 use kybern_api::error::{Reason, Status};
 use kybern_stream::mux::{Channel, ChannelError, FrameBody, Link};
@@ -174,7 +174,7 @@ impl NodeLink {
                 self.link.deliver(id, FrameBody::Close(close.error));
             }
             Some(frame) => {
-                if let Some(body) = to_body(frame) {
+                if let Some(body) = to_frame_body(frame) {
                     self.link.deliver(id, body);
                 }
             }
@@ -205,7 +205,7 @@ impl NodeLink {
         self.pending.lock().remove(&id);
         match result {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),
-            Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Rejected(close_reason(&text))),
+            Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Rejected(parse_close_reason(&text))),
             Ok(_) => Err(OpenError::Lost),
             Err(_) => Err(OpenError::TimedOut),
         }

@@ -152,7 +152,7 @@ pub(super) fn document(tree: &Value) -> Vec<u8> {
 }
 
 /// Encodes the entries in `map`, which are some of the entries in the document's top-level map `field`.
-pub(super) fn entries_of(field: &str, map: &Value) -> Vec<u8> {
+pub(super) fn encode_map_entries(field: &str, map: &Value) -> Vec<u8> {
     match DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
         Some((_, _, FieldType::Entries(descriptor))) => encode_entries(1, descriptor, map),
         Some((_, _, FieldType::EntriesIn(number, descriptor))) => encode_entries(*number, descriptor, map),

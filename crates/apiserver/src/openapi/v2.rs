@@ -34,7 +34,7 @@ impl Part {
                 [paths, definitions].map(|entries| Piece::new(strip_braces(&entries.to_string()).as_bytes()))
             }
             Format::Protobuf => [("paths", paths), ("definitions", definitions)]
-                .map(|(field, entries)| Piece::new(&protobuf::entries_of(field, &entries))),
+                .map(|(field, entries)| Piece::new(&protobuf::encode_map_entries(field, &entries))),
         };
         Self { paths, definitions }
     }

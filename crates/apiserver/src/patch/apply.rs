@@ -2,7 +2,7 @@
 //! previously but no longer applies, and detects conflicts with other managers.
 
 use super::last_applied;
-use super::order::arrange;
+use super::order::order_for_apply;
 use crate::managed_fields::{self, Changes, FieldSet, ManagedFieldsEntry, Operation, OwnershipScope, Writer, item_key};
 use kybern_api::error::{Cause, Details, Reason, Status};
 use kybern_api::kind::KindDef;
@@ -14,7 +14,7 @@ use std::collections::HashMap;
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// Applies `config` to `live`, or creates the object if `live` is `None`. Both are in the version of the request,
-/// without `kind` and `apiVersion`. `config` was decoded by [`kybern_api::codec::decode_config`]. The result
+/// without `kind` and `apiVersion`. `config` was decoded by [`kybern_api::codec::decode_apply_config`]. The result
 /// contains the new managedFields; the caller decodes it with [`kybern_api::codec::decode_tree`] and does not call
 /// [`managed_fields::update_managers`] for it.
 ///
@@ -179,7 +179,7 @@ fn merge_root(node: &SchemaNode, live: Option<&Value>, config: Value, scope: Own
 
 /// Merges a configuration into the live value.
 pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Value {
-    if node.is_atomic_at(&config) {
+    if node.is_atomic_for(&config) {
         return config;
     }
     match (live, config) {
@@ -220,7 +220,7 @@ fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Va
         }
         desired_order.push(key);
     }
-    arrange(items, stored_len, &desired_order)
+    order_for_apply(items, stored_len, &desired_order)
 }
 
 /// Removes the fields that the manager applied previously but no longer applies, and that no other manager owns.

@@ -21,7 +21,7 @@ pub fn merge_configuration(node: &SchemaNode, live: Value, config: Value) -> Res
 }
 
 fn find_atomic(node: &SchemaNode, value: &Value, path: &str, found: &mut Vec<String>) {
-    if (value.is_object() || value.is_array()) && node.is_atomic_at(value) {
+    if (value.is_object() || value.is_array()) && node.is_atomic_for(value) {
         found.push(path.to_owned());
     }
     match (value, &node.ty) {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 /// Items that `desired_order` does not list keep their position between their neighbours. The listed items fill the
 /// remaining positions in the desired order. A new item goes directly before the next listed item that was already
 /// stored, or at the end.
-pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
+pub(super) fn order_for_apply<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
     let position: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
     let mut values: Vec<Option<T>> = Vec::with_capacity(items.len());
     let mut ranked: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
@@ -44,7 +44,11 @@ pub(super) fn arrange<T>(items: Vec<(String, T)>, stored_len: usize, desired_ord
 /// Orders `items` (key and value) as strategic merge does: the items that `desired_order` lists follow that order, and
 /// the others keep their relative order. An unlisted item precedes a listed one only if it did so in the stored list,
 /// so new items come before unlisted ones. `live` holds the keys of the stored list.
-pub(super) fn interleave<T>(items: Vec<(String, T)>, live: &[String], desired_order: &[String]) -> Vec<T> {
+pub(super) fn order_for_strategic_merge<T>(
+    items: Vec<(String, T)>,
+    live: &[String],
+    desired_order: &[String],
+) -> Vec<T> {
     let (live, desired_order) = (positions(live), positions(desired_order));
     let precedes = |a: &str, b: &str| live.get(a).zip(live.get(b)).is_some_and(|(a, b)| a < b);
     let (mut listed, others): (Vec<_>, Vec<_>) =
@@ -69,7 +73,7 @@ fn positions(keys: &[String]) -> HashMap<&str, usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::{arrange, interleave};
+    use super::{order_for_apply, order_for_strategic_merge};
 
     #[test]
     fn strategic_merge_puts_new_items_first_and_keeps_the_stored_order() {
@@ -85,7 +89,8 @@ mod tests {
         let keys = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
         for (stored, merged, desired_order, result) in cases {
             let items = merged.chars().map(|c| (c.to_string(), c)).collect();
-            let ordered: String = interleave(items, &keys(stored), &keys(desired_order)).into_iter().collect();
+            let ordered: String =
+                order_for_strategic_merge(items, &keys(stored), &keys(desired_order)).into_iter().collect();
             assert_eq!(ordered, result, "{merged} by {desired_order:?}, stored {stored}");
         }
     }
@@ -104,7 +109,7 @@ mod tests {
         for (stored, new, desired_order, result) in cases {
             let items = stored.chars().chain(new.chars()).map(|c| (c.to_string(), c)).collect();
             let desired_order: Vec<String> = desired_order.chars().map(|c| c.to_string()).collect();
-            let arranged: String = arrange(items, stored.len(), &desired_order).into_iter().collect();
+            let arranged: String = order_for_apply(items, stored.len(), &desired_order).into_iter().collect();
             assert_eq!(arranged, result, "{stored} + {new} by {desired_order:?}");
         }
     }

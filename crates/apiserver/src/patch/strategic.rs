@@ -1,7 +1,7 @@
 //! Strategic merge: objects merge, lists merge by the schema's merge keys, and the patch may contain directives
 //! (`$patch`, `$retainKeys`, `$setElementOrder/..`, `$deleteFromPrimitiveList/..`).
 
-use super::order::interleave;
+use super::order::order_for_strategic_merge;
 use kybern_api::error::{Reason, Status};
 use kybern_api::schema::{ANY, SchemaNode};
 use serde_json::{Map, Value};
@@ -147,7 +147,7 @@ fn merge_list(
         }
         None => patch_ids,
     };
-    Ok(interleave(merged.into_iter().map(|item| (id(&item), item)).collect(), &live, &desired_order))
+    Ok(order_for_strategic_merge(merged.into_iter().map(|item| (id(&item), item)).collect(), &live, &desired_order))
 }
 
 /// Checks that `$setElementOrder` contains the patch's items in the same order.

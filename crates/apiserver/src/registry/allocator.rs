@@ -219,7 +219,7 @@ impl<'a> Allocations<'a> {
             if let Guard::Absent(key) = guard
                 && server.storage.store.get(key).is_some()
             {
-                self.check_conflict(index, obj)?;
+                self.handle_failed_guard(index, obj)?;
             }
         }
         Ok(())
@@ -251,7 +251,7 @@ impl<'a> Allocations<'a> {
     ///
     /// # Errors
     /// 422 if the object requested this value.
-    pub fn check_conflict(&self, index: usize, obj: &Value) -> Result<(), Status> {
+    pub fn handle_failed_guard(&self, index: usize, obj: &Value) -> Result<(), Status> {
         let Some((request, value)) =
             self.allocate.get(index).and_then(|request| Some((request, request.value.as_ref()?)))
         else {

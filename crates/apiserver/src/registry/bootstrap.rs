@@ -15,10 +15,10 @@ const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-no
 /// When the store cannot be written.
 pub(crate) async fn create_system_objects(client: &dyn Transport) -> Result<(), Error> {
     for body in namespaces() {
-        ensure(client, &Resource::new("", "v1", "namespaces"), "", body).await?;
+        create_if_missing(client, &Resource::new("", "v1", "namespaces"), "", body).await?;
     }
     for body in priority_classes() {
-        ensure(client, &Resource::new("scheduling.k8s.io", "v1", "priorityclasses"), "", body).await?;
+        create_if_missing(client, &Resource::new("scheduling.k8s.io", "v1", "priorityclasses"), "", body).await?;
     }
     Ok(())
 }
@@ -42,7 +42,7 @@ pub(super) fn priority_classes() -> impl Iterator<Item = Value> {
 ///
 /// # Errors
 /// When the store cannot be written.
-pub(crate) async fn ensure(
+pub(crate) async fn create_if_missing(
     client: &dyn Transport,
     resource: &Resource,
     namespace: &str,

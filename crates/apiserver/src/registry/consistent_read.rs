@@ -6,7 +6,7 @@ use kybern_api::object::Object;
 
 /// Returns true if the error may have occurred only because this server lags behind and checked an outdated state of
 /// the object.
-pub(super) fn may_be_outdated(error: &Status) -> bool {
+pub(super) fn may_be_caused_by_lag(error: &Status) -> bool {
     matches!(error.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
 }
 

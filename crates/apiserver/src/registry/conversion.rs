@@ -72,7 +72,7 @@ impl ObjectWriter<'_> {
     }
 
     /// Returns a stored object in the version of the request, or `unconverted` if the conversion fails.
-    pub(super) async fn written_object(&self, object: Object, unconverted: Option<Encoded>) -> Object {
+    pub(super) async fn convert_for_response(&self, object: Object, unconverted: Option<Encoded>) -> Object {
         let Some(unconverted) = unconverted else { return object };
         let revision = object.revision;
         match self.server.converter.convert_object(self.resource, object).await {

@@ -1,7 +1,7 @@
 //! Deletes objects immediately, after a grace period, or after their finalizers have been removed.
 
 use crate::error::retry_later;
-use crate::registry::consistent_read::may_be_outdated;
+use crate::registry::consistent_read::may_be_caused_by_lag;
 use crate::registry::metadata;
 use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WrittenObject};
 use crate::request::write_options::DeleteOptions;
@@ -42,7 +42,7 @@ impl ObjectWriter<'_> {
             match self.delete_once(name, stored, options).await {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
                 Ok(WriteAttempt::Conflict(current)) => stored = self.decode_entry(&current.ok_or_else(not_found)?)?,
-                Err(e) if may_be_outdated(&e) && !has_reread => {
+                Err(e) if may_be_caused_by_lag(&e) && !has_reread => {
                     has_reread = true;
                     stored = self.read_if_changed(&checked_object, e).await?.ok_or_else(not_found)?;
                 }
@@ -73,7 +73,7 @@ impl ObjectWriter<'_> {
             DeletionPlan::Unchanged => {
                 let unconverted = self.encode_unconverted(&stored.tree);
                 drop(stored.tree);
-                let object = self.written_object(stored.object, unconverted).await;
+                let object = self.convert_for_response(stored.object, unconverted).await;
                 self.confirm_unchanged(&object, false).await
             }
             DeletionPlan::MarkDeleting(obj) => self.commit_update(obj, stored, false).await,

@@ -6,7 +6,7 @@
 //! servers need no coordination.
 
 use crate::error::Error;
-use crate::registry::bootstrap::{self, bootstrap_error, ensure};
+use crate::registry::bootstrap::{self, bootstrap_error, create_if_missing};
 use crate::registry::commit::{self, SERVER_LEASES};
 use crate::registry::flow_control_defaults;
 use crate::registry::system_objects::{SystemObjects, next_change};
@@ -247,7 +247,7 @@ async fn write(client: &dyn Transport, resource: &Resource, body: Value) -> Resu
     let target = target_of(resource, NAMESPACE, NAME);
     match client.write(&target, Write::Update(body.to_string().into())).await {
         Ok(_) => Ok(()),
-        Err(e) if e.reason == Reason::NotFound => ensure(client, resource, NAMESPACE, body).await,
+        Err(e) if e.reason == Reason::NotFound => create_if_missing(client, resource, NAMESPACE, body).await,
         Err(e) => Err(bootstrap_error(resource, &body, e)),
     }
 }

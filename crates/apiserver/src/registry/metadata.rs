@@ -113,7 +113,7 @@ pub fn time(at: jiff::Timestamp) -> String {
 ///
 /// # Errors
 /// 400 with Kubernetes' messages when the body names another object or has no name.
-pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(), Status> {
+pub fn check_name_and_set_namespace(tree: &mut Value, namespace: &str, name: &str) -> Result<(), Status> {
     let in_body = text(tree, "name");
     let message = if in_body.is_empty() {
         format!("the name of the object ({name} based on URL) was undeterminable: name must be provided")
@@ -132,7 +132,7 @@ pub fn match_object(tree: &mut Value, namespace: &str, name: &str) -> Result<(),
 ///
 /// # Errors
 /// 400 when the body names another namespace.
-pub fn match_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> {
+pub fn check_and_set_namespace(tree: &mut Value, namespace: &str) -> Result<(), Status> {
     if mismatched_namespace(tree, namespace).is_some() {
         let message = "the namespace of the provided object does not match the namespace sent on the request";
         return Err(Status::bad_request(message));
@@ -160,7 +160,7 @@ fn set_namespace(tree: &mut Value, namespace: &str) {
 ///
 /// # Errors
 /// 409 if the body has a UID.
-pub fn check_new_uid(def: &KindDef, body: &Value, name: &str) -> Result<(), Status> {
+pub fn reject_uid_of_missing_object(def: &KindDef, body: &Value, name: &str) -> Result<(), Status> {
     match text(body, "uid") {
         "" => Ok(()),
         uid => {

@@ -54,7 +54,7 @@ fn truncate(prefix: &str) -> &str {
 /// Replaces the generated name in a Forbidden error with its `generateName` prefix, as Kubernetes does. Repeated
 /// attempts then produce the same message, and thus one Event with a count instead of many Events. Admission itself
 /// sees the full name, since a node's permissions depend on it.
-pub fn without_suffix(mut status: Status, prefix: &str) -> Status {
+pub fn replace_generated_name(mut status: Status, prefix: &str) -> Status {
     if status.reason == Reason::Forbidden
         && let Some(details) = status.details.as_mut().filter(|d| d.name.starts_with(truncate(prefix)))
     {

@@ -7,7 +7,7 @@
 
 use crate::error::{from_store_error, retry_later};
 use crate::registry::allocator::{NODE_PORTS_PREFIX, Owner};
-use crate::registry::bootstrap::ensure;
+use crate::registry::bootstrap::create_if_missing;
 use crate::registry::commit::commit_repair;
 use crate::registry::kinds::Kind;
 use crate::registry::ranges;
@@ -181,7 +181,7 @@ impl Repair<'_> {
             "source": {"component": COMPONENT}, "reportingComponent": COMPONENT,
         });
         let events = Resource::new("", "v1", "events");
-        if let Err(error) = ensure(self.client, &events, namespace, event).await {
+        if let Err(error) = create_if_missing(self.client, &events, namespace, event).await {
             tracing::debug!(%error, "cannot emit an event");
         }
     }

@@ -2,7 +2,7 @@
 //! emptied. Every server watches them, and the first server to create an object wins.
 
 use crate::error::Error;
-use crate::registry::bootstrap::ensure;
+use crate::registry::bootstrap::create_if_missing;
 use crate::registry::kinds::Kinds;
 use crate::storage::Storage;
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl SystemObjects {
         let missing = |o: &&SystemObject| store.get(&o.key).is_none();
         let create = |o: &SystemObject| {
             let (resource, namespace, body) = (o.resource.clone(), o.namespace.clone(), o.body.clone());
-            async move { ensure(client, &resource, &namespace, body).await }
+            async move { create_if_missing(client, &resource, &namespace, body).await }
         };
         for namespaced in [false, true] {
             let batch = self.objects.iter().filter(|o| o.namespace.is_empty() != namespaced);

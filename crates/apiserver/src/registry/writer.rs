@@ -11,7 +11,7 @@ use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
 use crate::error::retry_later;
 use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
-use crate::registry::consistent_read::may_be_outdated;
+use crate::registry::consistent_read::may_be_caused_by_lag;
 use crate::registry::kinds::Resource;
 use crate::registry::writable_fields::reset_fields;
 use crate::registry::{allocator, field_ownership, metadata, names, quota};
@@ -97,7 +97,7 @@ impl ObjectWriter<'_> {
             let message = "create not allowed while custom resource definition is terminating";
             return Err(Status::new(Reason::MethodNotAllowed, message));
         }
-        metadata::match_namespace(&mut obj, self.namespace)?;
+        metadata::check_and_set_namespace(&mut obj, self.namespace)?;
         let has_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);
         // A dry run stores nothing, so it may have a resource version.
         if has_revision && !self.options.dry_run {
@@ -109,7 +109,7 @@ impl ObjectWriter<'_> {
         match origin {
             names::NameOrigin::Given => result,
             names::NameOrigin::Generated => {
-                result.map_err(|status| names::without_suffix(status, metadata::text(&obj, "generateName")))
+                result.map_err(|status| names::replace_generated_name(status, metadata::text(&obj, "generateName")))
             }
         }
     }
@@ -128,7 +128,7 @@ impl ObjectWriter<'_> {
         let uid = metadata::text(obj, "uid").to_owned();
         self.update_managed_fields(obj, None)?;
         if self.mutate(Operation::Create, obj, None).await? {
-            metadata::match_namespace(obj, self.namespace)?;
+            metadata::check_and_set_namespace(obj, self.namespace)?;
             self.set_system_fields(obj, uid);
         }
         def.strategy.set_creator(obj, &self.auth.attributes.user);
@@ -192,7 +192,7 @@ impl ObjectWriter<'_> {
             match outcome? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
                     let object =
-                        self.written_object(self.object_from_entry(&entry, Arc::new(meta))?, unconverted).await;
+                        self.convert_for_response(self.object_from_entry(&entry, Arc::new(meta))?, unconverted).await;
                     return Ok(Some(WrittenObject { object, outcome: WriteOutcome::Created }));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
@@ -207,7 +207,7 @@ impl ObjectWriter<'_> {
                         &name,
                     ));
                 }
-                CommitOutcome::GuardFailed(index) => allocations.check_conflict(index, obj)?,
+                CommitOutcome::GuardFailed(index) => allocations.handle_failed_guard(index, obj)?,
             }
         }
     }
@@ -253,7 +253,7 @@ impl ObjectWriter<'_> {
             match attempt {
                 Ok(WriteAttempt::Done(written)) => return Ok(*written),
                 Ok(WriteAttempt::Conflict(current)) => stored = current.map(|e| self.decode_entry(&e)).transpose()?,
-                Err(e) if may_be_outdated(&e) && !has_reread => {
+                Err(e) if may_be_caused_by_lag(&e) && !has_reread => {
                     has_reread = true;
                     stored = self.read_if_changed(&checked_object, e).await?;
                 }
@@ -266,7 +266,7 @@ impl ObjectWriter<'_> {
     async fn update_once(&self, name: &str, mut obj: Value, old: StoredObject) -> Result<WriteAttempt, Status> {
         let def = self.resource.def();
         let has_revision_precondition = self.check_preconditions(&obj, &old.object)?;
-        metadata::match_object(&mut obj, self.namespace, name)?;
+        metadata::check_name_and_set_namespace(&mut obj, self.namespace, name)?;
         metadata::keep_system_fields(&mut obj, &old.tree);
         reset_fields(def, self.subresource, &mut obj, &old.tree);
         self.update_managed_fields(&mut obj, Some(&old.tree))?;
@@ -341,7 +341,7 @@ impl ObjectWriter<'_> {
             let meta = Arc::new(std::mem::take(&mut encoded.head));
             match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
-                    let object = self.written_object(self.object_from_entry(&entry, meta)?, unconverted).await;
+                    let object = self.convert_for_response(self.object_from_entry(&entry, meta)?, unconverted).await;
                     return Ok(WriteAttempt::done(object, WriteOutcome::Updated));
                 }
                 CommitOutcome::Applied { entry: None, .. } => {
@@ -358,7 +358,7 @@ impl ObjectWriter<'_> {
                     ));
                 }
                 CommitOutcome::GuardFailed(_) if obj.is_null() => return Err(retry_later()),
-                CommitOutcome::GuardFailed(index) => allocations.check_conflict(index, &obj)?,
+                CommitOutcome::GuardFailed(index) => allocations.handle_failed_guard(index, &obj)?,
             }
         }
     }

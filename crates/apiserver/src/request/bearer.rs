@@ -32,7 +32,7 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// The reason for a 401.
-pub(crate) fn take_subprotocol(headers: &mut HeaderMap) -> Result<Option<String>, &'static str> {
+pub(crate) fn take_subprotocol_token(headers: &mut HeaderMap) -> Result<Option<String>, &'static str> {
     let (tokens, others): (Vec<&str>, Vec<&str>) =
         subprotocols(headers).partition(|name| name.starts_with(TOKEN_SUBPROTOCOL_PREFIX));
     if tokens.is_empty() {
@@ -84,7 +84,7 @@ mod tests {
                 headers.insert(name, value.parse().expect("a value"));
             }
             assert_eq!(has_credentials(&headers), header.contains(TOKEN_SUBPROTOCOL_PREFIX), "{header}");
-            let result = take_subprotocol(&mut headers);
+            let result = take_subprotocol_token(&mut headers);
             assert_eq!(result.as_ref().map(|t| t.as_deref()).map_err(|_| ()), expected, "{header}");
             let remaining = headers.get("sec-websocket-protocol").map_or("", |v| v.to_str().expect("text"));
             assert_eq!(remaining, expected_remaining, "{header}");

@@ -61,7 +61,7 @@ pub(crate) async fn run_http(
     if let Some(console_file) = console::serve(server, &parts) {
         return Ok(console_file);
     }
-    let token = bearer::take_subprotocol(&mut parts.headers);
+    let token = bearer::take_subprotocol_token(&mut parts.headers);
     let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
     context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
     let request_timeout = time_limit(server, &info)?;

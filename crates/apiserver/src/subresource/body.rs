@@ -26,7 +26,7 @@ pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &Re
         codec::decode_definition(payload.body_type()?, &payload.bytes, expected, validation)?;
     auth.warn(warnings);
     auth.add_audit_object(&tree);
-    metadata::match_namespace(&mut tree, auth.namespace())?;
+    metadata::check_and_set_namespace(&mut tree, auth.namespace())?;
     Ok(tree)
 }
 

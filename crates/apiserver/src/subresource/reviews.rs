@@ -50,7 +50,7 @@ pub(crate) async fn run(
     let options = WriteOptions::parse(&auth.query, &auth.user_agent, "CreateOptions")?;
     let mut obj = create::decode(resource, &auth, &payload, &options)?;
     let def = resource.def();
-    metadata::match_namespace(&mut obj, auth.namespace())?;
+    metadata::check_and_set_namespace(&mut obj, auth.namespace())?;
     let entry = REVIEW_HANDLERS.iter().find(|(group, plural, _)| *group == def.group && *plural == def.plural);
     let Some((_, _, handler)) = entry else { return bind(server, &auth, obj).await };
     server.storage.cache_barrier().await?;

@@ -93,7 +93,7 @@ fn requested_scale(
         }
         Some(patch_type) => patch_scale(resource.def(), auth, (patch_type, validation), payload, stored)?,
     };
-    metadata::match_object(&mut scale, auth.namespace(), auth.name())?;
+    metadata::check_name_and_set_namespace(&mut scale, auth.namespace(), auth.name())?;
     Ok(scale)
 }
 

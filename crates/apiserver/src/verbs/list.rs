@@ -42,10 +42,10 @@ async fn snapshot(
     match version_match {
         ResourceVersionMatch::Any => {}
         ResourceVersionMatch::Latest => drop(storage.cache_barrier().await?),
-        ResourceVersionMatch::NotOlderThan(revision) => wait_until_fresh(storage, revision).await?,
+        ResourceVersionMatch::NotOlderThan(revision) => wait_for_caches(storage, revision).await?,
         ResourceVersionMatch::Exact(revision) => {
-            wait_until_fresh(storage, revision).await?;
-            let found = cache.snapshot_at(revision).filter(|_| revision >= storage.caches.oldest_listed());
+            wait_for_caches(storage, revision).await?;
+            let found = cache.snapshot_at(revision).filter(|_| revision >= storage.caches.oldest_listable_revision());
             return found.ok_or_else(|| expired_error(start));
         }
     }
@@ -56,7 +56,7 @@ async fn snapshot(
 ///
 /// # Errors
 /// 504 if they have not reached it after three seconds.
-pub(crate) async fn wait_until_fresh(storage: &Storage, revision: u64) -> Result<(), Status> {
+pub(crate) async fn wait_for_caches(storage: &Storage, revision: u64) -> Result<(), Status> {
     if storage.caches.wait_applied(revision, REVISION_TIMEOUT).await {
         return Ok(());
     }

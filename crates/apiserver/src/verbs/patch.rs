@@ -135,7 +135,7 @@ fn apply(
     stored: Option<&StoredObject>,
 ) -> Result<Value, Status> {
     let (def, served) = (resource.def(), resource.served());
-    let decoded = codec::decode_config(&payload.bytes, def, served, options.field_validation)?;
+    let decoded = codec::decode_apply_config(&payload.bytes, def, served, options.field_validation)?;
     auth.warn(decoded.warnings);
     warn_if_stored_only(resource, auth);
     let mut config = decoded.tree;
@@ -185,5 +185,5 @@ fn check_create_by_apply(config: &mut Value, resource: &Resource, auth: &Authori
         let reason = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
         return Err(Status::conflict(&def.group, &def.plural, auth.name(), &reason));
     }
-    metadata::match_object(config, auth.namespace(), auth.name())
+    metadata::check_name_and_set_namespace(config, auth.namespace(), auth.name())
 }

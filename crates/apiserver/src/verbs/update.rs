@@ -28,7 +28,7 @@ pub async fn run(
     let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
         let obj = already_decoded.take().map_or_else(|| decode_again(resource, &auth, &payload), Ok)?;
         if stored.is_none() {
-            metadata::check_new_uid(def, &obj, auth.name())?;
+            metadata::reject_uid_of_missing_object(def, &obj, auth.name())?;
         }
         if stored.is_none() && !(def.create_on_update && auth.attributes.subresource.is_empty()) {
             return Err(Status::not_found(&def.group, &def.plural, auth.name()));
@@ -49,7 +49,7 @@ fn prepare_decoded_body(mut obj: Value, auth: &AuthorizedRequest, payload: &Requ
     if field_ownership::resets_managed_fields(&payload.bytes) {
         metadata::fields_mut(&mut obj).insert("managedFields".into(), json!([{}]));
     }
-    metadata::match_object(&mut obj, auth.namespace(), auth.name())?;
+    metadata::check_name_and_set_namespace(&mut obj, auth.namespace(), auth.name())?;
     Ok(obj)
 }
 

@@ -8,7 +8,7 @@ use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
 use crate::response::VerbOutput;
 use crate::state::ServerState;
-use crate::verbs::list::wait_until_fresh;
+use crate::verbs::list::wait_for_caches;
 use crate::verbs::list_options::{ResourceVersionMatch, WatchOptions};
 use kybern_api::error::Status;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         }
         ResourceVersionMatch::Any => WatchStart::Snapshot(options.send_initial_events),
         ResourceVersionMatch::NotOlderThan(revision) => {
-            wait_until_fresh(&server.storage, revision).await?;
+            wait_for_caches(&server.storage, revision).await?;
             WatchStart::Snapshot(options.send_initial_events)
         }
         ResourceVersionMatch::Exact(revision) => WatchStart::After(revision),

@@ -1,6 +1,6 @@
 //! Tests aggregated APIs over real sockets. An extension API server serves one group version over TLS.
 
-use crate::audit::{audited, stages};
+use crate::audit::{audited_builder, stages};
 use crate::extension_server::{ExtensionServer, Mode};
 use crate::helpers::{names, no_body, wait_until};
 use crate::sockets::{Lines, TestListener, send_request, serve};
@@ -150,7 +150,7 @@ async fn assert_echo(response: Response<Incoming>) {
 #[tokio::test]
 async fn an_upgraded_connection_is_audited_as_complete_when_it_ends() {
     let rules = json!([{"level": "Metadata", "resources": [{"group": "wardle.example.com"}]}]);
-    let (builder, sink) = audited(rules, json!([]));
+    let (builder, sink) = audited_builder(rules, json!([]));
     let extension = ExtensionServer::start_with(GROUP_VERSION_PATH, builder).await;
     let listener = serve(&extension.test_server).await;
     register(&extension.test_server, &api_service(API_SERVICE_NAME, &extension.ca)).await;
@@ -362,7 +362,7 @@ async fn delete_things(extension: &ExtensionServer) -> Vec<String> {
 async fn objects_are_deleted_individually_if_deletecollection_is_unsupported() {
     let (extension, listener) = start().await;
     wait_for_resources(&extension.test_server).await;
-    extension.set_mode(Mode::NoCollections);
+    extension.set_mode(Mode::NoDeleteCollection);
     let requests = [format!("DELETE {THINGS}"), format!("GET {THINGS}"), format!("DELETE {THINGS}/a")];
     assert_eq!(delete_things(&extension).await, requests, "deletecollection is tried first");
 

@@ -2,7 +2,7 @@
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
-use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, configure_as};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, configure_named};
 use crate::websocket_watches::open;
 use bytes::Bytes;
 use kybern_api::environment::FixedClock;
@@ -30,7 +30,7 @@ impl MemorySink {
 }
 
 /// Returns a builder for a server with audit logging, and the sink that receives its events.
-pub fn audited(rules: Value, omit_stages: Value) -> (Builder, Arc<MemorySink>) {
+pub fn audited_builder(rules: Value, omit_stages: Value) -> (Builder, Arc<MemorySink>) {
     let sink = Arc::new(MemorySink::default());
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "omitStages": omit_stages, "rules": rules});
     let policy = Arc::new(Policy::parse(&policy.to_string()).expect("a policy"));
@@ -38,7 +38,7 @@ pub fn audited(rules: Value, omit_stages: Value) -> (Builder, Arc<MemorySink>) {
 }
 
 async fn audited_server(rules: Value, omit_stages: Value) -> (TestServer, Arc<MemorySink>) {
-    let (builder, sink) = audited(rules, omit_stages);
+    let (builder, sink) = audited_builder(rules, omit_stages);
     let server = builder.authorizer(Arc::new(kybern_testkit::rbac::UnionAuthorizer::new())).start().await;
     sink.take();
     (server, sink)
@@ -341,14 +341,14 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     let reviewer = reviewer.await;
     let never = json!({"matchConditions": [{"name": "never", "expression": "false"}]});
     let broken = || reviewer.hook("broken", json!({"failurePolicy": "Ignore"}));
-    configure_as(
+    configure_named(
         &server,
         "Mutating",
         "a",
         vec![reviewer.hook("never", never.clone()), reviewer.hook("change", json!({}))],
     )
     .await;
-    configure_as(&server, "Mutating", "b", vec![broken()]).await;
+    configure_named(&server, "Mutating", "b", vec![broken()]).await;
     configure(&server, "Validating", vec![reviewer.hook("never", never), reviewer.hook("check", json!({})), broken()])
         .await;
     sink.take();

@@ -44,7 +44,7 @@ pub enum Mode {
     /// Connections are refused.
     Down,
     /// The verb `deletecollection` is not supported.
-    NoCollections,
+    NoDeleteCollection,
 }
 
 /// A request that the extension API server received.
@@ -245,7 +245,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
     match mode {
         Mode::Hangs => return std::future::pending().await,
         Mode::Garbage => return response_with(200, "<html>"),
-        Mode::Healthy | Mode::Down | Mode::NoCollections => {}
+        Mode::Healthy | Mode::Down | Mode::NoDeleteCollection => {}
     }
     if let Some(upgrade) = upgrade {
         tokio::spawn(async move {
@@ -274,7 +274,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
             response.headers_mut().insert("etag", format!("\"{count}\"").parse().expect("a value"));
             response
         }
-        (Method::DELETE, path) if path == things && mode == Mode::NoCollections => response_with(404, "not here"),
+        (Method::DELETE, path) if path == things && mode == Mode::NoDeleteCollection => response_with(404, "not here"),
         (Method::DELETE, path) if path == format!("{things}/a") => response_with(200, "{}"),
         (Method::GET, path) if path == things => response_with(
             200,
@@ -307,7 +307,7 @@ fn response_with(code: u16, body: &str) -> Response<ResponseBody> {
 
 fn resource_list(mode: Mode) -> Value {
     let mut verbs = vec!["create", "delete", "get", "list", "watch"];
-    if mode != Mode::NoCollections {
+    if mode != Mode::NoDeleteCollection {
         verbs.push("deletecollection");
     }
     json!({"kind": "APIResourceList", "apiVersion": "v1", "resources": [

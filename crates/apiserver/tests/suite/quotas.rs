@@ -67,7 +67,7 @@ async fn concurrent_writers_on_three_servers_use_exactly_the_quota() {
     let first = TestServer::start().await;
     let mut servers = vec![first.clone()];
     for _ in 0..2 {
-        servers.push(Builder::default().store(first.store.clone()).empty().start().await);
+        servers.push(Builder::default().store(first.store.clone()).without_bootstrap().start().await);
     }
     create_quota(&first, "q", json!({"hard": {"pods": "7"}})).await;
     create_quota(&first, "wide", json!({"hard": {"count/pods": "100"}})).await;
@@ -115,7 +115,7 @@ async fn status_write_corrects_counters_that_missed_objects() {
     // A server without the ResourceQuota plugin writes without charging the quota.
     let without_quota =
         Builder::default().store(server.store.clone()).without_plugins(&["ServiceAccount", "ResourceQuota"]);
-    let without_quota = without_quota.empty().start().await;
+    let without_quota = without_quota.without_bootstrap().start().await;
     for name in ["a", "b"] {
         assert_eq!(create_pod(&without_quota, name).await.code, 201);
     }

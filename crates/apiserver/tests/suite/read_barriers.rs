@@ -73,8 +73,8 @@ impl Store for CountingStore {
     fn oldest(&self) -> Revision {
         self.store.oldest()
     }
-    fn release_window(&self) {
-        self.store.release_window();
+    fn shrink_replay_window(&self) {
+        self.store.shrink_replay_window();
     }
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.store.leadership()
@@ -129,7 +129,7 @@ async fn new_token_is_valid_immediately_on_every_server() {
     let (store, authentication) = (MemoryStore::new(), new_authentication());
     let issuing_server = Builder::default().store(store.clone()).issuer(authentication.issuer.clone()).start().await;
     let other_server =
-        Builder::default().store(store).authenticator(authentication.authenticator).empty().start().await;
+        Builder::default().store(store).authenticator(authentication.authenticator).without_bootstrap().start().await;
     for i in 0..20 {
         let name = format!("account-{i}");
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
@@ -145,7 +145,7 @@ async fn new_token_is_valid_immediately_on_every_server() {
 async fn no_write_is_checked_against_stale_state() {
     let store = CountingStore::new(true);
     let other_server = Builder::default().store(store.store.clone()).start().await;
-    let stale_server = Builder::default().store(store.clone()).empty().start().await;
+    let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     create_config_maps(&other_server, &["a"]).await;
     let path = format!("{CONFIG_MAPS}/a");
     let first = stale_server.call("GET", &path, &no_body()).await.json();
@@ -168,7 +168,7 @@ async fn no_write_is_checked_against_stale_state() {
 async fn patch_is_not_rejected_because_of_stale_state() {
     let store = CountingStore::new(true);
     let other_server = Builder::default().store(store.store.clone()).start().await;
-    let stale_server = Builder::default().store(store.clone()).empty().start().await;
+    let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     create_config_maps(&other_server, &["a"]).await;
     let path = format!("{CONFIG_MAPS}/a");
 
@@ -193,7 +193,7 @@ async fn patch_is_not_rejected_because_of_stale_state() {
 async fn dry_run_sees_a_node_port_that_was_just_released() {
     let store = CountingStore::new(true);
     let other_server = Builder::default().store(store.store.clone()).start().await;
-    let stale_server = Builder::default().store(store.clone()).empty().start().await;
+    let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     let services = "/api/v1/namespaces/default/services";
     let service = |name: &str| {
         let port = json!({"port": 80, "nodePort": 30_001});
@@ -210,7 +210,7 @@ async fn dry_run_sees_a_node_port_that_was_just_released() {
 async fn policy_does_not_deny_because_of_stale_parameters() {
     let store = MemoryStore::new();
     let other_server = Builder::default().store(store.clone()).start().await;
-    let stale_server = Builder::default().store(store).empty().start().await;
+    let stale_server = Builder::default().store(store).without_bootstrap().start().await;
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]});
     let policy = json!({"matchConstraints": {"resourceRules": [rule]},
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
@@ -237,7 +237,7 @@ async fn policy_does_not_deny_because_of_stale_parameters() {
 #[tokio::test(start_paused = true)]
 async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     let store = CountingStore::new(false);
-    let server = Builder::default().store(store.clone()).empty().start().await;
+    let server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     let start = tokio::time::Instant::now();
     let ready = server.call("GET", "/readyz?verbose", &no_body()).await;
     assert_eq!(ready.code, 500);

@@ -28,11 +28,11 @@ pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
 
 /// Creates a webhook configuration named `test`. `kind` is `Mutating` or `Validating`.
 pub async fn configure(server: &TestServer, kind: &str, hooks: Vec<Value>) {
-    configure_as(server, kind, "test", hooks).await;
+    configure_named(server, kind, "test", hooks).await;
 }
 
 /// Creates a webhook configuration with this name. `kind` is `Mutating` or `Validating`.
-pub async fn configure_as(server: &TestServer, kind: &str, name: &str, hooks: Vec<Value>) {
+pub async fn configure_named(server: &TestServer, kind: &str, name: &str, hooks: Vec<Value>) {
     let (path, body) = configuration(kind, name, hooks);
     let created = server.call("POST", &path, &body).await;
     assert_eq!(created.code, 201, "{}", created.text());

@@ -135,7 +135,7 @@ async fn every_event_comes_once_and_in_order() {
 #[tokio::test]
 async fn a_second_server_sees_what_the_first_wrote() {
     let server = TestServer::start().await;
-    let second = kybern_testkit::Builder::default().store(server.store.clone()).empty().start().await;
+    let second = kybern_testkit::Builder::default().store(server.store.clone()).without_bootstrap().start().await;
     create_config_maps(&server, &["a"]).await;
     assert_eq!(second.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 200);
     let list = second.call("GET", CONFIG_MAPS, &no_body()).await.json();

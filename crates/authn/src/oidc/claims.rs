@@ -2,7 +2,7 @@
 
 use super::config::{ClaimOrExpression, JwtAuthenticator};
 use super::document::Document;
-use super::expressions::{Expressions, evaluate_text, evaluate_texts};
+use super::expressions::{Expressions, evaluate_string, evaluate_string_list};
 use kybern_api::attributes::UserInfo;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ fn username(
     document: &Document,
 ) -> Result<String, String> {
     if let Some(expression) = &expressions.username {
-        let name = evaluate_text(expression, document)?;
+        let name = evaluate_string(expression, document)?;
         return if name.is_empty() { Err("the username expression returns an empty string".into()) } else { Ok(name) };
     }
     let name = claims.get(&mapping.claim).and_then(Value::as_str).filter(|name| !name.is_empty());
@@ -94,7 +94,7 @@ fn groups(
     document: &Document,
 ) -> Result<Vec<String>, String> {
     if let Some(expression) = &expressions.groups {
-        return evaluate_texts(expression, document);
+        return evaluate_string_list(expression, document);
     }
     if mapping.claim.is_empty() {
         return Ok(Vec::new());
@@ -113,7 +113,7 @@ fn uid(
     document: &Document,
 ) -> Result<String, String> {
     if let Some(expression) = &expressions.uid {
-        return evaluate_text(expression, document);
+        return evaluate_string(expression, document);
     }
     if mapping.claim.is_empty() {
         return Ok(String::new());
@@ -129,7 +129,7 @@ fn extra(
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut extra = BTreeMap::new();
     for (key, expression) in &expressions.extra {
-        let values = evaluate_texts(expression, document)?;
+        let values = evaluate_string_list(expression, document)?;
         if !values.is_empty() {
             extra.insert(key.clone(), values);
         }

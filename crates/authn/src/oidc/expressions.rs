@@ -99,15 +99,15 @@ pub(super) fn compile_user_rule(source: &str) -> Expression {
     ];
     let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
     let user = Type::Object(Arc::new(ObjectType::new("kubernetes.UserInfo", fields)));
-    Expression::compile(source, &Environment::new().with_type("user", user), BOOL)
+    Expression::compile(source, &Environment::new().with_schemaless_variable("user", user), BOOL)
 }
 
 fn claims_environment() -> Environment {
-    Environment::new().with_type("claims", Type::map(Type::String, Type::Dyn))
+    Environment::new().with_schemaless_variable("claims", Type::map(Type::String, Type::Dyn))
 }
 
 /// Returns the string result of a mapping.
-pub(super) fn evaluate_text(mapping: &Expression, claims: &Document) -> Result<String, String> {
+pub(super) fn evaluate_string(mapping: &Expression, claims: &Document) -> Result<String, String> {
     match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::String(text) => Ok(text.to_string()),
         _ => Err(format!("expression '{}' must return a string", mapping.source)),
@@ -115,7 +115,7 @@ pub(super) fn evaluate_text(mapping: &Expression, claims: &Document) -> Result<S
 }
 
 /// Returns the non-empty strings that a mapping evaluates to. Null counts as an empty list.
-pub(super) fn evaluate_texts(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
+pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
     let mut texts = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::Null => Vec::new(),

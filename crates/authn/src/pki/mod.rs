@@ -24,7 +24,7 @@ pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use keys::ClusterKeys;
 pub use kubeconfig::Kubeconfig;
 pub use request::CertificateRequest;
-pub(crate) use request::subject_texts;
+pub(crate) use request::attribute_values;
 pub use rotation::{Rotation, RotationPhase};
 pub use san::San;
 pub use usage::Usages;

@@ -51,8 +51,8 @@ impl CertificateRequest {
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
             public_key: info.subject_pki.raw.to_vec(),
-            common_names: subject_texts(&info.subject, &x509_parser::oid_registry::OID_X509_COMMON_NAME)?,
-            organizations: subject_texts(&info.subject, &x509_parser::oid_registry::OID_X509_ORGANIZATION_NAME)?,
+            common_names: attribute_values(&info.subject, &x509_parser::oid_registry::OID_X509_COMMON_NAME)?,
+            organizations: attribute_values(&info.subject, &x509_parser::oid_registry::OID_X509_ORGANIZATION_NAME)?,
             sans: requested_names(&request)?,
         })
     }
@@ -82,7 +82,7 @@ impl CertificateRequest {
 }
 
 /// Returns all values of the attribute `oid` in an X.509 name, including those in multi-valued RDNs.
-pub(crate) fn subject_texts(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
+pub(crate) fn attribute_values(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
     name.iter_attributes()
         .filter(|a| a.attr_type() == oid)
         .map(|a| {

@@ -7,7 +7,7 @@
 
 use super::authority::Authority;
 use super::keys::{ClusterKeys, LEAF_LIFETIME, PemPair, new_authority};
-use super::{BACKDATE, IssuedCertificate, certificates, fingerprint, subject_texts, validity};
+use super::{BACKDATE, IssuedCertificate, attribute_values, certificates, fingerprint, validity};
 use crate::error::{Error, Result};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -170,9 +170,9 @@ impl ClusterKeys {
         let is_trusted = self.client_ca.trusted().iter().any(|ca| {
             X509Certificate::from_der(ca).is_ok_and(|(_, ca)| leaf.verify_signature(Some(ca.public_key())).is_ok())
         });
-        let names = subject_texts(leaf.subject(), &OID_X509_COMMON_NAME)?;
+        let names = attribute_values(leaf.subject(), &OID_X509_COMMON_NAME)?;
         let ([user], true) = (names.as_slice(), is_trusted) else { return Ok(None) };
-        let groups = subject_texts(leaf.subject(), &OID_X509_ORGANIZATION_NAME)?;
+        let groups = attribute_values(leaf.subject(), &OID_X509_ORGANIZATION_NAME)?;
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let lifetime = not_after.duration_since(not_before) - BACKDATE;
         self.client_certificate(user, &groups, now, lifetime.min(LEAF_LIFETIME)).map(Some)

@@ -84,7 +84,7 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         namespace_defaults::root_ca(settings.ca_pem),
         deployment::def(),
         replicaset::def(),
-        replicaset::replication_controllers(),
+        replicaset::replication_controller_def(),
         statefulset::def(),
         daemonset::def(),
         job::def(),

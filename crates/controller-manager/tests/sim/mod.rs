@@ -214,13 +214,13 @@ impl Sim {
 }
 
 /// Returns true if the pod is not being deleted.
-pub fn is_not_deleted(pod: &Value) -> bool {
+pub fn is_not_deleting(pod: &Value) -> bool {
     pod["metadata"]["deletionTimestamp"].is_null()
 }
 
 /// Returns true if the pod is available.
 pub fn is_available(pod: &Value) -> bool {
-    is_not_deleted(pod) && !pod["status"]["conditions"].is_null()
+    is_not_deleting(pod) && !pod["status"]["conditions"].is_null()
 }
 
 pub fn image(pod: &Value) -> &str {

@@ -82,11 +82,11 @@ impl Cluster {
     /// Like `create_disk`, but with the given volume source.
     async fn create_disk_with_source(&self, source_type: &str, source: Value) {
         for node in ["n1", "n2"] {
-            self.create_global::<Node>(objects::node(node)).await;
+            self.create_cluster_scoped::<Node>(objects::node(node)).await;
         }
         let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, source_type: source,
             "claimRef": {"namespace": "default", "name": "data"}});
-        self.create_global::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": spec})).await;
+        self.create_cluster_scoped::<PersistentVolume>(json!({"metadata": {"name": "v"}, "spec": spec})).await;
         let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "", "volumeName": "v",
             "resources": {"requests": {"storage": "1Gi"}}});
         self.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
@@ -165,7 +165,7 @@ async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
 
     let spec = json!({"attacher": DRIVER, "nodeName": "n1", "source": {"persistentVolumeName": "v"}});
     let metadata = json!({"name": attachment_name, "finalizers": [ATTACHER_FINALIZER]});
-    c.create_global::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
+    c.create_cluster_scoped::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
     let detach_count = || entries(&log).iter().filter(|entry| **entry == "detach n1").count();
     c.wait_until::<VolumeAttachment>("it is detached again", |s| detach_count() == 2 && s.is_empty()).await;
 }
@@ -205,7 +205,7 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     let c = Cluster::start().await;
     let class = json!({"metadata": {"name": "disks"}, "provisioner": DRIVER, "reclaimPolicy": "Delete",
         "allowVolumeExpansion": true});
-    c.create_global::<StorageClass>(class).await;
+    c.create_cluster_scoped::<StorageClass>(class).await;
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "disks",
         "resources": {"requests": {"storage": "1Gi"}}});
     c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
@@ -220,7 +220,7 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "disks",
         "persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": DRIVER, "volumeHandle": "h"},
         "claimRef": {"kind": "PersistentVolumeClaim", "namespace": "default", "name": "data", "uid": uid}});
-    c.create_global::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
+    c.create_cluster_scoped::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
     let is_bound = |s: &Store| claim(s, "/status/phase") == "Bound" && claim(s, "/status/capacity/storage") == "1Gi";
     c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
 

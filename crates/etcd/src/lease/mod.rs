@@ -17,7 +17,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use kybern_raftstore::model::{Guard, KeyValue, Op, Txn, TxnOutcome, prefix_end};
 use kybern_wire::etcd as wire;
-use revoke::{Revocation, keys_of, revoke};
+use revoke::{Revocation, attached_keys, revoke};
 use tonic::{Request, Response, Status, Streaming};
 
 /// Minimum and maximum time to live in seconds, as in etcd.
@@ -135,7 +135,7 @@ impl wire::lease_server::Lease for Handler {
         if let Some(lease) = lease {
             response.ttl = self.0.deadlines.remaining(&lease).as_secs().cast_signed();
             response.granted_ttl = granted_ttl(&lease).unwrap_or_default();
-            response.keys = if keys { keys_of(&*self.0.store.view(), id) } else { Vec::new() };
+            response.keys = if keys { attached_keys(&*self.0.store.view(), id) } else { Vec::new() };
         }
         Ok(Response::new(response))
     }

@@ -110,13 +110,13 @@ impl Deletion {
 
 /// Returns the index entries of a lease as pairs of index key and client key.
 fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
-    let prefix = keys::leased_keys(id);
+    let prefix = keys::lease_index_prefix(id);
     let (entries, _) = view.range(&prefix, &prefix_end(&prefix), 0);
     entries.into_iter().map(move |KeyValue { key, .. }| (key.clone(), key.slice(prefix.len()..)))
 }
 
 /// Returns the keys attached to a lease, in order.
-pub(super) fn keys_of(view: &dyn View, id: i64) -> Vec<Bytes> {
+pub(super) fn attached_keys(view: &dyn View, id: i64) -> Vec<Bytes> {
     let is_attached = |key: &Bytes| view.get(&Keyspace::non_object_key(key)).is_some_and(|kv| kv.lease == id);
     index_entries(view, id).map(|(_, key)| key).filter(is_attached).collect()
 }
@@ -136,16 +136,16 @@ mod tests {
         write(keys::lease(1), 0).await.unwrap();
         for first in ["a", "b"] {
             let key = format!("{first}{}", "x".repeat(600_000));
-            write(keys::leased_key(1, key.as_bytes()), 0).await.unwrap();
+            write(keys::lease_index_key(1, key.as_bytes()), 0).await.unwrap();
             write(Keyspace::non_object_key(key.as_bytes()), 1).await.unwrap();
         }
         let renewal_revision = store.get(&keys::lease(1)).map(|lease| lease.mod_revision);
         let mut leases = [Revocation { id: 1, renewal_revision }];
         assert_eq!(revoke_once(&*store, &mut leases).await.unwrap(), None);
-        assert_eq!(keys_of(&*store.view(), 1).len(), 1);
+        assert_eq!(attached_keys(&*store.view(), 1).len(), 1);
         write(keys::lease(1), 0).await.unwrap();
         revoke(&*store, &leases).await.unwrap();
-        assert!(keys_of(&*store.view(), 1).is_empty());
+        assert!(attached_keys(&*store.view(), 1).is_empty());
         assert_eq!(store.get(&keys::lease(1)), None);
     }
 }

@@ -14,7 +14,7 @@ mod response;
 pub(crate) use check::check_key;
 pub(crate) use decode::KvService;
 
-use crate::api::{Api, MAX_REQUEST, REQUEST_TIMEOUT};
+use crate::api::{Api, MAX_REQUEST_SIZE, REQUEST_TIMEOUT};
 use crate::error::{self, from_store};
 use kybern_api::attributes::UserInfo;
 use kybern_raftstore::model::{Revision, Txn, TxnOutcome};
@@ -45,7 +45,7 @@ impl Api {
         // As in etcd, the limits are checked before the permissions.
         check::check(&txn)?;
         self.authorize(user, self.keyspace.permissions_to_run(&txn)?).await?;
-        if txn.encoded_len() > MAX_REQUEST {
+        if txn.encoded_len() > MAX_REQUEST_SIZE {
             return Err(error::REQUEST_TOO_LARGE.into());
         }
         let (is_long, txn) = (may_take_long(&txn), Arc::new(txn));

@@ -160,10 +160,10 @@ impl Planner<'_> {
                 return Err(error::LEASE_NOT_FOUND);
             }
             self.guards.push(Guard::Present(lease_key));
-            self.ops.push(put(keys::leased_key(lease, &request.key), Bytes::new(), 0));
+            self.ops.push(put(keys::lease_index_key(lease, &request.key), Bytes::new(), 0));
         }
         if let Some(old) = old.filter(|old| old.lease != 0 && old.lease != lease) {
-            self.ops.push(Op::Delete(keys::leased_key(old.lease, &request.key)));
+            self.ops.push(Op::Delete(keys::lease_index_key(old.lease, &request.key)));
         }
         self.written.insert(request.key.clone(), true);
         self.ops.push(put(key, value, lease));
@@ -192,7 +192,7 @@ impl Planner<'_> {
     fn delete_key(&mut self, key: &Bytes) -> usize {
         let stored = Keyspace::non_object_key(key);
         if let Some(old) = self.view.get(&stored).filter(|old| old.lease != 0) {
-            self.ops.push(Op::Delete(keys::leased_key(old.lease, key)));
+            self.ops.push(Op::Delete(keys::lease_index_key(old.lease, key)));
         }
         self.written.insert(key.clone(), false);
         self.ops.push(Op::Delete(stored));

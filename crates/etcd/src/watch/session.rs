@@ -5,7 +5,7 @@ use super::watcher::{Watcher, filters};
 use crate::access::ClientCertificates;
 use crate::api::Api;
 use crate::error::{self, from_store};
-use crate::keys::{KeyRange, compacted};
+use crate::keys::{KeyRange, compacted_revision};
 use bytes::Bytes;
 use futures::future::{AbortHandle, Abortable, Aborted, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
@@ -124,7 +124,7 @@ impl Session {
         let start = start.map_or_else(|| view.revision() + 1, |start| start.max(FIRST_CHANGE));
         let header = Some(self.api.header(view.revision()));
         self.send(wire::WatchResponse { header, watch_id, ..created }).await?;
-        let oldest = Revision::try_from(compacted(&*view)).unwrap_or_default();
+        let oldest = Revision::try_from(compacted_revision(&*view)).unwrap_or_default();
         let source = if start < oldest {
             Err(StoreError::Compacted(oldest))
         } else {

@@ -1,7 +1,7 @@
 //! Validates the `spec.conversion` field of a CustomResourceDefinition.
 
 use crate::path::Path;
-use crate::webhook::{check_client, check_review_versions};
+use crate::webhook::{check_client_config, check_review_versions};
 use kybern_api::error::Cause;
 use kybern_api::tree::{list, text};
 use serde_json::Value;
@@ -19,7 +19,7 @@ pub(super) fn check(definition: &Value, path: &Path<'_>, causes: &mut Vec<Cause>
             let config = webhook.and_then(|webhook| webhook.get("clientConfig")).filter(|config| !config.is_null());
             match config {
                 None => causes.push(client_path.required("required when strategy is set to Webhook")),
-                Some(config) => check_client(config, &client_path, causes),
+                Some(config) => check_client_config(config, &client_path, causes),
             }
             check_review_versions(
                 list(conversion, "webhook.conversionReviewVersions"),

@@ -116,7 +116,7 @@ impl RuleChecker<'_> {
         }
         let Some(rules) = rules else {
             let message = "internal error: failed to retrieve type information for x-kubernetes-validations";
-            return self.causes.push(validations_path.invalid_only(message));
+            return self.causes.push(validations_path.invalid_without_value(message));
         };
         // If the schema does not limit how often the node occurs, the maximum request size does.
         let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));

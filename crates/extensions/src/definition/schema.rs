@@ -81,7 +81,8 @@ pub(super) fn check_schema(
     causes: &mut Vec<Cause>,
 ) {
     if depth(json) > MAX_DEPTH {
-        return causes.push(path.invalid_only(format_args!("must not be nested deeper than {MAX_DEPTH} levels")));
+        return causes
+            .push(path.invalid_without_value(format_args!("must not be nested deeper than {MAX_DEPTH} levels")));
     }
     let previous_count = causes.len();
     if has_status
@@ -91,7 +92,7 @@ pub(super) fn check_schema(
         let message = format!(
             "only {ROOT_KEYWORDS:?} fields are allowed at the root of the schema if the status subresource is enabled"
         );
-        causes.push(path.invalid_only(message));
+        causes.push(path.invalid_without_value(message));
     }
     if json["nullable"] == true {
         causes.push(path.field("nullable").forbidden("nullable cannot be true at the root"));
@@ -424,7 +425,7 @@ impl DefaultsValidator<'_> {
         let Some(rules) = rules.filter(|_| is_valid && self.remaining_cost > 0) else { return };
         // The default must pass the rules both on create and on an update that leaves it unchanged.
         for old in [None, Some(Json::from(default))] {
-            let causes = rules.run_within(Json::from(default), old, path, &mut self.remaining_cost).causes;
+            let causes = rules.evaluate_with_budget(Json::from(default), old, path, &mut self.remaining_cost).causes;
             if !causes.is_empty() {
                 return self.causes.extend(causes);
             }

@@ -26,24 +26,26 @@ pub(crate) fn environment(object_type: &Type, params: Option<&Type>) -> Environm
     let params_type = params.unwrap_or(&Type::Dyn).clone();
     let types = [object_type.clone(), object_type.clone(), types::request(), params_type, types::namespace()];
     let documents = DOCUMENTS.iter().zip(types);
-    let env = documents.fold(Environment::new(), |env, (name, ty)| env.with_type(*name, ty));
-    let env = env.with_type("authorizer", AUTHORIZER).with_type("authorizer.requestResource", RESOURCE_CHECK);
-    if params.is_some() { env } else { env.without("params") }
+    let env = documents.fold(Environment::new(), |env, (name, ty)| env.with_schemaless_variable(*name, ty));
+    let env = env
+        .with_schemaless_variable("authorizer", AUTHORIZER)
+        .with_schemaless_variable("authorizer.requestResource", RESOURCE_CHECK);
+    if params.is_some() { env } else { env.without_variable("params") }
 }
 
 /// Compiles a policy's variables, each of which can use the preceding ones. Also returns the environment that contains
 /// all of them.
 pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -> (Vec<Expression>, Environment) {
     if !variables.is_empty() {
-        env = env.with_type("variables", types::variables());
+        env = env.with_schemaless_variable("variables", types::variables());
     }
     let compile = |variable: &JsonValue| {
         let compiled = Expression::compile(text(variable, "expression"), &env, ANYTHING);
         let name = format!("variables.{}", text(variable, "name"));
         let previous = std::mem::take(&mut env);
         env = match &compiled.program {
-            Ok(program) => previous.with_computed(name, variable_type(program.output()), program),
-            Err(_) => previous.with_type(name, Type::Dyn),
+            Ok(program) => previous.with_computed_variable(name, variable_type(program.output()), program),
+            Err(_) => previous.with_schemaless_variable(name, Type::Dyn),
         };
         compiled
     };

@@ -15,7 +15,7 @@ use crate::path::Path;
 use kybern_api::error::Cause;
 
 /// The result type of an apply configuration expression: an object to merge into the request's object.
-pub(crate) const CONFIGURATION: ResultTypes = (&["Object"], "Object");
+pub(crate) const APPLY_CONFIGURATION: ResultTypes = (&["Object"], "Object");
 /// The result type of a JSON patch expression: a list of patch operations.
 pub(crate) const JSON_PATCH: ResultTypes = (&["list(JSONPatch)"], "list(JSONPatch)");
 

@@ -1,7 +1,7 @@
 //! MutatingAdmissionPolicies: CEL expressions that change the object in a request.
 
 use super::{POLICY_COST_BUDGET, Policy};
-use crate::expression::{CONFIGURATION, Expression, ExpressionInputs, JSON_PATCH};
+use crate::expression::{APPLY_CONFIGURATION, Expression, ExpressionInputs, JSON_PATCH};
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
 use serde_json::Value as JsonValue;
@@ -46,7 +46,7 @@ impl MutatingPolicy {
         let mutation = |mutation: &JsonValue| {
             let is_json_patch = mutation["patchType"] == "JSONPatch";
             let (field, result_types) =
-                if is_json_patch { ("jsonPatch", JSON_PATCH) } else { ("applyConfiguration", CONFIGURATION) };
+                if is_json_patch { ("jsonPatch", JSON_PATCH) } else { ("applyConfiguration", APPLY_CONFIGURATION) };
             let source = mutation.get(field).map(|patch| text(patch, "expression")).unwrap_or_default();
             Mutation { is_json_patch, expression: Expression::compile(source, &env, result_types) }
         };

@@ -218,7 +218,7 @@ fn check_validations(validations: &[Value], policy: &ValidatingPolicy, path: &Pa
 fn check_annotations(name: &str, policy: &ValidatingPolicy, path: &Path<'_>, causes: &mut Vec<Cause>) {
     if policy.audit_annotations.len() > MAX_ANNOTATIONS {
         let message = format!("must not have more than {MAX_ANNOTATIONS} auditAnnotations");
-        causes.push(path.invalid_only(message));
+        causes.push(path.invalid_without_value(message));
     }
     let mut seen = HashSet::new();
     for (index, (key, value)) in policy.audit_annotations.iter().enumerate() {

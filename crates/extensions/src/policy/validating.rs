@@ -70,7 +70,7 @@ impl ValidatingPolicy {
     pub(super) fn compile(name: &str, spec: &JsonValue) -> Self {
         let (policy, env) = Policy::compile(name, spec);
         // Message expressions cannot use the authorizer.
-        let message_env = env.clone().without("authorizer").without("authorizer.requestResource");
+        let message_env = env.clone().without_variable("authorizer").without_variable("authorizer.requestResource");
         let validation = |validation: &JsonValue| Validation {
             expression: Expression::compile(text(validation, "expression"), &env, BOOL),
             message: text(validation, "message").trim().to_owned(),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use std::collections::HashSet;
 
 /// Validates the client configuration of a webhook, which must have either a URL or a Service.
-pub(crate) fn check_client(config: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+pub(crate) fn check_client_config(config: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let non_null = |name: &str| config.get(name).filter(|value| !value.is_null());
     match (non_null("url"), non_null("service")) {
         (Some(url), None) => check_url(url.as_str().unwrap_or_default(), &path.field("url"), causes),
@@ -100,7 +100,7 @@ mod tests {
     fn client_config_needs_a_valid_url_or_service() {
         let check = |config: Value| {
             let mut causes = Vec::new();
-            check_client(&config, &Path::ROOT.field("c"), &mut causes);
+            check_client_config(&config, &Path::ROOT.field("c"), &mut causes);
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>().join("; ")
         };
         let format_hint = "desired format: https://host[/path]";

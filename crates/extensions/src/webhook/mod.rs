@@ -6,7 +6,7 @@ mod matches;
 mod rule;
 mod strategy;
 
-pub(crate) use client::{check_client, check_review_versions};
+pub(crate) use client::{check_client_config, check_review_versions};
 pub(crate) use configuration::review_version;
 pub use configuration::{WebhookClientConfig, WebhookEndpoint, WebhookSpec, parse_webhooks};
 pub use matches::MatchResources;

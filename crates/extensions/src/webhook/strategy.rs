@@ -1,6 +1,6 @@
 //! Sets defaults in webhook configurations and validates them.
 
-use super::{GROUP, check_client, check_review_versions};
+use super::{GROUP, check_client_config, check_review_versions};
 use crate::expression::check_conditions;
 use crate::path::Path;
 use crate::ratcheting::new_causes;
@@ -99,7 +99,7 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let message = "the timeout value must be between 1 and 30 seconds";
         causes.push(path.field("timeoutSeconds").invalid(seconds, message));
     }
-    check_client(&hook["clientConfig"], &path.field("clientConfig"), causes);
+    check_client_config(&hook["clientConfig"], &path.field("clientConfig"), causes);
     let rules_path = path.field("rules");
     for (index, rule) in list(hook, "rules").iter().enumerate() {
         check_rule(rule, &rules_path.index(index), causes);

@@ -42,7 +42,7 @@ impl Cluster {
             node: "n1".into(),
             config: Config { http, https },
             sources: Sources {
-                own: transport.clone(),
+                proxy_client: transport.clone(),
                 node: transport.clone(),
                 nodes: watch_all("nodes"),
                 services: watch_all("services"),

@@ -41,7 +41,8 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     let nodes = find_nodes(args)?;
     let directories: BTreeSet<&Path> = nodes.iter().flat_map(|node| [&*node.data_dir, &*node.run_dir]).collect();
     let plugin_dirs = nodes.iter().map(|node| &*node.kubelet_root_dir);
-    let plugin_dirs: BTreeSet<&Path> = plugin_dirs.filter(|directory| plugins::directory::is_own(directory)).collect();
+    let plugin_dirs: BTreeSet<&Path> =
+        plugin_dirs.filter(|directory| plugins::directory::is_owned_by_kybern(directory)).collect();
     let all_directories = directories.union(&plugin_dirs).copied().collect();
     if !args.keep_files && !args.yes && !confirm(&all_directories)? {
         bail!("nothing has been removed");

@@ -17,7 +17,7 @@ pub(super) struct CidrFlag {
 }
 
 /// The pod range. Each node gets a /24 and a /64 from it.
-pub(super) const PODS: CidrFlag = CidrFlag {
+pub(super) const POD_CIDR_FLAG: CidrFlag = CidrFlag {
     name: "cluster-cidr",
     default: defaults::CLUSTER_CIDR,
     ipv6_example: "fd42::/56",
@@ -25,7 +25,7 @@ pub(super) const PODS: CidrFlag = CidrFlag {
 };
 
 /// The Service range. Its tenth address is reserved for the cluster's DNS.
-pub(super) const SERVICES: CidrFlag = CidrFlag {
+pub(super) const SERVICE_CIDR_FLAG: CidrFlag = CidrFlag {
     name: "service-cidr",
     default: defaults::SERVICE_CIDR,
     ipv6_example: "fd43::/112",
@@ -82,7 +82,7 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
     Ok((first.trim().parse().with_context(context)?, second))
 }
 
-pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
+pub(super) fn validate_vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {
     match vip {
         Some(ip) if ip == IpAddr::V4(node_ip) => {
             bail!("--vip {ip}: is this server's own address; choose an unused one")
@@ -95,7 +95,7 @@ pub(super) fn vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAdd
 }
 
 /// Parses `--upstream-dns`. Returns `None` if the flag is not set, and an empty list for `none`.
-pub(super) fn upstream_dns(values: &[String]) -> Result<Option<Vec<IpAddr>>> {
+pub(super) fn parse_upstream_dns(values: &[String]) -> Result<Option<Vec<IpAddr>>> {
     if values.is_empty() {
         return Ok(None);
     }

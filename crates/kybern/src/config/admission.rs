@@ -1,7 +1,9 @@
 //! Admission plugins and their settings.
 
 use anyhow::{Context, Result, anyhow, bail};
-use kybern_admission::{Chain, ChainOptions, event_limits, parse_image_policy_settings, parse_pod_security_settings};
+use kybern_admission::{
+    Chain, ChainOptions, parse_event_limits, parse_image_policy_settings, parse_pod_security_settings,
+};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::Path;
@@ -59,7 +61,7 @@ fn apply_config_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
         match plugin.name.as_str() {
             "EventRateLimit" => {
                 options.event_limits =
-                    event_limits(&configuration).map_err(|reason| anyhow!("plugin EventRateLimit: {reason}"))?;
+                    parse_event_limits(&configuration).map_err(|reason| anyhow!("plugin EventRateLimit: {reason}"))?;
             }
             "ImagePolicyWebhook" => {
                 let settings = parse_image_policy_settings(&configuration)

@@ -65,7 +65,10 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
 /// Splits a server's `--disable` values into component names and manifest names. A value that resembles a component
 /// name counts as a misspelled component, unless a manifest has that name. Any other value counts as a manifest name
 /// even if there is no such manifest, so that the server still starts after the file has been removed.
-pub(super) fn split_names(names: Vec<String>, has_manifest: impl Fn(&str) -> bool) -> (Vec<String>, Vec<String>) {
+pub(super) fn split_components_and_manifests(
+    names: Vec<String>,
+    has_manifest: impl Fn(&str) -> bool,
+) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
         let is_known =
             find(name).is_some() || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
@@ -137,7 +140,7 @@ mod tests {
     #[test]
     fn other_names_are_manifest_names() {
         let values = names(&["traefik", "runtimes", "ingres", "traefik2", "shop"]);
-        let (components, manifests) = split_names(values, |name| name.starts_with("traefik"));
+        let (components, manifests) = split_components_and_manifests(values, |name| name.starts_with("traefik"));
         assert_eq!(components, ["traefik", "runtimes", "ingres"]);
         assert_eq!(manifests, ["traefik2", "shop"]);
     }

@@ -143,10 +143,10 @@ fn only_known_components_can_be_disabled() {
 #[test]
 fn kubeconfig_mode_must_be_octal_and_readable_by_the_owner() {
     for (text, mode) in [("600", Some(0o600)), ("0644", Some(0o644)), ("44", None), ("888", None), ("1777", None)] {
-        assert_eq!(file_mode(text.to_owned()).ok(), mode, "{text}");
+        assert_eq!(parse_file_mode(text.to_owned()).ok(), mode, "{text}");
     }
     for text in ["write-kubeconfig-mode: \"0644\"", "write-kubeconfig-mode: 0644", "write-kubeconfig-mode: 644"] {
-        let mode = parse(text).unwrap().server.write_kubeconfig_mode.map(file_mode).transpose().unwrap();
+        let mode = parse(text).unwrap().server.write_kubeconfig_mode.map(parse_file_mode).transpose().unwrap();
         assert_eq!(mode, Some(0o644), "{text}");
     }
 }
@@ -164,15 +164,15 @@ fn a_node_has_an_ipv4_address_and_may_have_an_ipv6_one() {
 
 #[test]
 fn image_gc_low_threshold_must_not_exceed_the_high_threshold() {
-    assert_eq!(image_gc(None, None).unwrap(), (85, 80));
-    assert_eq!(image_gc(Some(60), None).unwrap(), (60, 55));
-    assert_eq!(image_gc(Some(100), None).unwrap(), (100, 80));
-    assert!(image_gc(Some(50), Some(60)).is_err() && image_gc(Some(101), None).is_err());
+    assert_eq!(image_gc_thresholds(None, None).unwrap(), (85, 80));
+    assert_eq!(image_gc_thresholds(Some(60), None).unwrap(), (60, 55));
+    assert_eq!(image_gc_thresholds(Some(100), None).unwrap(), (100, 80));
+    assert!(image_gc_thresholds(Some(50), Some(60)).is_err() && image_gc_thresholds(Some(101), None).is_err());
 }
 
 #[test]
 fn upstream_dns_none_differs_from_the_default() {
-    let parse_dns = |texts: &[&str]| upstream_dns(&texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>());
+    let parse_dns = |texts: &[&str]| parse_upstream_dns(&texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>());
     assert_eq!(parse_dns(&[]).unwrap(), None);
     assert_eq!(parse_dns(&["none"]).unwrap(), Some(vec![]));
     assert_eq!(parse_dns(&["192.0.2.1"]).unwrap(), Some(vec![IpAddr::from([192, 0, 2, 1])]));

@@ -8,7 +8,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     for record in &state.manifests {
         let subject = format!("manifest {}", record.file);
-        let Some(current) = record.current_copy(&servers) else { continue };
+        let Some(current) = record.newest_copy(&servers) else { continue };
         if !record.result.error.is_empty() {
             let cause = format!("cannot be applied: {}", shorten(&record.result.error));
             problems.push(Problem::new(&subject, cause, format!("correct the file on {}", current.server)));

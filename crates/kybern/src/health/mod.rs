@@ -18,7 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 /// Time that a new object has to become ready before it is reported as a problem.
-const GRACE: SignedDuration = SignedDuration::from_mins(2);
+const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);
 
 /// A problem in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,7 +76,7 @@ fn time(value: &Value) -> Option<Timestamp> {
 }
 
 /// Returns the name of an object, with its namespace if it has one.
-fn name(object: &Value) -> String {
+fn qualified_name(object: &Value) -> String {
     let metadata = &object["metadata"];
     match metadata["namespace"].as_str() {
         Some(namespace) => format!("{namespace}/{}", text(&metadata["name"])),

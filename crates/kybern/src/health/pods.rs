@@ -4,7 +4,7 @@
 use super::nodes::is_ready as is_node_ready;
 use super::state::last_failure;
 use super::volumes::explain_claim;
-use super::{ClusterState, GRACE, Problem, condition, items, name, shorten, text, time};
+use super::{ClusterState, GRACE_PERIOD, Problem, condition, items, qualified_name, shorten, text, time};
 use serde_json::Value;
 
 /// Substrings of the scheduler's messages, each with its remedy.
@@ -88,7 +88,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         let PodState::Failing { cause, remedy } = check_pod(pod, state) else { continue };
         match problems.iter_mut().find(|(problem, _)| problem.cause == cause) {
             Some((_, others)) => *others += 1,
-            None => problems.push((Problem::new(format!("pod {}", name(pod)), cause, remedy), 0)),
+            None => problems.push((Problem::new(format!("pod {}", qualified_name(pod)), cause, remedy), 0)),
         }
     }
     let merge = |(mut problem, others): (Problem, usize)| {
@@ -109,7 +109,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
         return PodState::Ended;
     }
     if let Some(deadline) = time(&pod["metadata"]["deletionTimestamp"]) {
-        return if deadline > state.now - GRACE { PodState::Ended } else { explain_deletion(pod, state) };
+        return if deadline > state.now - GRACE_PERIOD { PodState::Ended } else { explain_deletion(pod, state) };
     }
     if let Some(scheduled) = condition(pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False") {
         return explain_scheduling(pod, text(&scheduled["message"]), state);
@@ -124,7 +124,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if let Some(pod_state) = statuses.into_iter().flatten().find_map(|status| explain_container(pod, status, state)) {
         return pod_state;
     }
-    if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE) {
+    if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD) {
         return PodState::Starting;
     }
     let warning = state.last_warning(pod).map(|warning| format!(": {}", shorten(warning)));
@@ -214,7 +214,7 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
         let cause = format!("has a container {container} that keeps restarting: {}", shorten(warning));
         return failing(cause, "correct the probe, or give the program more time with a startupProbe");
     }
-    let last_line = state.logs.get(&format!("{}/{container}", name(pod)));
+    let last_line = state.logs.get(&format!("{}/{container}", qualified_name(pod)));
     let last_line = last_line.map(|line| format!(": {}", shorten(line))).unwrap_or_default();
     let code = &terminated["exitCode"];
     let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_args(pod));

@@ -1,6 +1,6 @@
 //! Reads the state of a cluster.
 
-use super::{items, name, text, time};
+use super::{items, qualified_name, text, time};
 use crate::manifests::record::ManifestRecord;
 use crate::roles::members::{self, ServerEntry, ServersRequest};
 use crate::upgrade::{self, HostAction, HostRequest, HostStatus};
@@ -113,7 +113,7 @@ impl ClusterState {
             let log = api.get_raw(&path).await.unwrap_or_default();
             let log = String::from_utf8_lossy(&log).into_owned();
             let line = log.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().trim().to_owned();
-            (format!("{}/{container}", name(pod)), line)
+            (format!("{}/{container}", qualified_name(pod)), line)
         }));
         let lines = lines.await;
         self.logs = lines.into_iter().filter(|(_, line)| !line.is_empty()).collect();

@@ -1,13 +1,13 @@
 //! Finds problems with PersistentVolumeClaims.
 
-use super::{ClusterState, GRACE, Problem, name, shorten, text, time};
+use super::{ClusterState, GRACE_PERIOD, Problem, qualified_name, shorten, text, time};
 use serde_json::Value;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let claims = state.list("persistentvolumeclaims").iter();
     let explain = |claim| {
         let (cause, remedy) = explain_claim(claim, state)?;
-        Some(Problem::new(format!("volume claim {}", name(claim)), cause, remedy))
+        Some(Problem::new(format!("volume claim {}", qualified_name(claim)), cause, remedy))
     };
     claims.filter_map(explain).collect()
 }
@@ -43,7 +43,7 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
     if let Some(warning) = warning {
         return explain(format!("has no volume: {warning}"), "fix the cause; provisioning is retried");
     }
-    let is_new = time(&claim["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE);
+    let is_new = time(&claim["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD);
     // With `WaitForFirstConsumer`, the volume is only created once a pod uses the claim.
     if class["volumeBindingMode"] == "WaitForFirstConsumer" || is_new {
         return None;

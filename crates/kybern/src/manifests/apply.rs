@@ -82,7 +82,7 @@ impl Applier<'_> {
 
     /// Returns an ID for comparing objects. It depends neither on the API version nor on whether the default namespace
     /// is spelled out.
-    pub fn identity(&self, id: &ObjectId) -> ObjectId {
+    pub fn canonical_id(&self, id: &ObjectId) -> ObjectId {
         let custom_kinds = self.custom_kinds.borrow().clone();
         let namespace =
             find_kind(id, &custom_kinds).map_or_else(|| id.namespace.clone(), |kind| namespace_of(id, &kind));
@@ -272,14 +272,14 @@ mod tests {
         let test_server = TestServer::start().await;
         let api = test_server.admin();
         let applier = Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() };
-        let identity = |api_version: &str, kind: &str, namespace: &str| {
+        let canonical_id = |api_version: &str, kind: &str, namespace: &str| {
             let [api_version, kind, namespace] = [api_version, kind, namespace].map(str::to_owned);
-            applier.identity(&ObjectId { api_version, kind, namespace, name: "web".into() })
+            applier.canonical_id(&ObjectId { api_version, kind, namespace, name: "web".into() })
         };
         let scaler = "HorizontalPodAutoscaler";
-        assert_eq!(identity("autoscaling/v1", scaler, ""), identity("autoscaling/v2", scaler, "default"));
-        assert_eq!(identity("v1", "PersistentVolume", "shop"), identity("v1", "PersistentVolume", ""));
-        assert_ne!(identity("v1", "ConfigMap", "shop"), identity("v1", "ConfigMap", ""));
+        assert_eq!(canonical_id("autoscaling/v1", scaler, ""), canonical_id("autoscaling/v2", scaler, "default"));
+        assert_eq!(canonical_id("v1", "PersistentVolume", "shop"), canonical_id("v1", "PersistentVolume", ""));
+        assert_ne!(canonical_id("v1", "ConfigMap", "shop"), canonical_id("v1", "ConfigMap", ""));
     }
 
     #[tokio::test]

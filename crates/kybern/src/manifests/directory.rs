@@ -139,7 +139,7 @@ impl DirectoryContent {
 
 /// Returns true if `--disable NAME` applies to a file. As in k3s, NAME is the file name without its extension, or the
 /// path of a parent directory. For a chart archive, NAME can also be the name of its Helm release.
-pub fn has_name(file: &str, name: &str) -> bool {
+pub fn matches_disable_name(file: &str, name: &str) -> bool {
     let path = Path::new(file);
     let is_inside = file.strip_prefix(name).is_some_and(|rest| rest.starts_with('/'));
     is_inside
@@ -305,10 +305,10 @@ mod tests {
     #[test]
     fn disable_matches_file_names_as_in_k3s() {
         for file in ["web.yaml", "shop/web.json", "web/pods.yaml", "web", "web-1.2.3.tgz"] {
-            assert!(has_name(file, "web") && !has_name(file, ""), "{file}");
+            assert!(matches_disable_name(file, "web") && !matches_disable_name(file, ""), "{file}");
         }
         for file in ["website.yaml", "website/pods.yaml", "shop/web/pods.yaml", "web-1.2.3.yaml"] {
-            assert!(!has_name(file, "web"), "{file}");
+            assert!(!matches_disable_name(file, "web"), "{file}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub use helm::Helm;
 
 use anyhow::{Context, Result};
 use apply::Applier;
-use directory::{DirectoryContent, ManifestFile, has_name};
+use directory::{DirectoryContent, ManifestFile, matches_disable_name};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -69,7 +69,7 @@ pub fn directory(data_dir: &Path) -> PathBuf {
 /// Returns true if a server's manifests directory has a file that `--disable NAME` would match.
 pub fn has_manifest(data_dir: &Path, name: &str) -> bool {
     let content = DirectoryContent::read(&directory(data_dir)).unwrap_or_default();
-    content.files.keys().any(|file| has_name(file, name))
+    content.files.keys().any(|file| matches_disable_name(file, name))
 }
 
 /// Applies the manifests of one server.
@@ -216,7 +216,7 @@ impl ManifestController {
         }
         // Read the directory again: inotify does not report files that were written before the watches were added.
         let mut content = read().await??;
-        content.files.retain(|file, _| !self.disabled.iter().any(|name| has_name(file, name)));
+        content.files.retain(|file, _| !self.disabled.iter().any(|name| matches_disable_name(file, name)));
         self.publish(records, &content, &directory_id).await?;
         let (due_tasks, mut next) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
@@ -420,8 +420,9 @@ impl ManifestController {
         }
         apply_result?;
         let applier = self.applier();
-        let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.identity(id)).collect();
-        let removed: Vec<&ObjectId> = recorded.iter().filter(|id| !desired.contains(&applier.identity(id))).collect();
+        let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.canonical_id(id)).collect();
+        let removed: Vec<&ObjectId> =
+            recorded.iter().filter(|id| !desired.contains(&applier.canonical_id(id))).collect();
         self.prune_or_transfer(file, removed).await?;
         *recorded = ids;
         Ok(())
@@ -462,7 +463,7 @@ impl ManifestController {
         let files_by_object = self.objects_in_other_files(file).await?;
         let (applier, mut objects) = (self.applier(), Vec::new());
         for id in ids {
-            let other_file = files_by_object.get(&applier.identity(id));
+            let other_file = files_by_object.get(&applier.canonical_id(id));
             match other_file {
                 // Keep the release. A new version of a chart is usually an archive with a different file name but the
                 // same release.
@@ -484,7 +485,8 @@ impl ManifestController {
         let records = self.load_records().await?;
         let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());
         for record in records.iter().filter(|record| record.file != file && !record.copies.is_empty()) {
-            files_by_object.extend(record.result.objects.iter().map(|id| (applier.identity(id), record.file.clone())));
+            files_by_object
+                .extend(record.result.objects.iter().map(|id| (applier.canonical_id(id), record.file.clone())));
         }
         Ok(files_by_object)
     }

@@ -109,21 +109,21 @@ impl ManifestRecord {
     }
 
     /// Returns the newest copy on any of the cluster's servers.
-    pub fn current_copy(&self, servers: &BTreeSet<String>) -> Option<&FileCopy> {
+    pub fn newest_copy(&self, servers: &BTreeSet<String>) -> Option<&FileCopy> {
         let copies = self.copies.values().filter(|copy| servers.contains(&copy.server));
         copies.max_by_key(|copy| (copy.modified, &copy.hash))
     }
 
     /// Returns the servers whose copies differ from the newest one.
     pub fn outdated_servers(&self, servers: &BTreeSet<String>) -> Vec<&str> {
-        let Some(current) = self.current_copy(servers) else { return Vec::new() };
+        let Some(current) = self.newest_copy(servers) else { return Vec::new() };
         let copies = self.copies.values().filter(|copy| servers.contains(&copy.server) && copy.hash != current.hash);
         copies.map(|copy| copy.server.as_str()).collect()
     }
 
     /// Returns true if the newest copy has not been applied successfully yet.
     pub fn is_pending(&self, servers: &BTreeSet<String>) -> bool {
-        self.current_copy(servers).is_some_and(|copy| !self.has_applied(copy))
+        self.newest_copy(servers).is_some_and(|copy| !self.has_applied(copy))
     }
 
     fn has_applied(&self, copy: &FileCopy) -> bool {
@@ -132,7 +132,7 @@ impl ManifestRecord {
 
     /// Returns the action that a server has to take. Only the leader prunes.
     pub fn action_for(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> ManifestAction {
-        let Some(current) = self.current_copy(servers) else {
+        let Some(current) = self.newest_copy(servers) else {
             // If the only copies are on servers that were removed from the cluster, the objects are kept.
             return if is_leader && self.copies.is_empty() { ManifestAction::Prune } else { ManifestAction::None };
         };

@@ -1,6 +1,6 @@
 //! The API behind `kybern server list` and `kybern server remove`: its message types and its handler.
 
-use super::store_member::{API, LEVEL_KEY, VERSION};
+use super::store_member::{API_ADDRESS_KEY, LEVEL_KEY, VERSION_KEY};
 use bytes::Bytes;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
@@ -82,8 +82,8 @@ impl ServerEntry {
         Self {
             id: member.id,
             name: name_of(&member),
-            api: metadata(API),
-            version: metadata(VERSION),
+            api: metadata(API_ADDRESS_KEY),
+            version: metadata(VERSION_KEY),
             level: metadata(LEVEL_KEY).parse().unwrap_or(1),
             address: member.member.peer,
             role: role.to_owned(),

@@ -2,7 +2,7 @@
 
 use super::certificates::CertificateManager;
 use super::members::name_of;
-use super::store_member::API;
+use super::store_member::API_ADDRESS_KEY;
 use jiff::Timestamp;
 use kybern_api::environment::SystemIdGenerator;
 use kybern_authn::issuer::{BoundRef, Issuer, KubernetesClaim};
@@ -82,7 +82,7 @@ fn has_host(member: &MemberInfo, host: &str) -> bool {
     let is_host = |address: &String| address.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(host));
     name_of(member).eq_ignore_ascii_case(host)
         || is_host(&member.member.peer)
-        || member.member.meta.get(API).is_some_and(is_host)
+        || member.member.meta.get(API_ADDRESS_KEY).is_some_and(is_host)
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn node_may_use_a_server_address_only_on_that_machine() {
         let member = |(id, name): (u64, &str)| {
-            let meta = [("name", name.to_owned()), (API, format!("10.0.1.{id}:6443"))];
+            let meta = [("name", name.to_owned()), (API_ADDRESS_KEY, format!("10.0.1.{id}:6443"))];
             let meta = meta.map(|(key, value)| (key.to_owned(), value)).into();
             MemberInfo { id, member: Member { peer: format!("10.0.0.{id}:2380"), meta }, voter: true }
         };

@@ -28,10 +28,10 @@ use std::time::Duration;
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Metadata key for the address of a member's API.
-pub(super) const API: &str = "api";
+pub(super) const API_ADDRESS_KEY: &str = "api";
 
 /// Metadata key for a member's Kybern version.
-pub(super) const VERSION: &str = "version";
+pub(super) const VERSION_KEY: &str = "version";
 
 /// Metadata key for the highest feature level that a member supports.
 pub(super) const LEVEL_KEY: &str = "level";
@@ -206,13 +206,13 @@ fn store_config(
     let (identity, trust) = cert_manager.peer.clone();
     let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
     advertise.meta.insert("name".to_owned(), config.name.clone());
-    advertise.meta.insert(VERSION.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    advertise.meta.insert(VERSION_KEY.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
     advertise.meta.insert(LEVEL_KEY.to_owned(), level::LEVEL.to_string());
     let log = if config.is_witness {
         advertise = advertise.into_witness();
         node::LogLimits::for_witness(kybern_raftstore::disk_usage(&config.data_dir)?)
     } else {
-        advertise.meta.insert(API.to_owned(), format!("{}:{}", config.address, config.api_port));
+        advertise.meta.insert(API_ADDRESS_KEY.to_owned(), format!("{}:{}", config.address, config.api_port));
         node::LogLimits::default()
     };
     Ok(node::Config {

@@ -5,7 +5,7 @@
 
 use super::certificates::{CertificateManager, KeyReceiver};
 use super::live_settings::SettingsUpdater;
-use super::store_member::{API, StoreMember, ensure_member};
+use super::store_member::{API_ADDRESS_KEY, StoreMember, ensure_member};
 use super::supervise;
 use super::upgrade_handler::WitnessProgram;
 use crate::config::ServerConfig;
@@ -91,5 +91,5 @@ fn connect_to_servers(manager: &CertificateManager, servers: Vec<String>) -> Res
 }
 
 fn api_urls(members: &[MemberInfo]) -> Vec<String> {
-    members.iter().filter_map(|m| Some(format!("https://{}", m.member.meta.get(API)?))).collect()
+    members.iter().filter_map(|m| Some(format!("https://{}", m.member.meta.get(API_ADDRESS_KEY)?))).collect()
 }

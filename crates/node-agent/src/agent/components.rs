@@ -115,7 +115,7 @@ impl Agent {
         let cancel = &tasks.cancel;
         let transport: Arc<dyn Transport> = Arc::new(components.api.clone());
         let informers = SharedInformerFactory::new(transport.clone(), HashMap::new(), cancel.clone());
-        let capacity = Capacity::probe(&self.config.data_dir);
+        let capacity = Capacity::detect(&self.config.data_dir);
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = self.cgroups(&*components.runtime).await;
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);

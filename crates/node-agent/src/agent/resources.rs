@@ -31,7 +31,7 @@ impl Agent {
     /// # Errors
     /// When the policies cannot be applied on this machine.
     pub(super) fn resource_policies(&self) -> Result<ResourcePolicies> {
-        let capacity = Capacity::probe(&self.config.data_dir);
+        let capacity = Capacity::detect(&self.config.data_dir);
         let reserved = |resource: &str| self.config.system_reserved.get(resource).copied().unwrap_or(Quantity::ZERO);
         let eviction_threshold = self.config.eviction_thresholds.reservation(Signal::Memory, capacity.memory);
         let reservation = NodeReservation {

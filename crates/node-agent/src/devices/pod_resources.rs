@@ -156,7 +156,7 @@ impl UsedResources {
         }
         pod.metadata.uid = static_uid.or(pod.metadata.uid);
         // Init containers are left out, because they hold their resources only until the next container starts.
-        let containers = spec::declared(pod.spec.as_ref()?).filter(|(_, role)| *role != ContainerType::Init);
+        let containers = spec::non_ephemeral(pod.spec.as_ref()?).filter(|(_, role)| *role != ContainerType::Init);
         let containers = containers.map(|(container, _)| self.for_container(&pod, container)).collect();
         let (name, namespace) = (pod.metadata.name.clone(), pod.metadata.namespace.clone());
         Some(pb::PodResources { name: name.unwrap_or_default(), namespace: namespace.unwrap_or_default(), containers })

@@ -126,7 +126,7 @@ impl KubeletApi {
         ca_changed: &Notify,
     ) {
         loop {
-            let remaining = credential.renew_at().duration_since(self.services.clock.now());
+            let remaining = credential.renew_at().duration_since(self.handlers.clock.now());
             tokio::select! {
                 () = tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default()) => {}
                 () = ca_changed.notified() => {}

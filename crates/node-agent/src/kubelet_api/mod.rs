@@ -13,7 +13,7 @@ mod request;
 mod tests;
 
 use crate::config::Config;
-use crate::stream::StreamServices;
+use crate::stream::StreamHandlers;
 use access::AccessChecker;
 use certificates::{CertificateSources, follow_client_ca};
 use connections::{Connection, ConnectionLimit};
@@ -58,7 +58,7 @@ pub struct KubeletApi {
     /// The node's name and IP addresses, which the serving certificate must cover.
     names: Vec<String>,
     transport: Arc<dyn Transport>,
-    services: Arc<StreamServices>,
+    handlers: Arc<StreamHandlers>,
     ids: Arc<dyn IdGenerator>,
 }
 
@@ -67,12 +67,12 @@ impl KubeletApi {
     pub fn new(
         config: &Config,
         transport: Arc<dyn Transport>,
-        services: Arc<StreamServices>,
+        handlers: Arc<StreamHandlers>,
         ids: Arc<dyn IdGenerator>,
     ) -> Option<Self> {
         let mut names = config.node_ips();
         names.push(config.name.clone());
-        Some(Self { node: config.name.clone(), address: config.kubelet_address?, names, transport, services, ids })
+        Some(Self { node: config.name.clone(), address: config.kubelet_address?, names, transport, handlers, ids })
     }
 
     /// Serves requests until cancelled.
@@ -88,12 +88,12 @@ impl KubeletApi {
         let stop = CancellationToken::new();
         let _stop_informers = stop.clone().drop_guard();
         let sources = CertificateSources::start(&self.transport, &self.node, &stop).await;
-        let (transport, clock) = (self.transport.clone(), self.services.clock.clone());
+        let (transport, clock) = (self.transport.clone(), self.handlers.clock.clone());
         let access = AccessChecker::new(&self.node, transport, sources.revoked_certificates(), clock)?;
         let credential = self.request_certificate(&sources).await;
         let identity = Identity::new(&credential.to_issued())?;
         let tls = tls_acceptor(identity.clone())?;
-        let handler = Arc::new(RequestHandler { access, services: self.services.clone() });
+        let handler = Arc::new(RequestHandler { access, handlers: self.handlers.clone() });
         let listener = self.bind().await;
         let ca_changed = Notify::new();
         tokio::select! {

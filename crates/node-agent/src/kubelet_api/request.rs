@@ -2,7 +2,7 @@
 //! server's node proxy.
 
 use super::access::AccessChecker;
-use crate::stream::{ResponseBytes, StreamServices};
+use crate::stream::{ResponseBytes, StreamHandlers};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
@@ -38,7 +38,7 @@ pub(super) struct RequestHandler {
     /// Authenticates and authorizes requests.
     pub(super) access: AccessChecker,
     /// The handlers for logs, metrics and the other paths. They also serve the API server's node proxy.
-    pub(super) services: Arc<StreamServices>,
+    pub(super) handlers: Arc<StreamHandlers>,
 }
 
 impl RequestHandler {
@@ -54,7 +54,7 @@ impl RequestHandler {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
         let result = match find_target(&request.uri) {
-            Ok(target) => self.services.clone().request(target).await,
+            Ok(target) => self.handlers.clone().request(target).await,
             Err(status) => Err(status),
         };
         match result {
@@ -114,7 +114,7 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
     }
 }
 
-/// Translates a URI to a request for the handlers in `StreamServices`.
+/// Translates a URI to a request for the handlers in `StreamHandlers`.
 fn find_target(uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);

@@ -54,7 +54,7 @@ impl Capacity {
         all.into_iter().map(|(name, amount)| (name.to_owned(), amount)).chain(huge).collect()
     }
     /// Reads the resources from the kernel.
-    pub fn probe(data_dir: &Path) -> Self {
+    pub fn detect(data_dir: &Path) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
             cpu_milli: i64::try_from(cpus).unwrap_or(1) * 1000,
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_machines_capacity_is_read() {
-        let c = Capacity::probe(Path::new("/"));
+        let c = Capacity::detect(Path::new("/"));
         assert!(c.cpu_milli >= 1000 && c.memory > 0 && c.disk > 0);
     }
 }

@@ -221,7 +221,7 @@ async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &se
 ///
 /// # Errors
 /// When the request cannot be created, or is denied.
-pub async fn request_certificate(
+pub async fn request_client_certificate(
     transport: Arc<dyn Transport>,
     node: &str,
     ids: &dyn IdGenerator,
@@ -371,8 +371,9 @@ impl CertificateManager {
                 () = tokio::time::sleep(remaining) => None,
                 Some(request) = requests.recv() => Some(request),
             };
-            let result =
-                cancel.run_until_cancelled(request_certificate(self.transport.clone(), &self.node, &*self.ids)).await;
+            let result = cancel
+                .run_until_cancelled(request_client_certificate(self.transport.clone(), &self.node, &*self.ids))
+                .await;
             let Some(result) = result else { return };
             match result.and_then(|c| self.store.save(&c).and_then(|()| on_renewed(&c)).map(|()| c)) {
                 Ok(c) => {
@@ -481,7 +482,7 @@ mod tests {
         let _guard = tracing::subscriber::set_default(log.clone());
         let transport = Arc::new(api.clone());
         let requesting =
-            tokio::spawn(async move { request_certificate(transport, "n1", &SystemIdGenerator).await.unwrap() });
+            tokio::spawn(async move { request_client_certificate(transport, "n1", &SystemIdGenerator).await.unwrap() });
         tokio::time::sleep(APPROVAL_WARNING_DELAY * 2).await;
         let requests = Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests");
         let name = api.trees(&requests)[0]["metadata"]["name"].as_str().unwrap().to_owned();

@@ -280,7 +280,7 @@ fn eviction_candidate(
     };
     let measured = |pointer: &str| {
         let usage_of = |name: &str| (name.to_owned(), container_stat(pod_summary, name, pointer));
-        spec::declared(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
+        spec::non_ephemeral(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
     };
     let mut other_usage = 0;
     let (used, resource) = match signal {
@@ -341,7 +341,7 @@ fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
     let mut used = DiskUsage::default();
     let (namespace, name, uid) = crate::pods::config::identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    for (c, _) in spec::declared(&spec) {
+    for (c, _) in spec::non_ephemeral(&spec) {
         let logs = directory_size(&paths.pod_logs(namespace, name, uid).join(&c.name));
         used.containers.insert(c.name.clone(), container_stat(pod_summary, &c.name, "/rootfs/usedBytes") + logs);
     }

@@ -153,7 +153,7 @@ impl CertificateState {
 }
 
 /// Writes all metrics that this module collects.
-pub(super) fn write_measurements(text: &mut String, now: Timestamp) {
+pub(super) fn write_operation_metrics(text: &mut String, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
     let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
     let help = "Number of container runtime operations by type.";

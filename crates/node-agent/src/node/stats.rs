@@ -6,7 +6,7 @@
 use super::cgroup_stats::read_cgroup;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
-use super::operation_metrics::write_measurements;
+use super::operation_metrics::write_operation_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::error::Result;
@@ -110,7 +110,7 @@ impl StatsProvider {
     /// Returns the kubelet's own metrics for `/metrics`, without the closing `# EOF`.
     pub async fn kubelet_metrics(&self) -> String {
         let mut text = kubelet_metrics::metrics(&self.node, &*self.runtime).await;
-        write_measurements(&mut text, self.clock.now());
+        write_operation_metrics(&mut text, self.clock.now());
         text
     }
 

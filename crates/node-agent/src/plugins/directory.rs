@@ -64,7 +64,7 @@ fn create(dir: &Path) -> Result<()> {
 }
 
 /// Returns true if Kybern created the directory and nothing else uses it.
-pub fn is_own(dir: &Path) -> bool {
+pub fn is_owned_by_kybern(dir: &Path) -> bool {
     // A real kubelet keeps other files next to these directories. `seccomp` holds the pods' seccomp profiles.
     let expected = [MARKER_FILE, "seccomp"];
     let is_expected = |name: &OsStr| expected.iter().chain(&SUBDIRECTORIES).any(|expected| name == *expected);
@@ -90,7 +90,7 @@ fn count_mounts(dir: &Path) -> Result<usize> {
 pub(crate) fn unmount(paths: &Paths) -> Result<()> {
     let Ok(dir) = std::fs::canonicalize(paths.kubelet_dir()) else { return Ok(()) };
     let mut flags = MntFlags::UMOUNT_NOFOLLOW;
-    if is_own(&dir) {
+    if is_owned_by_kybern(&dir) {
         unmount_inside(&[&dir])?;
         flags |= MntFlags::MNT_DETACH;
     }
@@ -108,7 +108,7 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
 /// When something is still mounted there, or a file cannot be removed.
 pub fn remove(dir: &Path) -> Result<()> {
     let canonical = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    if !is_own(&canonical) {
+    if !is_owned_by_kybern(&canonical) {
         return Ok(());
     }
     if let Some(mounted) = mounts_below(&[&canonical])?.first() {

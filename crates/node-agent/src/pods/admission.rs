@@ -29,7 +29,7 @@ impl PodWorker {
             self.apply(StateEvent::Deleted);
             return Ok(());
         }
-        let state = admission_checks::NodeConditions {
+        let state = admission_checks::NodeAdmissionState {
             shutting_down: *ctx.shutting_down.borrow(),
             pressures: &ctx.pressures.borrow().clone(),
         };

@@ -98,7 +98,7 @@ pub fn feature_rejection(pod: &Pod, features: &RuntimeFeatures) -> Option<Termin
 
 /// The state of the node when a pod arrives.
 #[derive(Debug, Clone, Copy)]
-pub struct NodeConditions<'a> {
+pub struct NodeAdmissionState<'a> {
     /// True while the machine is shutting down.
     pub shutting_down: bool,
     /// The node's current pressure conditions.
@@ -106,7 +106,7 @@ pub struct NodeConditions<'a> {
 }
 
 /// Returns a rejection if the node's current state keeps it from admitting the pod, and None otherwise.
-pub fn node_state_rejection(pod: &Pod, state: &NodeConditions<'_>) -> Option<Termination> {
+pub fn node_state_rejection(pod: &Pod, state: &NodeAdmissionState<'_>) -> Option<Termination> {
     let reject =
         |reason: &str, message: String| Some(Termination { reason: reason.into(), message, ..Termination::default() });
     if state.shutting_down {
@@ -201,7 +201,8 @@ fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String
 
 fn requests_apparmor(spec: &PodSpec) -> bool {
     let pod_level = spec.security_context.iter().filter_map(|c| c.app_armor_profile.as_ref());
-    let containers = spec::declared(spec).filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
+    let containers =
+        spec::non_ephemeral(spec).filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
     pod_level.chain(containers).any(|profile| profile.type_ != "Unconfined")
 }
 
@@ -336,13 +337,13 @@ mod tests {
             |spec: serde_json::Value| -> Pod { serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap() };
         let best_effort = pod(json!({"containers": [{"name": "a"}]}));
         let rejection = |pod: &Pod, shutting_down, pressures: &[Pressure]| {
-            node_state_rejection(pod, &NodeConditions { shutting_down, pressures }).map(|e| e.reason)
+            node_state_rejection(pod, &NodeAdmissionState { shutting_down, pressures }).map(|e| e.reason)
         };
         assert_eq!(rejection(&best_effort, false, &[]), None);
         assert_eq!(rejection(&best_effort, true, &[]).as_deref(), Some("NodeShutdown"));
         let memory = node_state_rejection(
             &best_effort,
-            &NodeConditions { shutting_down: false, pressures: &[Pressure::Memory] },
+            &NodeAdmissionState { shutting_down: false, pressures: &[Pressure::Memory] },
         )
         .unwrap();
         assert_eq!(

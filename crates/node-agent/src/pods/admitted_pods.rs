@@ -79,7 +79,7 @@ impl PodRequests {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let long_running = spec::declared(spec).filter(|(_, role)| *role != ContainerType::Init);
+    let long_running = spec::non_ephemeral(spec).filter(|(_, role)| *role != ContainerType::Init);
     let ports = long_running.flat_map(|(c, _)| c.ports.iter().flatten());
     ports
         .filter_map(|p| {

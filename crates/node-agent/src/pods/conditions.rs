@@ -55,7 +55,7 @@ pub(super) fn conditions(
     for (condition_type, result) in results {
         set_condition(&mut out, condition_type, result, ctx);
     }
-    if spec::declared(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
+    if spec::non_ephemeral(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
         set_restarting(&mut out, phase, ctx);
     }
     if ctx.termination.is_some_and(|e| e.disruption) {
@@ -81,7 +81,7 @@ fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusC
     let reason = match phase {
         "Succeeded" => "PodCompleted",
         "Failed" => "PodFailed",
-        _ if plan::find_trigger(ctx.pod, ctx.observed).is_some() => {
+        _ if plan::find_restart_all_trigger(ctx.pod, ctx.observed).is_some() => {
             let reason_and_message =
                 ("RestartAllContainersStarted", "container exited with restart policy rule".to_owned());
             return set_if_true(conditions, CONDITION_TYPE, Some(reason_and_message), ctx);

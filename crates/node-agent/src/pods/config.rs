@@ -272,7 +272,7 @@ pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerCo
 
 /// Returns the signal that stops a container, or 0 (unspecified) to use the image's stop signal.
 fn stop_signal(c: &Container) -> i32 {
-    c.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).map_or(0, signals::runtime_number)
+    c.lifecycle.as_ref().and_then(|l| l.stop_signal.as_deref()).map_or(0, signals::cri_number)
 }
 
 fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)> {

@@ -23,7 +23,7 @@ pub struct DiskUsage {
 /// Returns true if the pod has any ephemeral storage limit. Other pods don't need to be measured.
 pub fn has_disk_limits(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
-    let has_container_limit = spec::declared(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
+    let has_container_limit = spec::non_ephemeral(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
     let has_size_limit =
         |v: &k8s_openapi::api::core::v1::Volume| v.empty_dir.as_ref().is_some_and(|e| e.size_limit.is_some());
     has_container_limit || spec.volumes.iter().flatten().any(has_size_limit)

@@ -50,7 +50,7 @@ impl PodWorker {
         let waiting = WaitingReason { reason: "CrashLoopBackOff".into(), message };
         if self.waiting_containers.get(name).is_none_or(|existing| existing.outcome != waiting) {
             let event = format!("Back-off restarting failed container {name} in pod {pod_name}_{namespace}({uid})");
-            self.context.events.warn(&self.container_object(pod, name), "BackOff", event);
+            self.context.events.warn(&self.container_event_object(pod, name), "BackOff", event);
         }
         self.waiting_containers
             .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), outcome: waiting, retry_at: until });
@@ -83,7 +83,7 @@ impl PodWorker {
                 return start::start_container(self, pod, observed, name, *attempt, *step).await;
             }
             Action::Stop { id, name, grace, message, after } => {
-                self.context.events.normal(&self.container_object(pod, name), "Killing", message.clone());
+                self.context.events.normal(&self.container_event_object(pod, name), "Killing", message.clone());
                 let grace = *grace;
                 stop::stop_container(self, pod, observed, &StopRequest { id, name, grace, after });
                 self.stop_grace_periods.insert(id.clone(), grace);

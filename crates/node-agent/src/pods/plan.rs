@@ -15,7 +15,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use restart_all::RemovedContainer;
-pub(super) use restart_all::find_trigger;
+pub(super) use restart_all::find_restart_all_trigger;
 
 /// The first restart backoff. It doubles with each restart.
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
@@ -210,7 +210,7 @@ pub(super) fn should_restart(
 ) -> bool {
     matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(c)
         || spec::is_restartable(pod, c, container_type, code)
-        || container_type != ContainerType::Ephemeral && restart_all::is_interrupted(pod, observed, instance)
+        || container_type != ContainerType::Ephemeral && restart_all::was_killed_for_restart(pod, observed, instance)
 }
 
 /// Returns the final instance of a container and its exit code. None if the container has not exited or will restart.
@@ -227,7 +227,7 @@ fn final_instance<'a>(
 /// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
 fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
     let has_main_container_instance = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
-    let mut init = spec::declared(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
+    let mut init = spec::non_ephemeral(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
     let init_failed = !has_main_container_instance
         && init.any(|(c, container_type)| final_instance(input, c, container_type).is_some_and(|(_, code)| code != 0));
     init_failed
@@ -306,7 +306,7 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, o
     for c in spec::ephemeral(spec).filter(|c| input.observed.latest(&c.name).is_none()) {
         out.actions.push(Action::Start { name: c.name, attempt: 0, step: 0 });
     }
-    for (c, container_type) in spec::declared(spec) {
+    for (c, container_type) in spec::non_ephemeral(spec) {
         let latest = latest_in_sandbox(&c.name)
             .or_else(|| finished_instance(c).filter(|_| container_type == ContainerType::Main));
         let can_continue = match container_type {

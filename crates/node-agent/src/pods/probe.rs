@@ -46,7 +46,7 @@ fn threshold_or(value: Option<i32>, default: u32) -> u32 {
 
 /// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either. This
 /// lets the first status report include these flags.
-pub(super) fn mark_unprobed(c: &Container, id: &str, flags: &mut ContainerFlags) {
+pub(super) fn set_flags_that_need_no_probe(c: &Container, id: &str, flags: &mut ContainerFlags) {
     if c.startup_probe.is_none() {
         flags.started.insert(id.to_owned());
         if c.readiness_probe.is_none() {
@@ -243,17 +243,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn readiness_follows_the_thresholds() {
         let fake = Arc::new(FakeRuntime::default());
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         let probe =
             json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 2, "successThreshold": 1});
         let (worker, flags, _) = probe_worker(&fake, json!({"name": "a", "readinessProbe": probe}));
         let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(3500)).await;
         assert!(flags.lock().started.contains("c1") && !flags.lock().ready.contains("c1"));
-        fake.state.lock().exec_code = 0;
+        fake.state.lock().exec_exit_code = 0;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(flags.lock().ready.contains("c1"));
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(flags.lock().ready.contains("c1"), "one failure is below the threshold");
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -303,7 +303,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_started_container_skips_its_startup_probe() {
         let fake = Arc::new(FakeRuntime::default());
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
         let (mut worker, flags, _) = probe_worker(&fake, json!({"name": "a", "startupProbe": probe}));
         worker.is_new = false;
@@ -337,7 +337,7 @@ mod tests {
         flags.lock().stopping.insert("c1".into());
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(flags.lock().ready.contains("c1"));
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(!flags.lock().ready.contains("c1"));
         task.abort();
@@ -346,7 +346,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn initial_delays_count_from_the_container_start() {
         let fake = Arc::new(FakeRuntime::default());
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         let probe = |delay: i32| json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "initialDelaySeconds": delay});
         let mut startup = probe(0);
         startup["failureThreshold"] = 100.into();
@@ -354,7 +354,7 @@ mod tests {
             probe_worker(&fake, json!({"name": "a", "startupProbe": startup, "readinessProbe": probe(5)}));
         let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(9500)).await;
-        fake.state.lock().exec_code = 0;
+        fake.state.lock().exec_exit_code = 0;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(flags.lock().ready.contains("c1"), "the delay elapsed while the startup probe was failing");
         task.abort();
@@ -363,7 +363,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn liveness_waits_for_startup() {
         let fake = Arc::new(FakeRuntime::default());
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         let probe =
             |failures: i32| json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": failures});
         let (worker, flags, _) =
@@ -371,10 +371,10 @@ mod tests {
         let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(10_500)).await;
         assert!(flags.lock().unhealthy.is_empty() && flags.lock().started.is_empty());
-        fake.state.lock().exec_code = 0;
+        fake.state.lock().exec_exit_code = 0;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(flags.lock().started.contains("c1"));
-        fake.state.lock().exec_code = 1;
+        fake.state.lock().exec_exit_code = 1;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(flags.lock().unhealthy["c1"].message.contains("liveness"));
         task.abort();

@@ -111,7 +111,7 @@ pub fn with_inherited_limits(
 
 /// Returns the containers that can be resized: all but ephemeral ones.
 fn resizable_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    spec::declared(spec).map(|(c, _)| c)
+    spec::non_ephemeral(spec).map(|(c, _)| c)
 }
 
 /// Allocates the resources in the spec if they fit on the node. Otherwise returns why the resize is pending. A pod's
@@ -214,7 +214,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
 }
 
 /// Returns a pod's total requests or limits. `field` is `"requests"` or `"limits"`. None if there are none.
-pub fn total(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
+pub fn pod_totals(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
     let amounts = quota::pod::pod_resources(&spec, field).into_iter().filter(|(_, amount)| !amount.is_zero());
     let total: BTreeMap<String, ApiQuantity> =
@@ -241,7 +241,7 @@ pub fn applied_resources(
     let pod = before_resize.as_ref().unwrap_or(pod);
     let cgroup_limits = resources::pod_limits(pod, &[]);
     let totals = |field: &str, (include_cpu, include_memory): (bool, bool)| {
-        let mut amounts = total(pod, field).unwrap_or_default();
+        let mut amounts = pod_totals(pod, field).unwrap_or_default();
         amounts.retain(|name, _| match name.as_str() {
             "cpu" => include_cpu,
             "memory" => include_memory,

@@ -114,7 +114,7 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
 /// sidecars that are declared before it. None if `amount` returns None for any container.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut running, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
-    for (container, container_type) in spec::declared(spec) {
+    for (container, container_type) in spec::non_ephemeral(spec) {
         let total = running + amount(container)?;
         match container_type {
             ContainerType::Init => init_peak = init_peak.max(total),

@@ -28,7 +28,7 @@ pub(super) async fn create_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u
         }
         return Ok(false);
     }
-    if let Some(reason) = volumes::unsupported(pod, context.features.image_volumes) {
+    if let Some(reason) = volumes::unsupported_volume_error(pod, context.features.image_volumes) {
         let now = context.clock.now();
         if worker.refresh_at.is_none_or(|due| due <= now) {
             context.events.warn(&worker.involved_object, "FailedMount", reason.to_string());

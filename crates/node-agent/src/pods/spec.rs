@@ -44,14 +44,14 @@ pub fn init_container_type(c: &Container) -> ContainerType {
 }
 
 /// Returns all containers except ephemeral ones, with their types, in the order in which they start.
-pub fn declared(spec: &PodSpec) -> impl Iterator<Item = (&Container, ContainerType)> {
+pub fn non_ephemeral(spec: &PodSpec) -> impl Iterator<Item = (&Container, ContainerType)> {
     let init = spec.init_containers.iter().flatten().map(|c| (c, init_container_type(c)));
     init.chain(spec.containers.iter().map(|c| (c, ContainerType::Main)))
 }
 
 /// Returns the names of the sidecars in the order in which they start.
 pub fn sidecars(spec: &PodSpec) -> Vec<&str> {
-    declared(spec)
+    non_ephemeral(spec)
         .filter(|(_, container_type)| *container_type == ContainerType::Sidecar)
         .map(|(c, _)| c.name.as_str())
         .collect()
@@ -65,7 +65,7 @@ pub fn ephemeral(spec: &PodSpec) -> impl Iterator<Item = Container> {
 /// Returns a container of any type by name.
 pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, ContainerType)> {
     let found =
-        declared(spec).find(|(c, _)| c.name == name).map(|(c, container_type)| (Cow::Borrowed(c), container_type));
+        non_ephemeral(spec).find(|(c, _)| c.name == name).map(|(c, container_type)| (Cow::Borrowed(c), container_type));
     found.or_else(|| {
         let mut ephemeral_containers = spec.ephemeral_containers.iter().flatten();
         ephemeral_containers.find(|c| c.name == name).map(|c| (Cow::Owned(to_container(c)), ContainerType::Ephemeral))

@@ -132,7 +132,7 @@ fn record_waiting(
         let is_device = outcome.message.starts_with("MapVolume.");
         worker.report_volume_failure(if is_device { "FailedMapVolume" } else { "FailedMount" }, &outcome.message);
     } else if is_new {
-        record_waiting_events(&worker.context.events, &worker.container_object(pod, name), image, &outcome);
+        record_waiting_events(&worker.context.events, &worker.container_event_object(pod, name), image, &outcome);
     }
     worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, outcome, retry_at: until });
     false
@@ -189,7 +189,7 @@ impl ContainerStart<'_> {
         // Wait for the objects that the pod refers to before pulling, because they include the image pull Secrets.
         wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
         let image_reference = c.image.as_deref().unwrap_or_default();
-        let event_object = worker.container_object(pod, &c.name);
+        let event_object = worker.container_event_object(pod, &c.name);
         let (image, pulled) =
             ensure_image(worker, pod, &event_object, image_reference, c.image_pull_policy.as_deref()).await?;
         let images = ensure_image_volumes(worker, pod).await?;
@@ -453,7 +453,7 @@ pub(super) fn start_probes(
         if is_new {
             flags.post_start_running.insert(id.to_owned());
         } else {
-            probe::mark_unprobed(&container, id, &mut flags);
+            probe::set_flags_that_need_no_probe(&container, id, &mut flags);
         }
     }
     let probe_worker = ProbeWorker {
@@ -462,7 +462,7 @@ pub(super) fn start_probes(
         flags: worker.flags.clone(),
         notify: worker.notify.clone(),
         events: worker.context.events.clone(),
-        involved_object: worker.container_object(pod, name),
+        involved_object: worker.container_event_object(pod, name),
         is_new,
         started_at: started_at(worker, observed, id),
     };

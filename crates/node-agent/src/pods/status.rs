@@ -136,7 +136,7 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
     let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
     PodStatus {
         resources: resize::applied_resources(ctx.pod, ctx.resources, is_running),
-        allocated_resources: resize::total(ctx.pod, "requests"),
+        allocated_resources: resize::pod_totals(ctx.pod, "requests"),
         conditions: Some(conditions),
         container_statuses: Some(main),
         init_container_statuses: (!init.is_empty()).then_some(init),

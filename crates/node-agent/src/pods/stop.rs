@@ -40,7 +40,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
     let stop = StopTask {
         runtime: worker.context.runtime.clone(),
         events: worker.context.events.clone(),
-        event_object: worker.container_object(pod, stop.name),
+        event_object: worker.container_event_object(pod, stop.name),
         id: stop.id.to_owned(),
         hook: hook.zip(target),
         after: stop.after.to_vec(),

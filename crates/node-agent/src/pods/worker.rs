@@ -206,7 +206,7 @@ impl PodWorker {
     }
 
     /// Returns the `involvedObject` for events about a container.
-    pub(super) fn container_object(&self, pod: &Pod, container: &str) -> InvolvedObject {
+    pub(super) fn container_event_object(&self, pod: &Pod, container: &str) -> InvolvedObject {
         let field = pod.spec.as_ref().and_then(|s| spec::field_path(s, container)).unwrap_or_default();
         InvolvedObject { field_path: field, ..self.involved_object.clone() }
     }

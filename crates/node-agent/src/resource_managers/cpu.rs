@@ -6,7 +6,7 @@ use super::assignments::Assignments;
 use super::cpu_assignment::choose_cpus;
 use super::cpu_set::CpuSet;
 use super::machine::Machine;
-use super::topology::{IMPOSSIBLE, NodeMask, ResourceUnits, TopologyHint};
+use super::topology::{NodeMask, ResourceUnits, TopologyHint, UNSATISFIABLE_HINTS};
 use std::collections::BTreeSet;
 
 /// The static policy.
@@ -46,7 +46,7 @@ impl StaticCpuPolicy {
             |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
         let (free, reusable) = (self.free_cpus(machine, assignments), assignments.reusable_cpus(uid));
         if free.len() + reusable.len() < count {
-            return IMPOSSIBLE.to_vec();
+            return UNSATISFIABLE_HINTS.to_vec();
         }
         let units = ResourceUnits {
             all: machine.cpus.keys().copied().map(node_mask).collect(),

@@ -5,7 +5,7 @@
 use super::AllocationError;
 use super::assignments::{Assignment, Assignments, MemoryBlock};
 use super::machine::{Machine, NumaNode};
-use super::topology::{IMPOSSIBLE, NodeMask, TopologyHint};
+use super::topology::{NodeMask, TopologyHint, UNSATISFIABLE_HINTS};
 use crate::pods::hugepages;
 use std::collections::BTreeMap;
 
@@ -107,7 +107,7 @@ impl StaticMemoryPolicy {
         let usable = candidates.into_iter().filter(matches_existing_groups).filter(has_enough_free);
         let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
         let hints: Vec<TopologyHint> = usable.map(hint).collect();
-        if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
+        if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
 
     /// Assigns memory to a container, from these NUMA nodes or a group that contains them.

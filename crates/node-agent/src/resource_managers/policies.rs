@@ -34,8 +34,8 @@ impl ResourcePolicies {
     /// When the settings do not fit the machine's topology or the node's reservations.
     pub fn new(settings: ResourceManagerSettings, machine: Machine, reservation: NodeReservation) -> Result<Self> {
         let uses_numa = settings.static_memory || settings.topology != TopologyPolicy::None;
-        if uses_numa && machine.nodes.len() > settings.nodes_max {
-            let limit = settings.nodes_max;
+        if uses_numa && machine.nodes.len() > settings.max_numa_nodes {
+            let limit = settings.max_numa_nodes;
             return Err(Error::Pod(format!("unsupported on machines with more than {limit} NUMA Nodes")));
         }
         let cpu = || cpu_policy(&settings, &machine, reservation.cpu_milli);

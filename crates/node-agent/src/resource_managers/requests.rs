@@ -36,7 +36,7 @@ pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
         memory: if gets_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
         devices: devices(pod, c),
     };
-    spec::declared(spec).map(request).collect()
+    spec::non_ephemeral(spec).map(request).collect()
 }
 
 fn whole_cpus(c: &Container) -> usize {

@@ -55,7 +55,7 @@ pub struct ResourceManagerSettings {
     /// `prefer-closest-numa-nodes`
     pub prefer_closest: bool,
     /// `max-allowable-numa-nodes`
-    pub nodes_max: usize,
+    pub max_numa_nodes: usize,
 }
 
 impl Default for ResourceManagerSettings {
@@ -70,7 +70,7 @@ impl Default for ResourceManagerSettings {
             topology: TopologyPolicy::None,
             align_pods: false,
             prefer_closest: false,
-            nodes_max: DEFAULT_MAX_NUMA_NODES,
+            max_numa_nodes: DEFAULT_MAX_NUMA_NODES,
         }
     }
 }
@@ -130,7 +130,7 @@ impl ResourceManagerSettings {
                 let invalid = || {
                     format!("--{FLAG} {name}={value}: must be between {DEFAULT_MAX_NUMA_NODES} and {NUMA_NODES_LIMIT}")
                 };
-                self.nodes_max = count.ok_or_else(invalid)?;
+                self.max_numa_nodes = count.ok_or_else(invalid)?;
             }
             _ => return Err(format!("--{FLAG} {name}: must be {OPTIONS}")),
         }
@@ -210,7 +210,7 @@ mod tests {
             reserved_memory: [(0, first), (1, [memory(1024)].into())].into(),
             topology: TopologyPolicy::SingleNumaNode,
             align_pods: true,
-            nodes_max: 12,
+            max_numa_nodes: 12,
             ..ResourceManagerSettings::default()
         };
         assert_eq!(ResourceManagerSettings::parse(&input), Ok(expected));

@@ -68,7 +68,7 @@ pub struct TopologyHint {
 }
 
 /// The hints for a resource that no set of nodes can provide.
-pub const IMPOSSIBLE: [TopologyHint; 1] = [TopologyHint { nodes: None, preferred: false }];
+pub const UNSATISFIABLE_HINTS: [TopologyHint; 1] = [TopologyHint { nodes: None, preferred: false }];
 
 /// The policy of the topology manager.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -210,7 +210,7 @@ impl ResourceUnits {
         };
         let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == min_nodes };
         let hints: Vec<TopologyHint> = subsets.iter().copied().filter(has_enough_free).map(hint).collect();
-        if hints.is_empty() { IMPOSSIBLE.to_vec() } else { hints }
+        if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
 }
 
@@ -251,7 +251,7 @@ mod tests {
             ("same node", vec![any(), hints(&[&[1], &[0, 1]])], [on(&[1]); 3]),
             ("different nodes", vec![hints(&[&[0], &[0, 1]]), hints(&[&[1], &[0, 1]])], [on(&[0]), None, None]),
             ("both nodes are necessary", vec![hints(&[&[0, 1]])], [on(&[0, 1]), on(&[0, 1]), None]),
-            ("impossible", vec![any(), IMPOSSIBLE.to_vec()], [on(&[0]), None, None]),
+            ("impossible", vec![any(), UNSATISFIABLE_HINTS.to_vec()], [on(&[0]), None, None]),
         ];
         for (name, hints_by_resource, expected) in cases {
             let merged =
@@ -285,7 +285,7 @@ mod tests {
         let free = units(&[first, first, second, second], &[]);
         assert_eq!(free.hints(&machine, 2), hints(&[&[0], &[1], &[0, 1]]));
         assert_eq!(free.hints(&machine, 3), hints(&[&[0, 1]]));
-        assert_eq!(free.hints(&machine, 5), IMPOSSIBLE);
+        assert_eq!(free.hints(&machine, 5), UNSATISFIABLE_HINTS);
         let spread = units(&[first, second], &[]).hints(&machine, 2);
         assert_eq!(
             spread,

@@ -336,7 +336,7 @@ impl Runtime for CriClient {
             _ => Ok(()),
         }
     }
-    async fn image_bytes(&self) -> Result<u64> {
+    async fn image_disk_usage(&self) -> Result<u64> {
         let request = pb::ImageFsInfoRequest {};
         let response = with_timeout(CALL_TIMEOUT, "ImageFsInfo", self.images.clone().image_fs_info(request)).await?;
         Ok(response.image_filesystems.iter().filter_map(|f| f.used_bytes.as_ref()).map(|b| b.value).sum())

@@ -36,7 +36,7 @@ impl ContainerEngine {
     }
     /// Returns the registry settings in which image pulls look up credentials. For an external runtime, the mirrors are
     /// removed, because it has its own mirror configuration.
-    pub fn pull_credentials(&self, registries: Registries) -> Registries {
+    pub fn registries_for_pulls(&self, registries: Registries) -> Registries {
         match self {
             Self::Managed(_) => registries,
             Self::External(_) => registries.without_mirrors(),

@@ -45,7 +45,7 @@ pub struct FakeState {
     /// The paths of the network namespaces, by sandbox ID.
     pub namespaces: BTreeMap<String, PathBuf>,
     /// The exit code of exec calls.
-    pub exec_code: i32,
+    pub exec_exit_code: i32,
     counter: u64,
 }
 
@@ -284,7 +284,7 @@ impl Runtime for FakeRuntime {
     }
     async fn exec_sync(&self, id: &str, command: &[String], _timeout: Duration) -> Result<pb::ExecSyncResponse> {
         let state = self.record_call("ExecSync", &format!("{id} {}", command.join(" ")))?;
-        Ok(pb::ExecSyncResponse { exit_code: state.exec_code, ..Default::default() })
+        Ok(pb::ExecSyncResponse { exit_code: state.exec_exit_code, ..Default::default() })
     }
     async fn exec_url(&self, request: pb::ExecRequest) -> Result<String> {
         Ok(format!("http://127.0.0.1/exec/{}", request.container_id))
@@ -319,7 +319,7 @@ impl Runtime for FakeRuntime {
         self.record_call("RemoveImage", reference)?.images.remove(reference);
         Ok(())
     }
-    async fn image_bytes(&self) -> Result<u64> {
+    async fn image_disk_usage(&self) -> Result<u64> {
         Ok(0)
     }
 }

@@ -88,5 +88,5 @@ pub trait Runtime: Send + Sync + 'static {
     /// Removes an image. Idempotent.
     async fn remove_image(&self, reference: &str) -> Result<()>;
     /// Returns the disk usage of images in bytes.
-    async fn image_bytes(&self) -> Result<u64>;
+    async fn image_disk_usage(&self) -> Result<u64>;
 }

@@ -1,6 +1,6 @@
 //! Sends the content of this node's images to other nodes.
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use kybern_api::error::{Reason, Status};
 use kybern_wire::node::{Blob, Opened};
 
@@ -8,10 +8,10 @@ use kybern_wire::node::{Blob, Opened};
 const DATA_STREAM: u32 = 0;
 
 /// Sends a blob if the node has all of it.
-pub(super) async fn send_blob(services: &StreamServices, blob: Blob, pending: PendingChannel) {
+pub(super) async fn send_blob(handlers: &StreamHandlers, blob: Blob, pending: PendingChannel) {
     let Blob { digest, offset } = blob;
     let not_found = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(store) = &services.content_store else { return pending.reject(&not_found()) };
+    let Some(store) = &handlers.content_store else { return pending.reject(&not_found()) };
     let length = match store.size(&digest).await {
         Ok(Some(length)) => length,
         Ok(None) => return pending.reject(&not_found()),

@@ -1,7 +1,7 @@
 //! Exec and attach. Opens a session with the runtime's streaming server, and relays it over the channel to the API
 //! server.
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use crate::pods::lookup::ContainerRef;
 use bytes::Bytes;
 use http::{Request, Uri, header};
@@ -26,34 +26,34 @@ const NEW_CONTAINER_AGE: SignedDuration = SignedDuration::from_secs(1);
 const EXIT_REPORT_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs a command in a container.
-pub(super) async fn exec(services: &StreamServices, exec: Exec, pending: PendingChannel) {
+pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending: PendingChannel) {
     let options = stream_options(&exec);
     let url = async {
         let request = cri::ExecRequest {
-            container_id: find_running(services, &exec).await?.id,
+            container_id: find_running(handlers, &exec).await?.id,
             cmd: exec.command,
             tty: exec.tty,
             stdin: exec.stdin,
             stdout: exec.stdout,
             stderr: options.stderr,
         };
-        services.runtime.exec_url(request).await.map_err(|e| Status::internal(e.to_string()))
+        handlers.runtime.exec_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
     relay_session(url.await, options, pending).await;
 }
 
 /// Attaches to a container's process.
-pub(super) async fn attach(services: &StreamServices, attach: Exec, pending: PendingChannel) {
+pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending: PendingChannel) {
     let options = stream_options(&attach);
     let url = async {
         let request = cri::AttachRequest {
-            container_id: find_attachable(services, &attach).await?.id,
+            container_id: find_attachable(handlers, &attach).await?.id,
             tty: attach.tty,
             stdin: attach.stdin,
             stdout: attach.stdout,
             stderr: options.stderr,
         };
-        services.runtime.attach_url(request).await.map_err(|e| Status::internal(e.to_string()))
+        handlers.runtime.attach_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
     relay_session(url.await, options, pending).await;
 }
@@ -64,18 +64,18 @@ fn stream_options(exec: &Exec) -> StreamOptions {
 
 /// Returns the container, which must be running. A new container is checked twice, because attaching to an exited
 /// process would succeed and show nothing, whereas an error makes kubectl show the log.
-async fn find_attachable(services: &StreamServices, attach: &Exec) -> Result<ContainerRef, Status> {
-    let found = find_running(services, attach).await?;
-    if services.clock.now().duration_since(found.created) >= NEW_CONTAINER_AGE {
+async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
+    let found = find_running(handlers, attach).await?;
+    if handlers.clock.now().duration_since(found.created) >= NEW_CONTAINER_AGE {
         return Ok(found);
     }
     tokio::time::sleep(EXIT_REPORT_DELAY).await;
-    find_running(services, attach).await
+    find_running(handlers, attach).await
 }
 
 /// Returns the container, which must be running.
-async fn find_running(services: &StreamServices, exec: &Exec) -> Result<ContainerRef, Status> {
-    let found = services.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, false).await?;
+async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
+    let found = handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, false).await?;
     if !found.running {
         return Err(Status::internal(format!("container not found (\"{}\")", exec.container)));
     }

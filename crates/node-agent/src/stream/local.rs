@@ -1,7 +1,7 @@
 //! Requests from within the agent, such as those from the kubelet API. They reach the same handlers as the requests
 //! that a server sends over its reverse stream.
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -19,7 +19,7 @@ const CHANNEL_ID: u64 = 1;
 /// The body of a response. Dropping it ends the request.
 pub(crate) type ResponseBytes = BoxStream<'static, Result<Bytes, ChannelError>>;
 
-impl StreamServices {
+impl StreamHandlers {
     /// Serves a request, and returns the response's metadata and body.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ pub struct ReverseStreams {
     /// Opens connections to servers.
     pub connect: ConnectFn,
     /// The handlers for the servers' requests.
-    pub services: Arc<StreamServices>,
+    pub handlers: Arc<StreamHandlers>,
 }
 
 /// The path for requests about the `kybern` binary on this host, such as upgrades. Only servers can send them, because
@@ -71,7 +71,7 @@ pub trait HostHandler: Send + Sync + 'static {
 
 /// Handles requests for logs, exec, port-forward, metrics and so on. The fields are the parts of the agent that it
 /// needs for that.
-pub struct StreamServices {
+pub struct StreamHandlers {
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// Finds containers.
@@ -120,7 +120,7 @@ impl ReverseStreams {
         let mut backoff = BACKOFF.0;
         loop {
             if let Some(channel) = (self.connect)(address) {
-                match run_reverse_stream(channel, &self.node, &self.services, || api.set_reachable(address, true)).await
+                match run_reverse_stream(channel, &self.node, &self.handlers, || api.set_reachable(address, true)).await
                 {
                     Ok(()) => backoff = BACKOFF.0,
                     Err(status) => tracing::debug!(address, %status, "cannot open the reverse stream"),
@@ -157,7 +157,7 @@ impl PendingChannel {
     }
 }
 
-impl StreamServices {
+impl StreamHandlers {
     /// Serves a channel until it ends.
     async fn serve(&self, target: Option<StreamTarget>, pending: PendingChannel) {
         match target {
@@ -173,34 +173,34 @@ impl StreamServices {
     }
 }
 
-async fn handle_host_request(services: &StreamServices, request: &Http) -> Result<Bytes, Status> {
-    let host = services.host.as_ref();
+async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Result<Bytes, Status> {
+    let host = handlers.host.as_ref();
     let host =
         host.ok_or_else(|| Status::new(Reason::NotFound, "this node does not support replacing its kybern binary"))?;
     host.handle(request.body.clone()).await
 }
 
 /// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
-async fn serve_http(services: &StreamServices, request: &Http, pending: PendingChannel) {
+async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let (content_type, body) = match path {
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
-        "/metrics" => match services.ingress_metrics.text() {
+        "/metrics" => match handlers.ingress_metrics.text() {
             Ok(ingress) => {
-                let agent_metrics = supervise::metrics() + &services.stats.kubelet_metrics().await;
-                (OPENMETRICS_TYPE, (agent_metrics + &services.volumes.metrics().await + &ingress).into())
+                let agent_metrics = supervise::metrics() + &handlers.stats.kubelet_metrics().await;
+                (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress).into())
             }
             Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },
-        "/metrics/resource" => (exposition::CONTENT_TYPE, services.stats.resource_metrics().await.into()),
-        "/metrics/cadvisor" => (exposition::CONTENT_TYPE, services.stats.cadvisor_metrics().await.into()),
-        "/pods" | "/pods/" => match encode_pod_list(&services.containers.pods()) {
+        "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
+        "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
+        "/pods" | "/pods/" => match encode_pod_list(&handlers.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
             Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },
-        "/stats/summary" => match services.stats.summary().await {
+        "/stats/summary" => match handlers.stats.summary().await {
             Ok(mut summary) => {
-                services.volumes.add_to_summary(&mut summary).await;
+                handlers.volumes.add_to_summary(&mut summary).await;
                 ("application/json", summary.to_string().into())
             }
             Err(e) => return pending.reject(&Status::internal(e.to_string())),
@@ -209,12 +209,12 @@ async fn serve_http(services: &StreamServices, request: &Http, pending: PendingC
             return system_logs::send_log(system_logs::LOG_DIR, path, query, pending).await;
         }
         _ if path.starts_with(netcheck::PATH) => {
-            match services.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
+            match handlers.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
                 Ok(response) => ("application/json", response.to_string().into()),
                 Err(status) => return pending.reject(&status),
             }
         }
-        HOST_PATH => match handle_host_request(services, request).await {
+        HOST_PATH => match handle_host_request(handlers, request).await {
             Ok(response) => ("application/json", response),
             Err(status) => return pending.reject(&status),
         },

@@ -1,6 +1,6 @@
 //! Runs the reverse stream to one server: the node opens the stream, and the server sends requests over it.
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use kybern_stream::mux::{Data, FrameBody, Link};
 use kybern_wire::node as pb;
 use kybern_wire::node::node_client::NodeClient;
@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 pub(super) async fn run_reverse_stream(
     channel: Channel,
     node: &str,
-    services: &Arc<StreamServices>,
+    handlers: &Arc<StreamHandlers>,
     on_open: impl FnOnce(),
 ) -> Result<(), tonic::Status> {
     let (out, frames) = mpsc::unbounded_channel();
@@ -40,8 +40,8 @@ pub(super) async fn run_reverse_stream(
                     continue;
                 };
                 let pending = PendingChannel { id: channel, channel: registered, out: out.clone() };
-                let services = services.clone();
-                tasks.spawn(async move { services.serve(open.stream_target, pending).await });
+                let handlers = handlers.clone();
+                tasks.spawn(async move { handlers.serve(open.stream_target, pending).await });
             }
             Some(frame) => {
                 if let Some(body) = to_body(frame) {

@@ -1,7 +1,7 @@
 //! Relays TCP connections over a channel to the server. The connections are opened in a pod's network namespace or in
 //! the node's.
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use bytes::BytesMut;
 use kybern_api::error::Status;
 use kybern_node_network::net::netns;
@@ -19,11 +19,11 @@ const CHUNK_SIZE: usize = 32 * 1024;
 const DATA_STREAM: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
-pub(super) async fn forward(services: &StreamServices, forward: PortForward, pending: PendingChannel) {
+pub(super) async fn forward(handlers: &StreamHandlers, forward: PortForward, pending: PendingChannel) {
     let connection = async {
         let port = parse_port(forward.port)?;
-        let sandbox = services.containers.sandbox(&forward.namespace, &forward.pod, &forward.uid).await?;
-        let netns = services.containers.sandbox_netns(&sandbox).await?;
+        let sandbox = handlers.containers.sandbox(&forward.namespace, &forward.pod, &forward.uid).await?;
+        let netns = handlers.containers.sandbox_netns(&sandbox).await?;
         let tcp = tokio::task::spawn_blocking(move || netns::run_in(&netns, move || connect_loopback(port)));
         let tcp = tcp.await.map_err(|e| Status::internal(e.to_string()))?;
         tcp.and_then(TcpStream::from_std)

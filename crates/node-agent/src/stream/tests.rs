@@ -53,7 +53,7 @@ impl ContainerLookup for SingleContainer {
 }
 
 /// Returns the stream handlers for a node with one container, which logs to the file `log`.
-pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContainer>) {
+pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContainer>) {
     let paths = Paths::new(&log.with_extension("data"), &log.with_extension("state"));
     let container = Arc::new(SingleContainer { log, running: true.into(), restarts: 0.into() });
     let clock = Arc::new(FixedClock::new(NOW.parse().expect("time")));
@@ -71,7 +71,7 @@ pub(crate) fn services(log: PathBuf) -> (Arc<StreamServices>, Arc<SingleContaine
         servers: watch::channel(Vec::new()).1,
     });
     (
-        Arc::new(StreamServices {
+        Arc::new(StreamHandlers {
             runtime,
             containers: container.clone(),
             volumes: CsiVolumes::new("n1", paths, writer, clock.clone(), CancellationToken::new()),
@@ -138,9 +138,9 @@ async fn a_followed_log_ends_with_its_container() {
     let mut file = std::fs::File::create(&path).expect("create");
     let line = |text: &str| format!("2024-05-01T10:00:00Z stdout F {text}\n");
     write!(file, "{}{}", line("one"), line("two")).expect("write");
-    let (services, container) = services(path);
+    let (handlers, container) = handlers(path);
     let (mut channel, pending, mut responses) = channel_pair();
-    let task = tokio::spawn(async move { services.serve(Some(logs_target(1, true)), pending).await });
+    let task = tokio::spawn(async move { handlers.serve(Some(logs_target(1, true)), pending).await });
     assert!(responses.recv().await.is_some());
     read_until(&mut channel, 0, "two\n").await;
     write!(file, "{}", line("three")).expect("write");
@@ -164,9 +164,9 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("0.log");
         std::fs::write(&path, "2024-05-01T10:00:00Z stdout F all\n").expect("write");
-        let (services, container) = services(path);
+        let (handlers, container) = handlers(path);
         let (mut channel, pending, mut responses) = channel_pair();
-        let task = tokio::spawn(async move { services.serve(Some(logs_target(1, true)), pending).await });
+        let task = tokio::spawn(async move { handlers.serve(Some(logs_target(1, true)), pending).await });
         assert!(responses.recv().await.is_some());
         read_until(&mut channel, 0, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -179,10 +179,10 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
 
 #[tokio::test]
 async fn missing_container_is_rejected_with_a_status() {
-    let (services, _) = services(PathBuf::from("/nowhere"));
+    let (handlers, _) = handlers(PathBuf::from("/nowhere"));
     let (mut channel, pending, mut responses) = channel_pair();
     let target = StreamTarget::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
-    services.serve(Some(target), pending).await;
+    handlers.serve(Some(target), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     let status = Status::from_json(500, text.as_bytes()).expect("a status");
     assert_eq!((status.code, status.message.as_str()), (400, "container x is not in pod p"));
@@ -192,11 +192,11 @@ async fn missing_container_is_rejected_with_a_status() {
 /// The runtime still reports a process as running for a moment after it has exited.
 #[tokio::test(start_paused = true)]
 async fn attach_fails_if_the_container_exits_immediately() {
-    let (services, container) = services(PathBuf::new());
+    let (handlers, container) = handlers(PathBuf::new());
     let (mut channel, pending, mut responses) = channel_pair();
     let target =
         StreamTarget::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
-    let task = tokio::spawn(async move { services.serve(Some(target), pending).await });
+    let task = tokio::spawn(async move { handlers.serve(Some(target), pending).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     container.running.store(false, std::sync::atomic::Ordering::SeqCst);
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
@@ -263,10 +263,10 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
         tcp.read_to_string(&mut received).await.expect("read");
         tcp.write_all(format!("got {received}").as_bytes()).await.expect("write");
     });
-    let (services, _) = services(PathBuf::new());
+    let (handlers, _) = handlers(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
     let target = StreamTarget::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
-    tokio::spawn(async move { services.serve(Some(target), pending).await });
+    tokio::spawn(async move { handlers.serve(Some(target), pending).await });
     channel.sender.send(0, Bytes::from_static(b"ping")).await.expect("send");
     channel.sender.end(0).expect("end");
     read_until(&mut channel, 0, "got ping").await;
@@ -275,9 +275,9 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
 
 #[tokio::test]
 async fn dial_to_a_closed_port_is_rejected_with_the_address() {
-    let (services, _) = services(PathBuf::new());
+    let (handlers, _) = handlers(PathBuf::new());
     let (mut channel, pending, _responses) = channel_pair();
-    services.serve(Some(StreamTarget::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
+    handlers.serve(Some(StreamTarget::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     assert!(text.contains("127.0.0.1:1"), "{text}");
 }

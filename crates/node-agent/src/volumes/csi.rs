@@ -46,7 +46,7 @@ use kybern_client::store::NamespacedName;
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::Writer;
 use kybern_node_support::supervise;
-use node_info::NodeInfo;
+use node_info::NodeInfoWriter;
 use parking_lot::Mutex;
 use record::{RecordStore, VolumeId, VolumeRecord, WriteMode};
 use registry::RegisteredDriver;
@@ -76,7 +76,7 @@ pub struct CsiVolumes {
     tokens: TokenManager,
     records: RecordStore,
     attachments: Attachments,
-    node_info: NodeInfo,
+    node_info: NodeInfoWriter,
     /// The registered drivers by name.
     drivers: watch::Sender<HashMap<String, RegisteredDriver>>,
     volumes: Mutex<HashMap<VolumeId, VolumeState>>,
@@ -109,7 +109,7 @@ impl CsiVolumes {
             tokens: TokenManager::new(writer.clone()),
             records,
             attachments: Attachments::new(node, writer.clone()),
-            node_info: NodeInfo::new(node, writer.clone()),
+            node_info: NodeInfoWriter::new(node, writer.clone()),
             drivers: watch::Sender::default(),
             driver_objects: OnceLock::new(),
             stats: StatsCache::default(),

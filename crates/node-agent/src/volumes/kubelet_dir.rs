@@ -11,7 +11,7 @@ use super::volume_type::VolumeType;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::is_mount_point;
-use crate::plugins::directory::is_own;
+use crate::plugins::directory::is_owned_by_kybern;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, remove_dir};
@@ -123,7 +123,7 @@ pub(crate) fn remove_all(paths: &Paths) {
 /// version of the agent, which does not know about exposed volumes.
 pub(crate) fn remove_stale(paths: &Paths) {
     // If the directory belongs to another kubelet, so do the pods in it.
-    if is_own(paths.kubelet_dir()) {
+    if is_owned_by_kybern(paths.kubelet_dir()) {
         let pods = entries(&paths.kubelet_dir().join("pods"));
         let stale = pods.iter().map(|pod| pod_uid(pod)).filter(|uid| !paths.pod(uid).exists());
         stale.for_each(|uid| remove(paths, &uid));

@@ -113,7 +113,7 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
 }
 
 /// Returns the reason why a pod's volumes can never be set up on this node. None if they can.
-pub fn unsupported(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
+pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
     let is_supported = |field: &str| {
         matches!(field, "name" | "image") || TYPES.iter().any(|volume_type| volume_type.pod_fields().contains(&field))
     };
@@ -197,7 +197,7 @@ mod tests {
             let mut volume = volume;
             volume["name"] = "v".into();
             let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [volume]}});
-            let error = unsupported(&serde_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
+            let error = unsupported_volume_error(&serde_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
             assert_eq!(error, expected.map(|expected| format!("{prefix}{expected}")));
         }
     }

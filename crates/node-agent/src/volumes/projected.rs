@@ -60,7 +60,7 @@ async fn token_payload(
     dir: &Path,
 ) -> Result<Payload> {
     let path = clean_relative_path(&projection.path)?;
-    let owner = context.common_user();
+    let owner = context.common_run_as_user();
     // If the pod has a single user or an fsGroup, make the token unreadable for everyone else.
     let is_private = owner.or(context.fs_group()).is_some();
     let mode = if is_private { 0o600 } else { mode.unwrap_or(DEFAULT_MODE) };

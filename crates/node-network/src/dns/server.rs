@@ -59,7 +59,7 @@ impl DnsServer {
     }
 
     /// Returns a handle through which the stub domains and static hosts can be replaced while the server is running.
-    pub fn custom(&self) -> Arc<ArcSwap<CustomConfig>> {
+    pub fn custom_config(&self) -> Arc<ArcSwap<CustomConfig>> {
         self.custom.clone()
     }
 

@@ -25,7 +25,7 @@ impl NetworkTasks<'_> {
         self.spawn("DNS zone", move |(config, informers, _)| {
             watch_zone(config.domain, informers, Arc::clone(&zone), synced_tx.clone())
         });
-        let custom = dns.custom();
+        let custom = dns.custom_config();
         self.spawn("DNS settings", move |(_, informers, _)| {
             watch_custom_config(informers.custom_dns, Arc::clone(&custom))
         });
@@ -110,7 +110,7 @@ async fn serve_dns(
     }
 }
 
-/// Keeps `custom` in sync with the ConfigMap that contains the stub domains and static hosts.
+/// Keeps `custom_config` in sync with the ConfigMap that contains the stub domains and static hosts.
 async fn watch_custom_config(config_maps: Arc<Informer>, custom: Arc<ArcSwap<CustomConfig>>) {
     let mut deltas = config_maps.subscribe();
     while let Some(delta) = deltas.recv().await {

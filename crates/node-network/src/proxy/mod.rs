@@ -24,7 +24,7 @@ pub(crate) use model::replace_entry;
 use crate::nft::{NftError, NftTable};
 use kybern_api::net::ClusterCidrs;
 use model::ServicePort;
-use port_owners::{PortOwners, owner};
+use port_owners::{PortOwners, service_or_pod_key};
 use rules::PortChange;
 use shared_rules::SharedRules;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,7 +132,11 @@ impl Proxy {
             let waiting: BTreeSet<String> =
                 present.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
             desired.extend(ports);
-            next = waiting.into_iter().map(|k| owner(&k).to_owned()).filter(|k| !touched.contains(k)).collect();
+            next = waiting
+                .into_iter()
+                .map(|k| service_or_pod_key(&k).to_owned())
+                .filter(|k| !touched.contains(k))
+                .collect();
             touched.extend(next.iter().cloned());
         }
         let removed = touched.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !desired.contains_key(*k));

@@ -38,7 +38,7 @@ pub(super) struct PortOwners {
 }
 
 /// Given a port's key, returns the key of its Service or pod: `namespace/name` for `namespace/name:port`.
-pub(super) fn owner(key: &str) -> &str {
+pub(super) fn service_or_pod_key(key: &str) -> &str {
     let name_start = key.find('/').map_or(0, |i| i + 1);
     key[name_start..].find(':').map_or(key, |i| &key[..name_start + i])
 }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn port_key_starts_with_the_key_of_its_service_or_pod() {
-        assert_eq!(owner("d/web:80/tcp"), "d/web");
-        assert_eq!(owner("pod:d/web:127.0.0.1:80/tcp"), "pod:d/web");
+        assert_eq!(service_or_pod_key("d/web:80/tcp"), "d/web");
+        assert_eq!(service_or_pod_key("pod:d/web:127.0.0.1:80/tcp"), "pod:d/web");
     }
 }

@@ -131,7 +131,7 @@ impl Client {
         self.record_revisions(response.as_ref());
         let operation =
             Operation { member: member.member(), called_at, returned_at, request, response: response.clone() };
-        self.recorder.operation(operation);
+        self.recorder.record_operation(operation);
         response
     }
 

@@ -154,7 +154,7 @@ impl Recorder {
         Moment { order: self.order.fetch_add(1, Ordering::SeqCst), at: self.started_at.elapsed() }
     }
 
-    pub(crate) fn operation(&self, operation: Operation) {
+    pub(crate) fn record_operation(&self, operation: Operation) {
         self.history.lock().operations.push(operation);
     }
 

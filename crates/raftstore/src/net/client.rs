@@ -137,7 +137,7 @@ impl PeerLink {
     }
 
     async fn append_one(&self, request: AppendEntriesRequest<Types>) -> AppendResult {
-        let replicated = self.reports.replicated().unwrap_or_default();
+        let replicated = self.reports.replicated_index().unwrap_or_default();
         let request = wire::AppendRequest { replicated, ..append_to_wire(request) };
         let call = self
             .single_requests
@@ -146,7 +146,7 @@ impl PeerLink {
     }
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
-        self.space.report(self.target, response.disk_full);
+        self.space.record_report(self.target, response.disk_full);
         self.reports.record(self.target, &response);
         append_response_from_wire(response).map_err(|e| network_error(&e))
     }

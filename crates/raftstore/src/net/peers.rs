@@ -17,14 +17,14 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// gRPC metadata key for the ID of the caller's cluster.
-pub(crate) const CLUSTER: &str = "kybern-cluster";
+pub(crate) const CLUSTER_KEY: &str = "kybern-cluster";
 /// gRPC metadata key for the ID of the member that the caller expects at this address.
-pub(crate) const TARGET: &str = "kybern-member";
+pub(crate) const TARGET_KEY: &str = "kybern-member";
 /// gRPC metadata key for the caller's member ID.
-pub(crate) const CALLER: &str = "kybern-caller";
+pub(crate) const CALLER_KEY: &str = "kybern-caller";
 
 /// Maximum message size in bytes: enough for a group of transactions or a batch of log entries.
-pub(crate) const MAX_MESSAGE: usize = 16 << 20;
+pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after about twice
@@ -67,10 +67,10 @@ pub(crate) struct RequestMetadata {
 
 impl Interceptor for RequestMetadata {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, tonic::Status> {
-        request.metadata_mut().insert(CLUSTER, self.cluster.clone());
-        request.metadata_mut().insert(CALLER, self.caller.clone());
+        request.metadata_mut().insert(CLUSTER_KEY, self.cluster.clone());
+        request.metadata_mut().insert(CALLER_KEY, self.caller.clone());
         if let Some(target) = &self.target {
-            request.metadata_mut().insert(TARGET, target.clone());
+            request.metadata_mut().insert(TARGET_KEY, target.clone());
         }
         Ok(request)
     }
@@ -123,7 +123,7 @@ impl Peers {
         let (cluster, caller) = (self.cluster.clone(), self.caller.clone());
         let metadata = RequestMetadata { cluster, caller, target: target.map(MetadataValue::from) };
         let client = PeerClient::with_interceptor(channel, metadata);
-        Ok(client.max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE))
+        Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
     /// Drops a failed connection, so that the next request opens a new one.

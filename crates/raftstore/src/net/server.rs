@@ -5,7 +5,7 @@ use super::codec::{
     vote_response_to_wire, vote_to_wire,
 };
 use super::connect::Connection;
-use super::peers::{CALLER, CLUSTER, MAX_MESSAGE, TARGET};
+use super::peers::{CALLER_KEY, CLUSTER_KEY, MAX_MESSAGE_BYTES, TARGET_KEY};
 use crate::barrier;
 use crate::batch::Batch;
 use crate::blocking::run_blocking;
@@ -14,7 +14,7 @@ use crate::context::MemberContext;
 use crate::data_health::{check_log, check_majority_checksum, checksum_at};
 use crate::disk_space::FullDisks;
 use crate::leadership::transfer_leadership;
-use crate::membership::{JoinError, add_member, check_copy, leader_hint, remove_member};
+use crate::membership::{JoinError, add_member, check_not_copied, leader_hint, remove_member};
 use crate::reports::{self, MemberReports};
 use crate::state_machine::applier::Snapshot;
 use crate::state_machine::snapshot::SnapshotAssembler;
@@ -53,8 +53,8 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
 ) {
     let (id, cluster) = (context.id, context.cluster.clone());
     let service = PeerServer::new(Service { context })
-        .max_decoding_message_size(MAX_MESSAGE)
-        .max_encoding_message_size(MAX_MESSAGE);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let service = tonic::service::interceptor::InterceptedService::new(service, move |request: Request<()>| {
         check_target(request.metadata(), &cluster, id).map(|()| request)
     });
@@ -79,11 +79,11 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
 fn check_target(metadata: &MetadataMap, cluster: &str, id: u64) -> Result<(), Status> {
     let is_absent_or_equals =
         |name, expected: &str| metadata.get(name).is_none_or(|value| value.as_bytes() == expected.as_bytes());
-    if metadata.get(CLUSTER).is_none() || !is_absent_or_equals(CLUSTER, cluster) {
+    if metadata.get(CLUSTER_KEY).is_none() || !is_absent_or_equals(CLUSTER_KEY, cluster) {
         let reason = "this member belongs to another cluster, as after a recovery or a restore";
         return Err(Status::failed_precondition(reason));
     }
-    if !is_absent_or_equals(TARGET, &id.to_string()) {
+    if !is_absent_or_equals(TARGET_KEY, &id.to_string()) {
         return Err(Status::failed_precondition("another member is at this address"));
     }
     Ok(())
@@ -175,7 +175,7 @@ impl Service {
 
 /// Returns the ID of the member that sent a request. Old versions do not send it.
 fn caller_id(metadata: &MetadataMap) -> Option<u64> {
-    metadata.get(CALLER)?.to_str().ok()?.parse().ok()
+    metadata.get(CALLER_KEY)?.to_str().ok()?.parse().ok()
 }
 
 /// Returns the state if it matches the checksum. Old versions send no checksum.
@@ -196,7 +196,7 @@ impl Peer for Service {
         let reports = self.context.reports.clone();
         let decode_request = move |message: Result<wire::AppendRequest, Status>| {
             let message = message.ok()?;
-            reports.raise_replicated(message.replicated);
+            reports.raise_replicated_index(message.replicated);
             append_from_wire(message).ok()
         };
         let requests = request.into_inner().scan((), move |(), message| std::future::ready(decode_request(message)));
@@ -289,7 +289,7 @@ impl Peer for Service {
             return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
-        let result = match check_copy(&self.context, request.id, request.run).await {
+        let result = match check_not_copied(&self.context, request.id, request.run).await {
             Ok(()) if !self.context.leads() => {
                 // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
                 // record the address in the log.

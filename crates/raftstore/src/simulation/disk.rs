@@ -135,7 +135,7 @@ impl Disk {
         };
         let (mut database, mut writer) = Database::with_queue(db, metrics, send);
         let flush_observer = disk.clone();
-        database.flushed = Some(Box::new(move || flush_observer.record_flush()));
+        database.on_flush = Some(Box::new(move || flush_observer.record_flush()));
         let model = disk.clone();
         tokio::spawn(async move {
             while let Some(first) = jobs.recv().await {

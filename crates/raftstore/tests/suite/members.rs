@@ -66,7 +66,7 @@ async fn a_watch_window_released_from_memory_is_reloaded_after_a_restart() {
         for _ in 0..write_count {
             last_revision = put(&member, "k", &large_value).await;
         }
-        member.release_window();
+        member.shrink_replay_window();
         assert!(
             matches!(member.watch("k".into(), 2), Err(Error::Compacted(_))),
             "the released window is no longer in memory"

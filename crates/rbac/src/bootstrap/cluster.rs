@@ -1,6 +1,6 @@
 //! The default ClusterRoles.
 
-use super::{PATHS, Row, cluster_role, label, metadata, rules};
+use super::{PATHS, Row, cluster_role, metadata, rules, with_labels};
 use serde_json::{Value, json};
 
 const READ: &str = "get list watch";
@@ -272,7 +272,7 @@ pub(super) fn roles() -> Vec<Value> {
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
     let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();
-    label(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
+    with_labels(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
 }
 
 /// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `rows`, and `NAME`, which aggregates all roles
@@ -280,7 +280,8 @@ fn metrics_reader() -> Value {
 fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2] {
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);
-    let source = label(cluster_role(&format!("system:aggregate-to-{name}"), &rules(rows)), &[(&selector_key, "true")]);
+    let source =
+        with_labels(cluster_role(&format!("system:aggregate-to-{name}"), &rules(rows)), &[(&selector_key, "true")]);
     let mut aggregated = json!({
         "apiVersion": super::GROUP_VERSION,
         "kind": "ClusterRole",
@@ -289,7 +290,7 @@ fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2]
         "rules": rules(&aggregated_rows(name)),
     });
     if let Some(parent) = parent {
-        aggregated = label(aggregated, &[(&label_key(parent), "true")]);
+        aggregated = with_labels(aggregated, &[(&label_key(parent), "true")]);
     }
     [source, aggregated]
 }

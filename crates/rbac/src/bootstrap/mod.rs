@@ -124,7 +124,7 @@ fn user(name: &str) -> Value {
 }
 
 /// Adds labels to an object made by [`cluster_role`].
-fn label(mut object: Value, labels: &[(&str, &str)]) -> Value {
+fn with_labels(mut object: Value, labels: &[(&str, &str)]) -> Value {
     if let Some(existing) = object.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
         let added: Map<String, Value> = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect();
         existing.extend(added);

@@ -1,6 +1,6 @@
 //! Tests of roles and bindings.
 
-use crate::support::{FakeLister, LISTS, RBAC, attributes, binding, role, user};
+use crate::support::{FakeLister, LIST_CALLS, RBAC, attributes, binding, role, user};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
 use serde_json::json;
 
@@ -69,12 +69,12 @@ fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let is_allowed = |request: &str| is_allowed_for(&authorizer, &lister, "ann", request);
     assert!(is_allowed("list blue - pods"));
-    LISTS.set(0);
+    LIST_CALLS.set(0);
     assert!(is_allowed("get - - pods x") && !is_allowed("watch - - pods"));
-    assert_eq!(LISTS.get(), 0, "an up-to-date index lists nothing");
+    assert_eq!(LIST_CALLS.get(), 0, "an up-to-date index lists nothing");
     lister.apply(&role("", "reader", "watch|core|pods"));
     assert!(is_allowed("watch - - pods") && !is_allowed("list - - pods"));
-    assert_eq!(LISTS.get(), 1, "only the changed resource is listed");
+    assert_eq!(LIST_CALLS.get(), 1, "only the changed resource is listed");
     lister.remove(RBAC, "clusterroles", "", "reader");
     assert!(!is_allowed("watch - - pods"));
     lister.apply(&role("", "reader", "watch|core|pods"));

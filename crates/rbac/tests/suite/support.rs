@@ -13,7 +13,7 @@ pub const RBAC: &str = "rbac.authorization.k8s.io";
 
 thread_local! {
     /// Number of list calls on this thread. Shows whether an index was rebuilt.
-    pub static LISTS: Cell<usize> = const { Cell::new(0) };
+    pub static LIST_CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
 type Key = (String, String, String, String);
@@ -65,7 +65,7 @@ impl Lister for FakeLister {
         self.objects.lock().expect("lock").get(&key(group, resource, namespace, name)).cloned()
     }
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
-        LISTS.set(LISTS.get() + 1);
+        LIST_CALLS.set(LIST_CALLS.get() + 1);
         let objects = self.objects.lock().expect("lock");
         let is_match = |k: &Key| k.0 == group && k.1 == resource && namespace.is_none_or(|n| n == k.2);
         objects.iter().filter(|(k, _)| is_match(k)).map(|(_, o)| o.clone()).collect()

@@ -26,7 +26,7 @@ impl Binder {
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
         for planned in &plan.0 {
-            let result = match self.create_claim(pod, planned).await {
+            let result = match self.ensure_claim_exists(pod, planned).await {
                 Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(dependency_error),
                 Err(status) => Err(status),
             };
@@ -79,7 +79,7 @@ impl Binder {
         claim: &ResourceClaim,
     ) -> Result<u64, Status> {
         let mut consumers = claim.reserved_for.clone();
-        if !claim.is_used_by(&pod.uid) {
+        if !claim.is_reserved_for_pod(&pod.uid) {
             consumers.push(ResourceClaimConsumerReference {
                 api_group: None,
                 resource: "pods".into(),

@@ -19,7 +19,11 @@ const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 impl Binder {
     /// Creates a planned claim if it does not exist yet, and records its name in the pod's status for the node to read.
     /// Returns the claim as stored in the API.
-    pub(super) async fn create_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<PlannedClaim, Status> {
+    pub(super) async fn ensure_claim_exists(
+        &self,
+        pod: &PodInfo,
+        planned: &PlannedClaim,
+    ) -> Result<PlannedClaim, Status> {
         if !planned.claim.uid.is_empty() {
             return Ok(planned.clone());
         }

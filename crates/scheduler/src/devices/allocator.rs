@@ -192,7 +192,7 @@ impl Search<'_, '_> {
             (None, Some(name)) => (name, false),
             (None, None) => return false,
         };
-        let value = |device: usize| self.allocator.inventory.device(device).input.attribute(name);
+        let value = |device: usize| self.allocator.inventory.device(device).selector_input.attribute(name);
         let Some(chosen_value) = value(choice.device) else { return false };
         let is_compatible = |other: &Value<'_>| chosen_value.equals(other).is_ok_and(|equal| equal == must_be_equal);
         let others = self.chosen.iter().filter(|other| {
@@ -205,7 +205,7 @@ impl Search<'_, '_> {
     /// allocation fails with one of them, it also fails with the other.
     fn is_interchangeable(&self, a: usize, b: usize) -> bool {
         let inventory = self.allocator.inventory;
-        let attribute = |device: usize, name: &String| inventory.device(device).input.attribute(name);
+        let attribute = |device: usize, name: &String| inventory.device(device).selector_input.attribute(name);
         let has_same_value = |name: &String| match (attribute(a, name), attribute(b, name)) {
             (Some(a), Some(b)) => a.equals(b).unwrap_or(false),
             (a, b) => a.is_none() && b.is_none(),
@@ -282,7 +282,7 @@ impl Search<'_, '_> {
         let request = &allocator.requests[index];
         let initial_len = self.chosen.len();
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
-        let mut is_complete = !allocator.inventory.is_changing(self.node);
+        let mut is_complete = !allocator.inventory.has_changing_pool(self.node);
         for device in local.iter().chain(shared).copied() {
             let choice = self.choice(request, alternative, device);
             if is_complete && self.matches(request, choice)? {

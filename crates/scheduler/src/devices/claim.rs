@@ -121,7 +121,7 @@ impl ResourceClaim {
         self.allocation.iter().flat_map(|allocation| &allocation.devices)
     }
     /// Returns true if the claim is reserved for the pod with this UID.
-    pub(crate) fn is_used_by(&self, pod_uid: &str) -> bool {
+    pub(crate) fn is_reserved_for_pod(&self, pod_uid: &str) -> bool {
         self.consumers.iter().any(|uid| uid == pod_uid)
     }
 }

@@ -33,7 +33,7 @@ fn claim_name(pod: &PodInfo) -> SmolStr {
 
 impl DeviceObjects {
     /// Returns the name of the class that backs an extended resource.
-    pub(crate) fn class_of(&self, resource: &str) -> Option<&SmolStr> {
+    pub(crate) fn class_for_extended_resource(&self, resource: &str) -> Option<&SmolStr> {
         if !resource.contains('/') {
             return None;
         }
@@ -50,7 +50,7 @@ impl DeviceObjects {
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
         for extended in pod.extended_requests.iter().filter(|extended| !offers(node, &extended.resource)) {
-            let Some(class) = self.class_of(&extended.resource) else { continue };
+            let Some(class) = self.class_for_extended_resource(&extended.resource) else { continue };
             let request = DeviceRequest {
                 name: extended.claim_request.clone(),
                 class: class.clone(),
@@ -92,7 +92,8 @@ impl DeviceObjects {
         claims: &[Arc<ResourceClaim>],
     ) -> Result<NodeAllocator<'a>, String> {
         let claimable = pod.extended_requests.iter().map(|extended| &extended.resource);
-        let claimable: BTreeSet<&SmolStr> = claimable.filter(|resource| self.class_of(resource).is_some()).collect();
+        let claimable: BTreeSet<&SmolStr> =
+            claimable.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
         let with_extended = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
         let with_extended = self.allocator(&with_extended.collect::<Vec<_>>())?;
         let without_extended = if claimable.is_empty() { None } else { Some(self.allocator(claims)?) };

@@ -115,7 +115,7 @@ impl Inventory {
     }
     /// Returns true if the node can access a pool that is being updated. In that case, the node's list of devices is
     /// incomplete.
-    pub(crate) fn is_changing(&self, node: &NodeInfo) -> bool {
+    pub(crate) fn has_changing_pool(&self, node: &NodeInfo) -> bool {
         self.nodes_with_changing_pools.iter().any(|nodes| nodes.contains(node))
     }
 
@@ -139,7 +139,8 @@ impl Inventory {
             result => return Ok(result == MATCH),
         }
         let program = selector.program.as_ref().map_err(Clone::clone)?;
-        let result = program.matches(&self.device(position).input).map_err(|e| format!("CEL runtime error: {e}"))?;
+        let result =
+            program.matches(&self.device(position).selector_input).map_err(|e| format!("CEL runtime error: {e}"))?;
         cached.store(if result { MATCH } else { NO_MATCH }, Ordering::Relaxed);
         Ok(result)
     }

@@ -126,7 +126,8 @@ impl DeviceObjects {
         if claim.allocation.is_none() && self.pending.contains_key(&name) {
             return Err(format!("resource claim {namespace}/{} is in the process of being allocated", claim_ref.name));
         }
-        if claim.allocation.is_some() && !claim.is_used_by(&pod.uid) && claim.consumers.len() >= MAX_CONSUMERS {
+        if claim.allocation.is_some() && !claim.is_reserved_for_pod(&pod.uid) && claim.consumers.len() >= MAX_CONSUMERS
+        {
             return Err("resourceclaim in use".into());
         }
         Ok(Arc::clone(claim))
@@ -145,7 +146,8 @@ impl DeviceObjects {
         let Ok(allocator) = self.allocator(&claims) else { return ClaimPlan::default() };
         let choices = allocator.allocate(node).unwrap_or_default();
         let mut planned = plan::allocations(&allocator, &choices, &self.classes, node);
-        let needs_reservation = |claim: &&Arc<ResourceClaim>| claim.allocation.is_some() && !claim.is_used_by(&pod.uid);
+        let needs_reservation =
+            |claim: &&Arc<ResourceClaim>| claim.allocation.is_some() && !claim.is_reserved_for_pod(&pod.uid);
         planned.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
         ClaimPlan(planned)
     }

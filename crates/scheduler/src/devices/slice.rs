@@ -46,7 +46,7 @@ pub(crate) struct Device {
     pub(crate) id: DeviceId,
     pub(crate) nodes: DeviceNodes,
     /// The device's attributes and capacities, for selectors and constraints.
-    pub(crate) input: SelectorInput,
+    pub(crate) selector_input: SelectorInput,
     taints: Vec<DeviceTaint>,
     /// The capacities, by fully qualified name (`domain/name`).
     capacity: Vec<(SmolStr, Quantity)>,
@@ -67,7 +67,7 @@ impl Device {
         let has_items = |key: &str| !tree::list(device, key).is_empty();
         Ok(Self {
             capacity: capacity.collect(),
-            input: SelectorInput::read(&id.driver, Json::from(device)).map_err(to_error)?,
+            selector_input: SelectorInput::read(&id.driver, Json::from(device)).map_err(to_error)?,
             taints: device.get("taints").map_or(Ok(Vec::new()), Vec::deserialize)?,
             is_supported: !has_items("consumesCounters")
                 && !has_items("bindingConditions")

@@ -295,7 +295,7 @@ fn extended_resources_are_allocated_as_devices_of_their_class() {
         ("example.com/other", None),
         ("cpu", None),
     ] {
-        assert_eq!(devices.class_of(resource).map(|class| class.as_str()), expected, "{resource}");
+        assert_eq!(devices.class_for_extended_resource(resource).map(|class| class.as_str()), expected, "{resource}");
     }
 
     let requests = json!({"cpu": "1", "example.com/gpu": "2", "deviceclass.resource.kubernetes.io/gpu": "1"});

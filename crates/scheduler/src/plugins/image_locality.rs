@@ -21,8 +21,12 @@ impl Score for ImageLocality {
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let container_count = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
-        let node_counts: Vec<_> =
-            pod.images.iter().map(|i| (i, snapshot.nodes_with_image(i))).filter(|(_, nodes)| *nodes > 0).collect();
+        let node_counts: Vec<_> = pod
+            .images
+            .iter()
+            .map(|i| (i, snapshot.count_nodes_with_image(i)))
+            .filter(|(_, nodes)| *nodes > 0)
+            .collect();
         if node_counts.is_empty() {
             return None;
         }

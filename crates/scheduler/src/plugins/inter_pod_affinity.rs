@@ -41,7 +41,7 @@ struct TermCounts<'a> {
 impl<'a> TermCounts<'a> {
     /// Counts the pods that `selector` selects, in the domains of `term`.
     fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
-        let domains = snapshot.domains(selector, &term.topology_key, &"".into(), |_| true)?;
+        let domains = snapshot.matching_pods_by_domain(selector, &term.topology_key, &"".into(), |_| true)?;
         Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domains })
     }
 }

@@ -22,7 +22,7 @@ mod volume_zone;
 pub(crate) use allocation::ResourceWeight;
 pub(crate) use inter_pod_affinity::AffinityArgs;
 pub(crate) use resources_fit::{FitArgs, ScoringStrategy};
-pub(crate) use topology_spread::default_topologies;
+pub(crate) use topology_spread::default_topology_keys;
 
 use crate::framework::{Filter, Score};
 use crate::pod::spec::TopologySpreadConstraint;

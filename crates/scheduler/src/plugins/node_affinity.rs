@@ -3,7 +3,7 @@
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, FilterFn, Normalize, PreFilterResult, Score, ScoreFn};
 use crate::node::NodeInfo;
-use crate::node_selector::{any_matches, term_matches};
+use crate::node_selector::{any_term_matches, term_matches};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::{NodeAffinity, NodeSelector, PreferredSchedulingTerm};
@@ -25,7 +25,7 @@ impl NodeAffinityPlugin {
         }
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
-        self.added_required.as_ref().is_none_or(|a| any_matches(a, node))
+        self.added_required.as_ref().is_none_or(|a| any_term_matches(a, node))
             && pod.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
     }
 }
@@ -50,13 +50,13 @@ impl Filter for NodeAffinityPlugin {
         }
         let test: FilterFn<'a> = Box::new(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            if self.added_required.as_ref().is_some_and(|a| !any_matches(a, node)) {
+            if self.added_required.as_ref().is_some_and(|a| !any_term_matches(a, node)) {
                 status.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
             } else if pod.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
                 status.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
             }
         });
-        match pod.required_node_affinity.as_ref().and_then(|affinity| affinity.names()) {
+        match pod.required_node_affinity.as_ref().and_then(|affinity| affinity.eligible_node_names()) {
             Some(names) if names.is_empty() => PreFilterResult::Reject("pod affinity terms conflict".into()),
             Some(names) => PreFilterResult::Narrow(names, test),
             None => PreFilterResult::Test(test),

@@ -102,7 +102,7 @@ impl Filter for ResourcesFit {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let request = |(name, amount): (&'a SmolStr, &i64)| {
             let reason = if name == PODS { "Too many pods".into() } else { format!("Insufficient {name}").into() };
-            let is_claimable = snapshot.objects.devices.class_of(name).is_some();
+            let is_claimable = snapshot.objects.devices.class_for_extended_resource(name).is_some();
             ResourceRequest { name, column: snapshot.column(name), amount: *amount, reason, is_claimable }
         };
         let requests: Vec<ResourceRequest<'a>> =

@@ -3,11 +3,11 @@
 
 use super::taint_toleration::tolerates_node;
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, IGNORED, Normalize, PreFilterResult, Score, ScoreFn};
+use crate::framework::{Filter, Normalize, PreFilterResult, Score, ScoreFn, UNSCORED};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::pod::spec::TopologySpreadConstraint;
-use crate::pod::terms::{PodSelector, SpreadConstraint, with_selector};
+use crate::pod::terms::{PodSelector, SpreadConstraint, spread_constraint_with_selector};
 use crate::pod_counts::DomainCounts;
 use crate::snapshot::Snapshot;
 use crate::topology::{NO_DOMAIN, Topology};
@@ -36,7 +36,7 @@ fn system_defaults() -> Vec<TopologySpreadConstraint> {
 }
 
 /// Returns the topology keys of the default constraints.
-pub(crate) fn default_topologies(configured: Option<&[TopologySpreadConstraint]>) -> Vec<SmolStr> {
+pub(crate) fn default_topology_keys(configured: Option<&[TopologySpreadConstraint]>) -> Vec<SmolStr> {
     configured.map_or_else(system_defaults, <[_]>::to_vec).into_iter().map(|c| c.topology_key).collect()
 }
 
@@ -47,17 +47,21 @@ impl TopologySpread {
     }
     /// Returns the constraints that apply to a pod: the DoNotSchedule ones if `is_hard` is true, otherwise the
     /// ScheduleAnyway ones.
-    fn constraints(&self, pod: &PodInfo, snapshot: &Snapshot, strict: bool) -> Vec<SpreadConstraint> {
+    fn constraints(&self, pod: &PodInfo, snapshot: &Snapshot, is_hard: bool) -> Vec<SpreadConstraint> {
         if !pod.spread_constraints.is_empty() {
-            return pod.spread_constraints.iter().filter(|c| c.strict == strict).cloned().collect();
+            return pod.spread_constraints.iter().filter(|c| c.is_hard == is_hard).cloned().collect();
         }
-        let is_requested_type = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == strict;
+        let is_requested_type = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == is_hard;
         if !self.defaults.iter().any(|c| is_requested_type(&c)) {
             return Vec::new();
         }
         let Some(default_selector) = snapshot.objects.default_selector(pod) else { return Vec::new() };
         let selector = PodSelector::non_terminating(&pod.name.namespace, default_selector);
-        self.defaults.iter().filter(is_requested_type).map(|c| with_selector(c, selector.clone())).collect()
+        self.defaults
+            .iter()
+            .filter(is_requested_type)
+            .map(|c| spread_constraint_with_selector(c, selector.clone()))
+            .collect()
     }
 }
 
@@ -78,11 +82,16 @@ fn count_pods_by_domain(
     let node_affinity = pod.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
     let tolerations = constraint.honor_taints.then_some(&pod.tolerations);
     let eligibility_key = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
-    snapshot.domains(&constraint.selector, &constraint.topology_key, &eligibility_key, |node: &NodeInfo| {
-        keys.iter().all(|k| node.label(k).is_some())
-            && node_affinity.is_none_or(|affinity| affinity.fits(node))
-            && tolerations.is_none_or(|t| tolerates_node(t, node))
-    })
+    snapshot.matching_pods_by_domain(
+        &constraint.selector,
+        &constraint.topology_key,
+        &eligibility_key,
+        |node: &NodeInfo| {
+            keys.iter().all(|k| node.label(k).is_some())
+                && node_affinity.is_none_or(|affinity| affinity.fits(node))
+                && tolerations.is_none_or(|t| tolerates_node(t, node))
+        },
+    )
 }
 
 /// A DoNotSchedule constraint, with the number of matching pods in each domain.
@@ -117,7 +126,7 @@ impl Filter for TopologySpread {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector for the default constraints is not known here, so assume that any pod in the namespace matches
         // it.
-        let hard_constraints = || pod.spread_constraints.iter().filter(|c| c.strict);
+        let hard_constraints = || pod.spread_constraints.iter().filter(|c| c.is_hard);
         let is_counted = |other: &PodInfo| {
             other.name.namespace == pod.name.namespace
                 && (pod.spread_constraints.is_empty() || hard_constraints().any(|c| c.selector.may_match(other)))
@@ -209,7 +218,7 @@ impl Score for TopologySpread {
         let soft_constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
             let is_per_node = c.topology_key == HOST;
             let pod_counts = if is_per_node {
-                PodCounts::Nodes(snapshot.by_slot(&c.selector))
+                PodCounts::Nodes(snapshot.matching_pods_by_slot(&c.selector))
             } else {
                 PodCounts::Domains(count_pods_by_domain(c, &spread_constraints, require_all_keys, pod, snapshot)?)
             };
@@ -227,7 +236,7 @@ impl Score for TopologySpread {
             spread_constraints.iter().zip(topologies).filter_map(soft_constraint).collect();
         Some(Box::new(move |slot| {
             if !is_scored(slot) {
-                return IGNORED;
+                return UNSCORED;
             }
             let mut score = 0.0;
             for constraint in &constraints {

@@ -4,7 +4,7 @@ use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};
 use crate::pod::{ClaimRef, Disk, PodInfo};
 use crate::snapshot::Snapshot;
-use crate::volume::not_found;
+use crate::volume::claim_not_found_message;
 use serde_json::Value;
 
 pub(super) struct VolumeRestrictions;
@@ -50,12 +50,13 @@ impl Filter for VolumeRestrictions {
         let mut exclusive_claims: Vec<&ClaimRef> = Vec::new();
         for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
             match snapshot.objects.storage.claim(&claim_ref.name) {
-                None => return PreFilterResult::Reject(not_found(&claim_ref.name.name)),
+                None => return PreFilterResult::Reject(claim_not_found_message(&claim_ref.name.name)),
                 Some(claim) if claim.exclusive => exclusive_claims.push(claim_ref),
                 Some(_) => {}
             }
         }
-        let claims_in_use: i64 = exclusive_claims.iter().map(|c| i64::from(snapshot.claim_users(&c.name) > 0)).sum();
+        let claims_in_use: i64 =
+            exclusive_claims.iter().map(|c| i64::from(snapshot.count_claim_users(&c.name) > 0)).sum();
         if pod.disks.is_empty() && exclusive_claims.is_empty() {
             return PreFilterResult::Skip;
         }

@@ -5,7 +5,7 @@ use crate::framework::{Filter, PreFilterResult};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
-use crate::volume::not_found;
+use crate::volume::claim_not_found_message;
 use std::collections::HashSet;
 
 /// Each topology label that a volume can have, with the equivalent non-deprecated node label.
@@ -38,7 +38,7 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
     let mut topologies = Vec::new();
     for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
         let name = &claim_ref.name.name;
-        let claim = storage.claim(&claim_ref.name).ok_or_else(|| not_found(name))?;
+        let claim = storage.claim(&claim_ref.name).ok_or_else(|| claim_not_found_message(name))?;
         if claim.volume.is_empty() {
             if claim.class.is_empty() {
                 return Err("PersistentVolumeClaim had no pv name and storageClass name".into());

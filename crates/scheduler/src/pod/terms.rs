@@ -172,7 +172,7 @@ pub(crate) struct SpreadConstraint {
     pub(crate) max_skew: i64,
     pub(crate) min_domains: i64,
     /// True for DoNotSchedule.
-    pub(crate) strict: bool,
+    pub(crate) is_hard: bool,
     pub(crate) honor_affinity: bool,
     pub(crate) honor_taints: bool,
 }
@@ -193,17 +193,20 @@ pub(crate) fn spread_constraint(
             }
         }
     }
-    with_selector(constraint, PodSelector::non_terminating(namespace, label_selector))
+    spread_constraint_with_selector(constraint, PodSelector::non_terminating(namespace, label_selector))
 }
 
 /// Reads a constraint, but uses `selector` instead of its label selector.
-pub(crate) fn with_selector(constraint: &TopologySpreadConstraint, selector: PodSelector) -> SpreadConstraint {
+pub(crate) fn spread_constraint_with_selector(
+    constraint: &TopologySpreadConstraint,
+    selector: PodSelector,
+) -> SpreadConstraint {
     SpreadConstraint {
         selector,
         topology_key: constraint.topology_key.clone(),
         max_skew: constraint.max_skew,
         min_domains: constraint.min_domains.unwrap_or(1),
-        strict: constraint.when_unsatisfiable == "DoNotSchedule",
+        is_hard: constraint.when_unsatisfiable == "DoNotSchedule",
         honor_affinity: constraint.node_affinity_policy.as_deref() != Some("Ignore"),
         honor_taints: constraint.node_taints_policy.as_deref() == Some("Honor"),
     }

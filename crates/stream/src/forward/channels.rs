@@ -40,7 +40,7 @@ pub(super) struct ChannelSender {
 impl ChannelSender {
     pub(super) async fn send(&self, bytes: &[u8]) -> Result<(), Error> {
         let message = self.protocol.data(self.number, bytes);
-        self.sink.lock().await.send(message).await.map_err(websocket::error)
+        self.sink.lock().await.send(message).await.map_err(websocket::convert_error)
     }
 }
 

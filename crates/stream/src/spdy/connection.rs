@@ -56,7 +56,7 @@ pub(super) struct Shared {
     pub(super) data: mpsc::Sender<Outgoing>,
     pub(super) control: mpsc::Sender<Frame>,
     /// The connection's send window, which all streams share.
-    pub(super) session: Window,
+    pub(super) connection_window: Window,
     pub(super) limits: Limits,
     /// The receive window that this side announces and renews for each stream, or `None` if only the transport limits
     /// the peer. A client announces no window, because container runtimes do not support windows and close the
@@ -132,7 +132,7 @@ impl Shared {
             e.reply = None;
             e.window.close();
         }
-        self.session.close();
+        self.connection_window.close();
     }
     /// Ends every stream. Receiving halves reach the end of their queue, and sending halves get an error.
     fn close(&self) {
@@ -169,7 +169,7 @@ impl Connection {
         let shared = Arc::new(Shared {
             data,
             control,
-            session: Window::default(),
+            connection_window: Window::default(),
             limits,
             window: (role == Role::Server).then_some(limits.window),
             closed: CancellationToken::new(),
@@ -450,12 +450,12 @@ impl Reader {
         for e in streams.entries.values() {
             e.window.set_initial(*size);
         }
-        self.shared.session.set_initial(CONNECTION_WINDOW);
+        self.shared.connection_window.set_initial(CONNECTION_WINDOW);
     }
 
     fn handle_window_update(&self, id: u32, delta: u32) {
         if id == 0 {
-            self.shared.session.grant(delta);
+            self.shared.connection_window.grant(delta);
         } else if let Some(e) = self.shared.lock().entries.get(&id) {
             e.window.grant(delta);
         }

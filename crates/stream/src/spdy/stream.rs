@@ -77,7 +77,7 @@ impl SendHalf {
         }
         while !bytes.is_empty() {
             let reserved = self.window.take(bytes.len().min(MAX_DATA)).await?;
-            let n = self.handle.shared.session.take(reserved).await?;
+            let n = self.handle.shared.connection_window.take(reserved).await?;
             self.window.give_back(reserved - n);
             self.send_frame(bytes.split_to(n), false).await?;
         }

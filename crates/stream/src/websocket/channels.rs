@@ -54,7 +54,7 @@ impl Subprotocol {
         NAMES.iter().find(|(_, p)| *p == self).map_or("", |(n, _)| n)
     }
     /// Returns true if the final status is plain text instead of JSON.
-    pub fn plain_status(self) -> bool {
+    pub fn uses_plain_text_status(self) -> bool {
         matches!(self, Self::V1 | Self::V1Base64)
     }
 

@@ -52,7 +52,7 @@ pub(crate) fn split<T: Io>(socket: WebSocketStream<T>) -> (MessageSink, MessageS
     (Box::pin(sink), stream.map(|message| message.map_err(convert_error)).boxed())
 }
 
-pub(crate) fn error(error: tungstenite::Error) -> Error {
+pub(crate) fn convert_error(error: tungstenite::Error) -> Error {
     match error {
         tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => Error::Closed,
         tungstenite::Error::Io(error) => Error::Io(error),

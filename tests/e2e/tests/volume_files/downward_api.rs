@@ -1,7 +1,7 @@
 //! Tests how pod fields appear as files in `downwardAPI` volumes and in projected volumes. Each test's comment quotes
 //! the name of the Kubernetes conformance test that it mirrors.
 
-use super::{namespace, pod, run_to_end, start, wait_for_output};
+use super::{namespace, pod, run_to_completion, start_sleeping_pod, wait_for_output};
 use Source::{DownwardApi, Projected};
 use serde_json::{Value, json};
 
@@ -27,14 +27,14 @@ impl Source {
     fn check_content(self, item: &Value, resources: &Value, expected: &str) {
         let mut pod = pod("cat /volumes/0/value", &[self.volume(item)]);
         pod["spec"]["containers"][0]["resources"] = resources.clone();
-        assert_eq!(run_to_end(&namespace(), &pod), expected);
+        assert_eq!(run_to_completion(&namespace(), &pod), expected);
     }
 
     /// Checks that for a container without a limit, the file contains the node's allocatable amount.
     fn check_allocatable(self, resource: &str) {
         let ns = namespace();
         let item = resource_field(&format!("limits.{resource}"), "1");
-        let limit = run_to_end(&ns, &pod("cat /volumes/0/value", &[self.volume(&item)]));
+        let limit = run_to_completion(&ns, &pod("cat /volumes/0/value", &[self.volume(&item)]));
         let node = ns.jsonpath(&["pod", "p"], "{.spec.nodeName}").expect("the pod");
         let allocatable = ns.jsonpath(&["node", &node], &format!("{{.status.allocatable.{resource}}}"));
         assert_eq!(limit, whole_units(&allocatable.expect("the node")).to_string());
@@ -48,14 +48,14 @@ impl Source {
             volume[source_field]["defaultMode"] = mode.into();
         }
         let pod = pod("stat -Lc %a /volumes/0/value; cat /volumes/0/value", &[volume]);
-        assert_eq!(run_to_end(&namespace(), &pod), "400\np");
+        assert_eq!(run_to_completion(&namespace(), &pod), "400\np");
     }
 
     /// Checks that the file is updated when a label or annotation changes. `verb` is the kubectl command that changes
     /// it.
     fn check_update(self, field: &str, verb: &str, key: &str) {
         let ns = namespace();
-        start(&ns, &[self.volume(&pod_field(field))]);
+        start_sleeping_pod(&ns, &[self.volume(&pod_field(field))]);
         // Use grep, because the file may list other labels or annotations too.
         let command = format!("grep {key}= /volumes/0/value");
         ns.run(&[verb, "pod", "p", &format!("{key}=changed"), "--overwrite"]);

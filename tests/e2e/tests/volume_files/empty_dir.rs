@@ -1,7 +1,7 @@
 //! Tests `emptyDir` volumes on disk and in memory. Each test's comment quotes the name of the Kubernetes conformance
 //! test that it mirrors.
 
-use super::{namespace, pod, run_to_end};
+use super::{namespace, pod, run_to_completion};
 use serde_json::{Value, json};
 use std::slice::from_ref;
 
@@ -20,12 +20,12 @@ fn check_mode(volume: &Value, user: u32, mode: &str) {
     let mut pod = pod(&format!("{script}; grep -c '^tmpfs /volumes/0 ' /proc/mounts || true"), from_ref(volume));
     pod["spec"]["securityContext"] = json!({"runAsUser": user});
     let tmpfs_mount_count = u32::from(*volume == in_memory());
-    assert_eq!(run_to_end(&namespace(), &pod), format!("{mode} {user}\ntext\n{tmpfs_mount_count}"));
+    assert_eq!(run_to_completion(&namespace(), &pod), format!("{mode} {user}\ntext\n{tmpfs_mount_count}"));
 }
 
 /// Checks that everybody can write to the directory.
 fn check_world_writable(volume: &Value) {
-    assert_eq!(run_to_end(&namespace(), &pod("stat -c %a /volumes/0", from_ref(volume))), "777");
+    assert_eq!(run_to_completion(&namespace(), &pod("stat -c %a /volumes/0", from_ref(volume))), "777");
 }
 
 /// "EmptyDir, medium default, volume mode default"
@@ -49,7 +49,7 @@ fn directory_shared_by_two_containers() {
     writer["name"] = "writer".into();
     writer["command"][2] = format!("echo shared > {file}.new; mv {file}.new {file}").into();
     pod["spec"]["containers"].as_array_mut().expect("containers").push(writer);
-    assert_eq!(run_to_end(&ns, &pod), "shared");
+    assert_eq!(run_to_completion(&ns, &pod), "shared");
 }
 
 /// "EmptyDir, medium default, volume mode 0644", as a non-root user

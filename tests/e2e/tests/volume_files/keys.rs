@@ -1,7 +1,7 @@
 //! Tests how the keys of ConfigMaps and Secrets appear as files in `configMap`, `secret` and projected volumes. Each
 //! test's comment quotes the name of the Kubernetes conformance test that it mirrors.
 
-use super::{create, namespace, pod, run_to_end, start, wait_for_output};
+use super::{create, namespace, pod, run_to_completion, start_sleeping_pod, wait_for_output};
 use Source::{ConfigMap, ProjectedConfigMap, ProjectedSecret, Secret};
 use kybern_e2e::Namespace;
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ impl Source {
         let file = format!("/volumes/0/{}", options["items"][0]["path"].as_str().unwrap_or("data-1"));
         let mut pod = pod(&format!("stat -Lc %a {file}; cat {file}"), &[self.volume("keys", options)]);
         pod["spec"]["securityContext"] = security.clone();
-        assert_eq!(run_to_end(&ns, &pod), format!("{mode}\nvalue-1"));
+        assert_eq!(run_to_completion(&ns, &pod), format!("{mode}\nvalue-1"));
     }
 
     /// Checks that two volumes in a pod can refer to the same object.
@@ -60,14 +60,14 @@ impl Source {
         self.create(&ns, "keys", "value-1");
         let volume = self.volume("keys", &json!({}));
         let pod = pod("cat /volumes/0/data-1 /volumes/1/data-1", &[volume.clone(), volume]);
-        assert_eq!(run_to_end(&ns, &pod), "value-1value-1");
+        assert_eq!(run_to_completion(&ns, &pod), "value-1value-1");
     }
 
     /// Checks that the files are updated when the object changes.
     fn check_update(self) {
         let ns = namespace();
         self.create(&ns, "keys", "old");
-        start(&ns, &[self.volume("keys", &json!({}))]);
+        start_sleeping_pod(&ns, &[self.volume("keys", &json!({}))]);
         wait_for_output(&ns, "cat /volumes/0/data-1", "old");
         self.change(&ns, "keys");
         wait_for_output(&ns, "cat /volumes/0/data-1", "new");
@@ -93,7 +93,10 @@ impl Source {
         let ns = namespace();
         self.create(&ns, "deleted", "old");
         self.create(&ns, "changed", "old");
-        start(&ns, &["deleted", "changed", "created"].map(|name| self.volume(name, &json!({"optional": true}))));
+        start_sleeping_pod(
+            &ns,
+            &["deleted", "changed", "created"].map(|name| self.volume(name, &json!({"optional": true}))),
+        );
         wait_for_output(&ns, "cat /volumes/*/data-1", "oldold");
         ns.run(&["delete", if self.is_secret() { "secret" } else { "configmap" }, "deleted"]);
         self.change(&ns, "changed");
@@ -355,7 +358,7 @@ fn config_map_with_text_and_binary_data() {
     create(&ns, &map);
     let bytes = r"\336\312\376\272\320\376\377";
     let command = format!("cat /volumes/0/text; printf '{bytes}' | cmp - /volumes/0/bytes && echo ' same'");
-    assert_eq!(run_to_end(&ns, &pod(&command, &[ConfigMap.volume("keys", &json!({}))])), "value-1 same");
+    assert_eq!(run_to_completion(&ns, &pod(&command, &[ConfigMap.volume("keys", &json!({}))])), "value-1 same");
 }
 
 /// "Secrets Volume, volume mode default, secret with same name in different namespace"
@@ -364,7 +367,7 @@ fn secret_with_the_name_of_another_namespaces_secret() {
     let (ns, other) = (namespace(), namespace());
     Secret.create(&ns, "keys", "own");
     Secret.create(&other, "keys", "other");
-    assert_eq!(run_to_end(&ns, &pod("cat /volumes/0/data-1", &[Secret.volume("keys", &json!({}))])), "own");
+    assert_eq!(run_to_completion(&ns, &pod("cat /volumes/0/data-1", &[Secret.volume("keys", &json!({}))])), "own");
 }
 
 /// "Projected Volume, multiple projections"
@@ -380,7 +383,7 @@ fn projected_volume_with_several_sources() {
         {"downwardAPI": {"items": [name]}},
     ]);
     let pod = pod("cd /volumes/0; cat map secret name", &[json!({"projected": {"sources": sources}})]);
-    assert_eq!(run_to_end(&ns, &pod), "abp");
+    assert_eq!(run_to_completion(&ns, &pod), "abp");
 }
 
 /// "EmptyDir Wrapper Volume, Secret and ConfigMap volumes, no conflict"
@@ -390,7 +393,7 @@ fn secret_and_config_map_in_one_pod() {
     ConfigMap.create(&ns, "map", "a");
     Secret.create(&ns, "secret", "b");
     let volumes = [ConfigMap.volume("map", &json!({})), Secret.volume("secret", &json!({}))];
-    assert_eq!(run_to_end(&ns, &pod("cat /volumes/0/data-1 /volumes/1/data-1", &volumes)), "ab");
+    assert_eq!(run_to_completion(&ns, &pod("cat /volumes/0/data-1 /volumes/1/data-1", &volumes)), "ab");
 }
 
 /// "EmptyDir Wrapper Volume, ConfigMap volumes, no race"
@@ -414,7 +417,7 @@ fn fifty_config_maps_in_each_of_five_pods() {
 fn read_sub_path(ns: &Namespace, volume: Value, file: &str, path: &str) -> String {
     let mut pod = pod(&format!("cat {path}"), &[volume]);
     pod["spec"]["containers"][0]["volumeMounts"][0] = json!({"name": "v0", "mountPath": path, "subPath": file});
-    run_to_end(ns, &pod)
+    run_to_completion(ns, &pod)
 }
 
 /// "SubPath: Reading content from a configmap volume."

@@ -43,14 +43,14 @@ fn create(ns: &Namespace, object: &Value) {
 }
 
 /// Runs a pod to completion, and returns the output of its first container.
-fn run_to_end(ns: &Namespace, pod: &Value) -> String {
+fn run_to_completion(ns: &Namespace, pod: &Value) -> String {
     create(ns, pod);
     ns.run(&["wait", "pod/p", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s"]);
     ns.run(&["logs", "p", "--container=main"])
 }
 
 /// Starts a sleeping pod with these volumes.
-fn start(ns: &Namespace, volumes: &[Value]) {
+fn start_sleeping_pod(ns: &Namespace, volumes: &[Value]) {
     create(ns, &pod("sleep 3600", volumes));
     ns.wait_until_ready("p");
 }

@@ -5,7 +5,7 @@ use super::super::cluster::Cluster;
 use super::super::load::create_namespace;
 use super::super::print_row;
 use super::latency::{RepeatedRequest, measure};
-use super::objects::{Objects, maps_path};
+use super::objects::{Objects, config_maps_path};
 use super::webhook::Webhook;
 use super::{NAMESPACE, median_of};
 use anyhow::{Context, Result};
@@ -32,7 +32,7 @@ async fn post(api: &ApiClient, path: &str, object: Value) -> Result<()> {
 /// Creates a namespace, and returns a dry-run request that creates `config_map` in it.
 async fn request_in_new_namespace(api: &ApiClient, namespace: &str, config_map: &Bytes) -> Result<RepeatedRequest> {
     create_namespace(api, namespace).await?;
-    RepeatedRequest::dry_run(api, &maps_path(namespace), config_map.clone()).await
+    RepeatedRequest::dry_run(api, &config_maps_path(namespace), config_map.clone()).await
 }
 
 /// Returns the match criteria of a webhook or policy: creation of ConfigMaps in a namespace. `rules_field` is the name
@@ -57,7 +57,7 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, config_map: &Bytes
     let by_service = register_webhook(api, "by-service", service, &webhook, config_map).await?;
     let direct_call =
         RepeatedRequest { connection: webhook.connect().await?, path: "/review".into(), body: webhook.last_review() };
-    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), config_map.clone()).await?;
+    let baseline = RepeatedRequest::dry_run(api, &config_maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, by_url, by_service, direct_call], REPETITIONS).await?;
     let direct_time = median_of(&runs, |run| run[3]);
     for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
@@ -124,13 +124,13 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
     let last = POLICIES - 1;
     let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});
-    let mut refused = RepeatedRequest::dry_run(api, &maps_path("validated"), refused.to_string().into()).await?;
+    let mut refused = RepeatedRequest::dry_run(api, &config_maps_path("validated"), refused.to_string().into()).await?;
     refused.repeat_until(|result| result.as_ref().is_err_and(|e| e.to_string().contains("AdmissionPolicy"))).await?;
     let label = format!("policy-{last}");
     let is_labelled = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
     mutated_request.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
 
-    let baseline = RepeatedRequest::dry_run(api, &maps_path(NAMESPACE), config_map.clone()).await?;
+    let baseline = RepeatedRequest::dry_run(api, &config_maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, validated_request, mutated_request], REPETITIONS).await?;
     let baseline_time = median_of(&runs, |run| run[0]);
     for (index, description) in [(1, "ValidatingAdmissionPolicy"), (2, "MutatingAdmissionPolicy")] {

@@ -2,7 +2,7 @@
 
 use super::super::client::{ApiClient, Watch};
 use super::super::rollout::is_condition_true;
-use super::{TIMEOUT, documents};
+use super::{TIMEOUT, parse_documents};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -12,7 +12,7 @@ use std::time::Instant;
 /// The API path of the CustomResourceDefinition collection.
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The media type for server-side apply.
-pub(super) const APPLY: &str = "application/apply-patch+yaml";
+pub(super) const APPLY_MEDIA_TYPE: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
 const SIZE: usize = 140_000;
 /// Number of generated kinds in an API group.
@@ -37,7 +37,7 @@ pub(super) struct Generator {
 
 impl Generator {
     pub(super) fn new() -> Result<Self> {
-        let [component, status] = documents(include_str!("component.yaml"))?;
+        let [component, status] = parse_documents(include_str!("component.yaml"))?;
         Ok(Self { component, status })
     }
 
@@ -176,7 +176,7 @@ pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Valu
     let mut connection = api.connect(0).await?;
     let start_time = Instant::now();
     for (path, body) in requests {
-        connection.call("PATCH", &path, APPLY, body).await?;
+        connection.call("PATCH", &path, APPLY_MEDIA_TYPE, body).await?;
     }
     tokio::time::timeout(TIMEOUT, established).await.context("the definitions were not established in time")???;
     Ok(count as f64 / start_time.elapsed().as_secs_f64())

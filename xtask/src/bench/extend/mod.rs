@@ -40,7 +40,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 }
 
 /// Parses the documents of a YAML file.
-fn documents<const N: usize>(yaml: &str) -> Result<[Value; N]> {
+fn parse_documents<const N: usize>(yaml: &str) -> Result<[Value; N]> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(yaml)?;
     documents.try_into().map_err(|all: Vec<Value>| anyhow!("expected {N} YAML documents, found {}", all.len()))
 }

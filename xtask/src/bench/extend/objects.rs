@@ -1,7 +1,7 @@
 //! The objects that are compared: a custom resource called Gadget, and a ConfigMap with as many fields and bytes.
 
 use super::super::load::Call;
-use super::documents;
+use super::parse_documents;
 use anyhow::Result;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Number of objects that a list request returns.
-pub(super) const LISTED: usize = 1_000;
+pub(super) const LIST_LIMIT: usize = 1_000;
 
 /// The type of request to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) struct Objects {
 impl Objects {
     /// Returns the CustomResourceDefinition for Gadgets, and the generators for Gadgets and ConfigMaps in `namespace`.
     pub(super) fn comparable_pair(namespace: &str) -> Result<(Value, Self, Self)> {
-        let [definition, mut gadget] = documents(include_str!("gadget.yaml"))?;
+        let [definition, mut gadget] = parse_documents(include_str!("gadget.yaml"))?;
         let mut data = Map::new();
         flatten("", &gadget["spec"], &mut data);
         let mut config_map =
@@ -49,7 +49,7 @@ impl Objects {
         let path = format!("/apis/bench.example.com/v1/namespaces/{namespace}/gadgets");
         let gadgets = Self::new(path, &gadget, |i| format!(r#"{{"spec":{{"revision":{i}}}}}"#));
         let config_maps =
-            Self::new(maps_path(namespace), &config_map, |i| format!(r#"{{"data":{{"revision":"{i}"}}}}"#));
+            Self::new(config_maps_path(namespace), &config_map, |i| format!(r#"{{"data":{{"revision":"{i}"}}}}"#));
         Ok((definition, gadgets, config_maps))
     }
 
@@ -88,13 +88,13 @@ impl Objects {
                 ("PATCH", path, "application/merge-patch+json", (self.patch)(number).into())
             }
             Operation::Get => ("GET", format!("{}/o{}", self.path, i % object_count), "", Bytes::new()),
-            Operation::List => ("GET", format!("{}?limit={LISTED}", self.path), "", Bytes::new()),
+            Operation::List => ("GET", format!("{}?limit={LIST_LIMIT}", self.path), "", Bytes::new()),
         }
     }
 }
 
 /// Returns the path of a namespace's ConfigMaps.
-pub(super) fn maps_path(namespace: &str) -> String {
+pub(super) fn config_maps_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/configmaps")
 }
 

@@ -14,7 +14,7 @@ const OPENAPI_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v
 const DISCOVERY_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Requests the discovery document, and returns the latency in milliseconds.
-pub(super) async fn discover(connection: &mut Connection) -> Result<f64> {
+pub(super) async fn time_discovery(connection: &mut Connection) -> Result<f64> {
     let sent_at = Instant::now();
     connection.get_compressed("/apis", DISCOVERY_MEDIA_TYPE).await?;
     Ok(sent_at.elapsed().as_secs_f64() * 1e3)
@@ -42,7 +42,7 @@ pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Res
 
 /// Unpacks a gzipped document and compresses it again. Returns its uncompressed size in bytes, and the compression time
 /// in milliseconds.
-pub(super) fn compress(document: &[u8]) -> Result<(usize, f64)> {
+pub(super) fn time_compression(document: &[u8]) -> Result<(usize, f64)> {
     let mut plain = Vec::new();
     GzDecoder::new(document).read_to_end(&mut plain)?;
     let start_time = Instant::now();

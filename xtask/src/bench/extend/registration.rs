@@ -5,8 +5,8 @@ use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
 use super::super::load::{LoadResult, create_namespace};
 use super::super::{print_row, process};
-use super::definitions::{self, APPLY, DEFINITIONS, Generator, objects_path};
-use super::objects::{Objects, Operation, maps_path};
+use super::definitions::{self, APPLY_MEDIA_TYPE, DEFINITIONS, Generator, objects_path};
+use super::objects::{Objects, Operation, config_maps_path};
 use super::{RUNS, TIMEOUT, median_of, openapi, requests};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -80,8 +80,8 @@ struct Restart {
 async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<Restart>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
-        cluster.host("stop", RESTARTED_SERVER.0)?;
-        cluster.host("start", RESTARTED_SERVER.0)?;
+        cluster.run_dev_command("stop", RESTARTED_SERVER.0)?;
+        cluster.run_dev_command("start", RESTARTED_SERVER.0)?;
         let (pid, start_time) = (restarted_server_pid(cluster)?, Instant::now());
         let mut connection = loop {
             match connect_when_ready(api, path).await {
@@ -154,12 +154,12 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
         let request = |i: usize| {
             let name = format!("large-{run}-{i}");
             let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
-            (format!("{}/{name}?fieldManager=bench", maps_path(NAMESPACE)), Bytes::from(map.to_string()))
+            (format!("{}/{name}?fieldManager=bench", config_maps_path(NAMESPACE)), Bytes::from(map.to_string()))
         };
         let requests: Vec<(String, Bytes)> = (0..BATCH_SIZE).map(request).collect();
         let start_time = Instant::now();
         for (path, body) in requests {
-            connection.call("PATCH", &path, APPLY, body).await?;
+            connection.call("PATCH", &path, APPLY_MEDIA_TYPE, body).await?;
         }
         rates.push(BATCH_SIZE as f64 / start_time.elapsed().as_secs_f64());
     }
@@ -171,7 +171,7 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
-    let (size, compression) = openapi::compress(&document)?;
+    let (size, compression) = openapi::time_compression(&document)?;
     let mut runs = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
         let path = "/spec/versions/0/schema/openAPIV3Schema/description";
@@ -182,7 +182,8 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
             .await?;
         let changed = openapi::get_changed(&mut connection, &document).await?;
         document = changed.0;
-        let discovery = [openapi::discover(&mut connection).await?, openapi::discover(&mut connection).await?];
+        let discovery =
+            [openapi::time_discovery(&mut connection).await?, openapi::time_discovery(&mut connection).await?];
         runs.push([changed.1, openapi::get(&mut connection).await?.1, discovery[0], discovery[1]]);
     }
     let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);

@@ -5,7 +5,7 @@ use super::super::cluster::Cluster;
 use super::super::load::{Load, LoadResult};
 use super::super::print_row;
 use super::super::watches::{DELIVERY_LOAD, WatchLoad};
-use super::objects::{LISTED, Objects, Operation};
+use super::objects::{LIST_LIMIT, Objects, Operation};
 use super::{RUNS, median_of};
 use anyhow::Result;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(super) async fn run(
     duration: Duration,
 ) -> Result<()> {
     println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
-    let list_description = format!("lists of {LISTED}, {} clients", CLIENTS.0);
+    let list_description = format!("lists of {LIST_LIMIT}, {} clients", CLIENTS.0);
     for (operation, description, target) in [
         (Operation::Create, "creates", ">= 70 %"),
         (Operation::Patch, "merge-patches", "no target"),

@@ -41,7 +41,7 @@ impl Drop for ChildGuard {
 }
 
 /// Runs `kybern bench traffic` and returns its JSON output.
-fn traffic(cluster: &Cluster, args: &[&str]) -> Result<Value> {
+fn run_traffic(cluster: &Cluster, args: &[&str]) -> Result<Value> {
     let output = cluster.kybern(&[&["bench", "traffic"][..], args].concat())?;
     serde_json::from_str(output.trim()).with_context(|| args.join(" "))
 }
@@ -56,12 +56,12 @@ fn agent_pid(cluster: &Cluster) -> Result<u32> {
     processes.into_iter().find(|(host, _)| host == testbed::NODE).map(|(_, pid)| pid).context("the node's agent")
 }
 
-fn number(value: &Value, key: &str) -> f64 {
+fn number_field(value: &Value, key: &str) -> f64 {
     value[key].as_f64().unwrap_or_default()
 }
 
 /// Returns the result of `work`, and the CPU seconds that the agent used meanwhile.
-fn with_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+fn with_agent_cpu_time<T>(cluster: &Cluster, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
     let pid = agent_pid(cluster)?;
     let cpu_before = process::cpu_seconds(pid);
     let result = work()?;

@@ -5,7 +5,7 @@ use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
 use super::super::{print_row, process};
 use super::testbed::{NODE, Testbed};
-use super::{ChildGuard, agent_pid, number, spawn, with_cpu_time};
+use super::{ChildGuard, agent_pid, number_field, spawn, with_agent_cpu_time};
 use anyhow::{Context, Result, bail};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ impl Client {
     fn measure_connect_time(&mut self, address: &str) -> Result<f64> {
         self.request_connection(address)?;
         self.read_line()?;
-        Ok(number(&serde_json::from_str(&self.read_line()?)?, "p50"))
+        Ok(number_field(&serde_json::from_str(&self.read_line()?)?, "p50"))
     }
 }
 
@@ -127,7 +127,7 @@ fn measure_changes(
     testbed: &Testbed,
 ) -> Result<()> {
     let mut times = Vec::new();
-    let (_, cpu) = with_cpu_time(cluster, || {
+    let (_, cpu) = with_agent_cpu_time(cluster, || {
         for i in 0..CHANGES {
             let address =
                 runtime.block_on(create_service(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
@@ -155,7 +155,7 @@ fn measure_changes(
 fn measure_resync(cluster: &Cluster, client: &mut Client, page_address: &str) -> Result<()> {
     let netns = Cluster::netns(NODE);
     let name = netns.file_name().and_then(|n| n.to_str()).context("a name")?;
-    let (seconds, cpu) = with_cpu_time(cluster, || {
+    let (seconds, cpu) = with_agent_cpu_time(cluster, || {
         Command::new("ip").args(["netns", "exec", name, "nft", "delete", "table", "ip", "kybern"]).status()?;
         let start_time = Instant::now();
         client.request_connection(page_address)?;

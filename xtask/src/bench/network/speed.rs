@@ -4,7 +4,7 @@ use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
 use super::super::{median, print_row};
 use super::testbed::{Endpoint, Testbed};
-use super::{number, traffic, with_cpu_time};
+use super::{number_field, run_traffic, with_agent_cpu_time};
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -17,8 +17,8 @@ const RULES: usize = 1_000;
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
-    let output = traffic(cluster, &["flow", &from.netns, &to.netns, &to.address])?;
-    Ok([number(&output, "gbit"), number(&output, "gbit_per_cpu")])
+    let output = run_traffic(cluster, &["flow", &from.netns, &to.netns, &to.address])?;
+    Ok([number_field(&output, "gbit"), number_field(&output, "gbit_per_cpu")])
 }
 
 /// Prints the throughput between two pods, and its ratio to that of a plain link outside the pod network. The two are
@@ -75,14 +75,14 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
 pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     let query = |extra_args: &[&str]| {
         let args = ["names", &testbed.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
-        traffic(cluster, &[&args[..], extra_args].concat())
+        run_traffic(cluster, &[&args[..], extra_args].concat())
     };
-    let (output, cpu) = with_cpu_time(cluster, || query(&[]))?;
+    let (output, cpu) = with_agent_cpu_time(cluster, || query(&[]))?;
     // Each measurement lasts two seconds.
-    let answers_per_cpu_second = number(&output, "answers") * 2.0 / cpu;
+    let answers_per_cpu_second = number_field(&output, "answers") * 2.0 / cpu;
     print_row("DNS answers per CPU second", format!("{answers_per_cpu_second:.0}"), ">= 30,000");
     let steady = query(&["--rate", "10000"])?;
-    let (p50, p99) = (number(&steady, "p50"), number(&steady, "p99"));
+    let (p50, p99) = (number_field(&steady, "p50"), number_field(&steady, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));
     Ok(())
 }
@@ -101,18 +101,19 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
     let proxy = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
     let get = |to: &str, extra_args: &[&str]| {
-        traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
+        run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
     };
     let mut rates = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        rates.0.push(number(&get(&direct, &[])?, "rate"));
-        rates.1.push(number(&get(&proxy, &[])?, "rate"));
+        rates.0.push(number_field(&get(&direct, &[])?, "rate"));
+        rates.1.push(number_field(&get(&proxy, &[])?, "rate"));
     }
     let (direct_rate, proxy_rate) = (median(rates.0), median(rates.1));
     print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
     print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
     let single_connection = ["--connections", "1"];
-    let added = number(&get(&proxy, &single_connection)?, "p99") - number(&get(&direct, &single_connection)?, "p99");
+    let added = number_field(&get(&proxy, &single_connection)?, "p99")
+        - number_field(&get(&direct, &single_connection)?, "p99");
     print_row("  added to each request, p99", format!("{added:.0} us"), "<= 2,000 us");
     Ok(())
 }

@@ -33,7 +33,7 @@ const GET: Request = |number| get(number % 1_000);
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     measure_idle_writes(cluster).await?;
     println!("\ncurrent limits of this machine");
-    let write_time = machine_limits::write_time().await?;
+    let write_time = machine_limits::min_write_time_ms().await?;
     let program = etcd::program()?;
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let members = etcd::start(&program, Some(&certificate))?;
@@ -124,9 +124,9 @@ async fn try_once(system: &System, member: usize, (method, body): (&'static str,
 async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
     let mut times = Vec::new();
     for _ in 0..RUNS {
-        cluster.host("stop", "server-2")?;
+        cluster.run_dev_command("stop", "server-2")?;
         let start_time = Instant::now();
-        cluster.host("start", "server-2")?;
+        cluster.run_dev_command("start", "server-2")?;
         while try_once(system, 1, get(0)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -159,7 +159,7 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
             }
         });
         tokio::time::sleep(Duration::from_millis(500)).await;
-        cluster.host("kill", &leader)?;
+        cluster.run_dev_command("kill", &leader)?;
         outages.push(writer.await??.as_secs_f64() * 1e3);
     }
     let (longest, median_outage) = (outages.iter().copied().fold(0.0, f64::max), median(outages));

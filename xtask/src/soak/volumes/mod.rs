@@ -131,14 +131,14 @@ fn run_round(
 
     delete(cluster, "pods")?;
     let should_move = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
-    let readers = volumes.iter().filter(should_move).map(|volume| volume.pod(&volume.reader(), NODES[1]));
+    let readers = volumes.iter().filter(should_move).map(|volume| volume.pod(&volume.reader_pod_name(), NODES[1]));
     let readers: String = readers.collect();
     if !readers.is_empty() {
         cluster.apply(&readers)?;
     }
     wait_for_goals(cluster, &mut volumes, Instant::now(), |volume| match volume.step.trigger {
         Trigger::DeletedClaim => Goal::Deleted,
-        _ => Goal::InUse(volume.reader()),
+        _ => Goal::InUse(volume.reader_pod_name()),
     });
     delete(cluster, "pods,persistentvolumeclaims")?;
     wait_for_goals(cluster, &mut volumes, Instant::now(), |_| Goal::Deleted);

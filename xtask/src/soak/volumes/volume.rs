@@ -55,7 +55,7 @@ impl Volume {
     }
 
     /// Returns the name of the pod that reads the volume on the second node.
-    pub(super) fn reader(&self) -> String {
+    pub(super) fn reader_pod_name(&self) -> String {
         format!("{}-reader", self.name)
     }
 
@@ -116,7 +116,7 @@ spec:
         if let Goal::InUse(pod) = goal {
             return self.check_in_use(pod, cluster, objects);
         }
-        for pod in [&self.name, &self.reader()] {
+        for pod in [&self.name, &self.reader_pod_name()] {
             ensure!(objects.find("Pod", pod).is_none(), "the pod {pod} still exists");
         }
         if let Some(claim) = objects.find("PersistentVolumeClaim", &self.name) {

@@ -3,7 +3,7 @@
 
 use crate::paths::{list, text};
 use kybern_api::meta::quantity::Quantity;
-use kybern_api::quota::pod::containers_resources;
+use kybern_api::quota::pod::peak_container_resources;
 use kybern_api::quota::{ResourceList, resource_list};
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ fn pod_usage(pod: &Value) -> Usage {
     let effective_amounts = |list_name: &str| {
         let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));
         pod_level.retain(|resource, _| POD_LEVEL_RESOURCES.contains(&resource.as_str()));
-        let mut effective = containers_resources(&pod["spec"], list_name);
+        let mut effective = peak_container_resources(&pod["spec"], list_name);
         effective.extend(pod_level);
         effective
     };

@@ -102,7 +102,7 @@ pub(super) fn stored_uid(node_request: &NodeRequest<'_>) -> Option<String> {
 
 /// Returns true if `owner` is the owner reference that a mirror pod must have: it points to the requesting node, marks
 /// it as the controller, and does not block its deletion.
-pub(super) fn is_self(node_request: &NodeRequest<'_>, owner: &Value) -> bool {
+pub(super) fn is_valid_mirror_pod_owner(node_request: &NodeRequest<'_>, owner: &Value) -> bool {
     let flag = |key: &str| owner.get(key).and_then(Value::as_bool).unwrap_or_default();
     text(owner, "/apiVersion") == "v1"
         && text(owner, "/kind") == "Node"

@@ -1,6 +1,6 @@
 //! Restricts which pods a node may create, update and delete.
 
-use super::node::{changed_labels, differs, is_self};
+use super::node::{changed_labels, differs, is_valid_mirror_pod_owner};
 use super::{NodeRequest, is_mirror_pod, list, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
@@ -41,7 +41,7 @@ impl NodeRequest<'_> {
         if text(pod, "/spec/nodeName") != self.node {
             return self.deny("can only create pods with spec.nodeName set to itself");
         }
-        if !matches!(list(pod, "/metadata/ownerReferences"), [owner] if is_self(self, owner)) {
+        if !matches!(list(pod, "/metadata/ownerReferences"), [owner] if is_valid_mirror_pod_owner(self, owner)) {
             return self.deny("can only create pods with an owner reference set to itself");
         }
         match forbidden_reference(pod) {

@@ -31,9 +31,9 @@ impl<'a> Envelope<'a> {
             match number {
                 number::TYPE_META => envelope.read_type_meta(content)?,
                 number::RAW => envelope.message = content,
-                number::CONTENT_ENCODING if !content.is_empty() => return Err(ProtobufError::Content),
+                number::CONTENT_ENCODING if !content.is_empty() => return Err(ProtobufError::UnsupportedContent),
                 number::CONTENT_TYPE if !content.is_empty() && content != MEDIA_TYPE.as_bytes() => {
-                    return Err(ProtobufError::Content);
+                    return Err(ProtobufError::UnsupportedContent);
                 }
                 _ => {}
             }
@@ -66,7 +66,7 @@ struct Decoder(usize);
 
 impl Decoder {
     fn nested(self) -> Result<Self, ProtobufError> {
-        self.0.checked_sub(1).map(Self).ok_or(ProtobufError::Depth)
+        self.0.checked_sub(1).map(Self).ok_or(ProtobufError::TooDeep)
     }
 
     fn decode_object(self, bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
@@ -154,7 +154,7 @@ impl Decoder {
     /// Decodes a map entry. A missing key or value decodes as the zero value of its type.
     fn decode_map_entry(self, raw: Raw<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
         let (mut key, mut value) = (String::new(), Raw::Bytes(&[]));
-        for field in Reader(raw.bytes().ok_or(ProtobufError::Tag)?) {
+        for field in Reader(raw.bytes().ok_or(ProtobufError::InvalidTag)?) {
             match field? {
                 (number::KEY, raw) => key = text(raw)?,
                 (number::VALUE, raw) => value = raw,
@@ -165,14 +165,14 @@ impl Decoder {
     }
 
     fn decode_value(self, raw: Raw<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
-        let varint = || raw.varint().ok_or(ProtobufError::Tag);
+        let varint = || raw.varint().ok_or(ProtobufError::InvalidTag);
         Ok(match &node.ty {
             Type::String => text(raw)?.into(),
             Type::Int32 => int32(varint()?).into(),
             Type::Int64 => int64(varint()?).into(),
             Type::Boolean => (varint()? != 0).into(),
             // A number that JSON cannot express, such as NaN, is dropped.
-            Type::Number => raw.fixed().map(f64::from_bits).ok_or(ProtobufError::Tag)?.into(),
+            Type::Number => raw.fixed().map(f64::from_bits).ok_or(ProtobufError::InvalidTag)?.into(),
             Type::Bytes => base64::engine::general_purpose::STANDARD.encode(bytes(raw)?).into(),
             Type::Quantity => quantity(bytes(raw)?)?,
             Type::IntOrString => int_or_string(bytes(raw)?)?,
@@ -180,7 +180,7 @@ impl Decoder {
             Type::Object(link) => self.decode_object(bytes(raw)?, link.definition())?,
             Type::List(item) => self.decode_wrapped_list(bytes(raw)?, item)?,
             Type::Any => serde_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
-            Type::Map(_) => return Err(ProtobufError::Tag),
+            Type::Map(_) => return Err(ProtobufError::InvalidTag),
         })
     }
 
@@ -225,12 +225,12 @@ impl Decoder {
 impl ProtobufError {
     /// Adds the name of the malformed field, unless the error already has a field name.
     fn in_field(self, json_field: &JsonField) -> Self {
-        if self == Self::Tag { Self::WrongWireType(json_field.name.to_owned()) } else { self }
+        if self == Self::InvalidTag { Self::WrongWireType(json_field.name.to_owned()) } else { self }
     }
 }
 
 fn bytes(raw: Raw<'_>) -> Result<&[u8], ProtobufError> {
-    raw.bytes().ok_or(ProtobufError::Tag)
+    raw.bytes().ok_or(ProtobufError::InvalidTag)
 }
 
 fn text(raw: Raw<'_>) -> Result<String, ProtobufError> {
@@ -261,8 +261,8 @@ fn int_or_string(bytes: &[u8]) -> Result<Value, ProtobufError> {
     let (mut is_string, mut integer, mut string) = (false, 0, String::new());
     for field in Reader(bytes) {
         match field? {
-            (number::INT_OR_STRING_TYPE, raw) => is_string = raw.varint().ok_or(ProtobufError::Tag)? == 1,
-            (number::INTEGER, raw) => integer = int32(raw.varint().ok_or(ProtobufError::Tag)?),
+            (number::INT_OR_STRING_TYPE, raw) => is_string = raw.varint().ok_or(ProtobufError::InvalidTag)? == 1,
+            (number::INTEGER, raw) => integer = int32(raw.varint().ok_or(ProtobufError::InvalidTag)?),
             (number::STRING, raw) => string = text(raw)?,
             _ => {}
         }
@@ -275,8 +275,8 @@ fn timestamp(bytes: &[u8], ty: &Type) -> Result<Value, ProtobufError> {
     let (mut seconds, mut nanos) = (0, 0);
     for field in Reader(bytes) {
         match field? {
-            (number::SECONDS, raw) => seconds = int64(raw.varint().ok_or(ProtobufError::Tag)?),
-            (number::NANOS, raw) => nanos = int32(raw.varint().ok_or(ProtobufError::Tag)?),
+            (number::SECONDS, raw) => seconds = int64(raw.varint().ok_or(ProtobufError::InvalidTag)?),
+            (number::NANOS, raw) => nanos = int32(raw.varint().ok_or(ProtobufError::InvalidTag)?),
             _ => {}
         }
     }

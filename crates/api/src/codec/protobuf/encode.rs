@@ -82,7 +82,7 @@ impl ChunkedMessage {
     /// # Errors
     /// 500 when `json` does not match the kind's schema, which indicates a bug in the caller.
     pub fn chunk(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
-        let layout = table::layout_of(&self.definition.name);
+        let layout = table::layout_by_name(&self.definition.name);
         self.encode_with(json.len(), |out| write_object(out, layout, &mut JsonReader::new(json)?))
     }
 
@@ -91,7 +91,7 @@ impl ChunkedMessage {
     /// # Errors
     /// 500 when an item does not match its kind's schema, which indicates a bug in the caller.
     pub fn items(&self, items: &[Bytes]) -> Result<Vec<u8>, Status> {
-        let layout = table::layout_of(&self.definition.name);
+        let layout = table::layout_by_name(&self.definition.name);
         let list = layout.member("items").and_then(|m| Some((m.number, m.node.element()?)));
         let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is not a list", self.kind)))?;
         self.encode_with(items.iter().map(Bytes::len).sum(), |out| {
@@ -123,7 +123,7 @@ impl ChunkedMessage {
             meta.bytes(number::API_VERSION, self.api_version.as_bytes());
             meta.bytes(number::KIND, self.kind.as_bytes());
         });
-        before.head(number::RAW, length);
+        before.tag_and_length(number::RAW, length);
         after.bytes(number::CONTENT_ENCODING, b"");
         after.bytes(number::CONTENT_TYPE, b"");
         [before.0, after.0]

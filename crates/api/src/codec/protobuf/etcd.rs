@@ -36,7 +36,7 @@ pub(in crate::codec) fn etcd_message(api_version: &str, kind: &str, json: &[u8])
 fn write_object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let Some(message) = table::find(&definition.name) else { return reader.raw_value().map(drop) };
     if definition.free_form {
-        return encode::write_object(out, table::layout_of(&definition.name), reader);
+        return encode::write_object(out, table::layout_by_name(&definition.name), reader);
     }
     write_fields(out, message, definition, &read_members(reader)?)
 }

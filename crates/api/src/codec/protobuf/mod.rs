@@ -68,7 +68,7 @@ pub(super) enum ProtobufError {
     NoPrefix,
     /// The envelope specifies an unsupported content type or encoding.
     #[error("the content of the envelope is not protobuf")]
-    Content,
+    UnsupportedContent,
     /// The input ends in the middle of a field.
     #[error("unexpected EOF")]
     Truncated,
@@ -77,7 +77,7 @@ pub(super) enum ProtobufError {
     Overflow,
     /// An invalid field tag.
     #[error("proto: illegal tag or wire type")]
-    Tag,
+    InvalidTag,
     /// A known field has the wrong wire type.
     #[error("proto: wrong wireType for field {0}")]
     WrongWireType(String),
@@ -92,5 +92,5 @@ pub(super) enum ProtobufError {
     Json,
     /// Messages are nested more than [`MAX_DEPTH`] levels deep.
     #[error("messages nest too deeply")]
-    Depth,
+    TooDeep,
 }

@@ -100,7 +100,7 @@ pub(in crate::codec) fn layout(link: &DefinitionRef) -> &'static Layout {
 }
 
 /// Returns the layout for the built-in definition with this name.
-pub(super) fn layout_of(definition: &str) -> &'static Layout {
+pub(super) fn layout_by_name(definition: &str) -> &'static Layout {
     let found = schema::all().binary_search_by(|d| d.name.as_str().cmp(definition));
     found.map_or(&Layout::Nothing, |index| &LAYOUTS[index])
 }

@@ -225,9 +225,9 @@ fn malformed_messages_return_specific_errors() {
         (&[0x0a, 2, b'a'], ProtobufError::Truncated),
         (&[0x08, 1], ProtobufError::WrongWireType("name".into())),
         (&[0x0a, 1, 0xff], ProtobufError::Utf8),
-        (&[0x03], ProtobufError::Tag),
+        (&[0x03], ProtobufError::InvalidTag),
         (&[0xff; 11], ProtobufError::Overflow),
-        (&[0x00, 0x01], ProtobufError::Tag),
+        (&[0x00, 0x01], ProtobufError::InvalidTag),
     ];
     for (bytes, error) in cases {
         assert_eq!(decode_object(bytes, container), Err(error));
@@ -248,7 +248,7 @@ fn nesting_is_bounded() {
         })
     };
     assert!(decode_object(&nest(100), schema).is_ok());
-    assert_eq!(decode_object(&nest(5000), schema), Err(ProtobufError::Depth));
+    assert_eq!(decode_object(&nest(5000), schema), Err(ProtobufError::TooDeep));
 }
 
 #[test]

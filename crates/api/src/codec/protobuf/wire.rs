@@ -49,7 +49,7 @@ impl<'a> Iterator for Reader<'a> {
 impl<'a> Reader<'a> {
     fn field(&mut self) -> Result<(u32, Raw<'a>), ProtobufError> {
         let tag = self.varint()?;
-        let number = u32::try_from(tag >> 3).ok().filter(|n| *n > 0).ok_or(ProtobufError::Tag)?;
+        let number = u32::try_from(tag >> 3).ok().filter(|n| *n > 0).ok_or(ProtobufError::InvalidTag)?;
         let raw = match tag & 7 {
             VARINT => Raw::Varint(self.varint()?),
             FIXED64 => Raw::Fixed(self.fixed::<8>().map(u64::from_le_bytes)?),
@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
                 self.0 = rest;
                 Raw::Bytes(taken)
             }
-            _ => return Err(ProtobufError::Tag),
+            _ => return Err(ProtobufError::InvalidTag),
         };
         Ok((number, raw))
     }
@@ -107,12 +107,12 @@ impl Writer {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
     /// Writes the tag and the length of a string or message of `length` bytes.
-    pub(super) fn head(&mut self, number: u32, length: usize) {
+    pub(super) fn tag_and_length(&mut self, number: u32, length: usize) {
         self.tag(number, LENGTH_DELIMITED);
         self.push_varint(length as u64);
     }
     pub(super) fn bytes(&mut self, number: u32, bytes: &[u8]) {
-        self.head(number, bytes.len());
+        self.tag_and_length(number, bytes.len());
         self.0.extend_from_slice(bytes);
     }
     /// Writes a nested message.

@@ -1,6 +1,6 @@
 //! DaemonSet: runs one pod on each node.
 
-use super::deployment::STRATEGY;
+use super::deployment::UPDATE_STRATEGY_STRUCT;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, count, name};
 use crate::kinds::cells;
@@ -92,7 +92,7 @@ impl Strategy for DaemonSet {
         match strategy.field("type").text() {
             "OnDelete" => {}
             "RollingUpdate" => validate_rolling_update(&strategy.field("rollingUpdate"), out),
-            _ => strategy.unsupported_struct(&STRATEGY, ["RollingUpdate", "OnDelete"], out),
+            _ => strategy.unsupported_struct(&UPDATE_STRATEGY_STRUCT, ["RollingUpdate", "OnDelete"], out),
         }
         spec.field("revisionHistoryLimit").not_negative(out);
     }

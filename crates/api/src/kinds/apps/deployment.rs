@@ -85,21 +85,23 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::non_negative_counts(status, &["observedGeneration", "replicas", "updatedReplicas", "readyReplicas"], out);
     validate::non_negative_counts(status, &["availableReplicas", "unavailableReplicas", "terminatingReplicas"], out);
     let counts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
-    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
-    validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
+    validate::reject_counts_above(status, &counts, "replicas", "status.replicas", out);
+    validate::reject_counts_above(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
     validate::collision_count(status, old, out);
 }
 
 /// The update strategy of Deployments and DaemonSets as a Go struct, because error messages print it in that form.
-pub(super) const STRATEGY: GoStruct =
-    GoStruct(&[("type", "Type", GoType::Text), ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE))]);
-const ROLLING_UPDATE: GoStruct =
+pub(super) const UPDATE_STRATEGY_STRUCT: GoStruct = GoStruct(&[
+    ("type", "Type", GoType::Text),
+    ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE_STRUCT)),
+]);
+const ROLLING_UPDATE_STRUCT: GoStruct =
     GoStruct(&[("maxUnavailable", "MaxUnavailable", GoType::Number), ("maxSurge", "MaxSurge", GoType::Number)]);
 
 fn validate_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
     let (strategy_type, rolling) = (strategy.field("type"), strategy.field("rollingUpdate"));
     if !matches!(strategy_type.text(), "Recreate" | "RollingUpdate") {
-        strategy.unsupported_struct(&STRATEGY, ["Recreate", "RollingUpdate"], out);
+        strategy.unsupported_struct(&UPDATE_STRATEGY_STRUCT, ["Recreate", "RollingUpdate"], out);
     }
     if strategy_type.text() == "Recreate" && rolling.is_present() {
         rolling.forbidden("may not be specified when strategy `type` is 'Recreate'", out);

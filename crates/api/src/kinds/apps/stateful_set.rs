@@ -86,9 +86,11 @@ impl Strategy for StatefulSet {
     }
 }
 
-const STRATEGY: GoStruct =
-    GoStruct(&[("type", "Type", GoType::Text), ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE))]);
-const ROLLING_UPDATE: GoStruct =
+const UPDATE_STRATEGY_STRUCT: GoStruct = GoStruct(&[
+    ("type", "Type", GoType::Text),
+    ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE_STRUCT)),
+]);
+const ROLLING_UPDATE_STRUCT: GoStruct =
     GoStruct(&[("partition", "Partition", GoType::Number), ("maxUnavailable", "MaxUnavailable", GoType::Nullable)]);
 
 fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
@@ -96,7 +98,7 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
     match strategy.field("type").text() {
         "" => strategy.required("", out),
         "OnDelete" if rolling.is_present() => {
-            rolling.invalid_struct(&ROLLING_UPDATE, "only allowed for updateStrategy 'RollingUpdate'", out);
+            rolling.invalid_struct(&ROLLING_UPDATE_STRUCT, "only allowed for updateStrategy 'RollingUpdate'", out);
         }
         "RollingUpdate" if rolling.is_present() => {
             rolling.field("partition").not_negative(out);
@@ -110,7 +112,7 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
             }
         }
         "OnDelete" | "RollingUpdate" => {}
-        _ => strategy.invalid_struct(&STRATEGY, "must be 'RollingUpdate' or 'OnDelete'", out),
+        _ => strategy.invalid_struct(&UPDATE_STRATEGY_STRUCT, "must be 'RollingUpdate' or 'OnDelete'", out),
     }
 }
 
@@ -141,8 +143,8 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::non_negative_counts(status, &["replicas", "readyReplicas", "currentReplicas", "updatedReplicas"], out);
     validate::non_negative_counts(status, &["availableReplicas", "observedGeneration"], out);
     let counts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
-    validate::counts_up_to(status, &counts, "replicas", "status.replicas", out);
-    validate::counts_up_to(status, &["availableReplicas"], "readyReplicas", "status.readyReplicas", out);
+    validate::reject_counts_above(status, &counts, "replicas", "status.replicas", out);
+    validate::reject_counts_above(status, &["availableReplicas"], "readyReplicas", "status.readyReplicas", out);
     validate::collision_count(status, old, out);
 }
 

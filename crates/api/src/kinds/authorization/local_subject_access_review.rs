@@ -27,7 +27,11 @@ impl Strategy for LocalSubjectAccessReview {
             namespace.invalid_value(&namespace.text().into(), "must match metadata.namespace", out);
         }
         if non_resource.is_present() {
-            non_resource.invalid_struct(&super::NON_RESOURCE_ATTRIBUTES, "disallowed on this kind of request", out);
+            non_resource.invalid_struct(
+                &super::NON_RESOURCE_ATTRIBUTES_STRUCT,
+                "disallowed on this kind of request",
+                out,
+            );
         }
     }
 }

@@ -17,7 +17,8 @@ pub(super) fn kind_defs() -> Vec<KindDef> {
     ]
 }
 
-const NON_RESOURCE_ATTRIBUTES: GoStruct = GoStruct(&[("path", "Path", GoType::Text), ("verb", "Verb", GoType::Text)]);
+const NON_RESOURCE_ATTRIBUTES_STRUCT: GoStruct =
+    GoStruct(&[("path", "Path", GoType::Text), ("verb", "Verb", GoType::Text)]);
 
 /// Requires exactly one of `resourceAttributes` and `nonResourceAttributes`.
 fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
@@ -25,7 +26,7 @@ fn validate_attributes(spec: &Field<'_, '_>, out: &mut Causes) {
     match (resource.is_present(), non_resource.is_present()) {
         (true, true) => {
             let message = "cannot be specified in combination with resourceAttributes";
-            non_resource.invalid_struct(&NON_RESOURCE_ATTRIBUTES, message, out);
+            non_resource.invalid_struct(&NON_RESOURCE_ATTRIBUTES_STRUCT, message, out);
         }
         (false, false) => {
             let message = "exactly one of nonResourceAttributes or resourceAttributes must be specified";

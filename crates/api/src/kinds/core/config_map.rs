@@ -23,7 +23,7 @@ struct ConfigMap;
 impl Strategy for ConfigMap {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        validate::data_keys(&root, &[("data", Encoding::Plain), ("binaryData", Encoding::Base64)], out);
+        validate::data_keys_and_size(&root, &[("data", Encoding::Plain), ("binaryData", Encoding::Base64)], out);
         if let Some(old) = old {
             validate::immutable_data(&root, &Field::root(old), &["data", "binaryData"], out);
         }

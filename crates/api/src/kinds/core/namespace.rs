@@ -64,7 +64,7 @@ impl Strategy for Namespace {
             // For a new namespace, Kubernetes omits the finalizer's index from the field path in errors.
             let finalizer = if old.is_some() { finalizer } else { finalizers.with_value(finalizer.value) };
             finalizer.invalid_each(names::qualified_name(finalizer.text()), out);
-            meta::finalizer_domain(&finalizer, out);
+            meta::validate_finalizer_domain(&finalizer, out);
         }
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {

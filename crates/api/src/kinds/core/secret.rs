@@ -32,7 +32,7 @@ impl Strategy for Secret {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        validate::data_keys(&root, &[("data", Encoding::Base64)], out);
+        validate::data_keys_and_size(&root, &[("data", Encoding::Base64)], out);
         let data = root.field("data");
         let secret_type = root.field("type");
         for key in REQUIRED_KEYS.iter().filter(|(t, _)| *t == secret_type.text()).flat_map(|(_, keys)| *keys) {

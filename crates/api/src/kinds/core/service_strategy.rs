@@ -22,7 +22,7 @@ const SERVICE_TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "
 /// The clusterIP of a headless service.
 pub(super) const HEADLESS: &str = "None";
 /// The name of the field that holds the node port for load balancer health checks.
-pub(super) const HEALTH_PORT: &str = "healthCheckNodePort";
+pub(super) const HEALTH_CHECK_PORT: &str = "healthCheckNodePort";
 
 impl Strategy for Service {
     fn set_defaults(&self, obj: &mut Value) {
@@ -38,7 +38,7 @@ impl Strategy for Service {
         if service_type.has_cluster_ip {
             tree::set_if_absent(spec, "internalTrafficPolicy", "Cluster");
         }
-        if service_type.load_balancer {
+        if service_type.is_load_balancer {
             tree::set_if_absent(spec, "allocateLoadBalancerNodePorts", true);
             if let Some(balancer) = obj.get_mut("status").and_then(|s| s.get_mut("loadBalancer")) {
                 tree::for_each(balancer, "ingress", |entry| {
@@ -58,8 +58,8 @@ impl Strategy for Service {
                 service_cluster_ips::assign_ip_families(spec, old.and_then(|o| o.get("spec")), ctx.dual_stack);
             }
         }
-        let is_load_balancer = ServiceType::of(obj.get("spec").unwrap_or(&Value::Null)).load_balancer;
-        let was_load_balancer = old.and_then(|o| o.get("spec")).is_some_and(|s| ServiceType::of(s).load_balancer);
+        let is_load_balancer = ServiceType::of(obj.get("spec").unwrap_or(&Value::Null)).is_load_balancer;
+        let was_load_balancer = old.and_then(|o| o.get("spec")).is_some_and(|s| ServiceType::of(s).is_load_balancer);
         if let Some(status) = tree::object_or_insert(obj, "status") {
             if was_load_balancer && !is_load_balancer {
                 tree::remove(status, "loadBalancer");
@@ -72,16 +72,16 @@ impl Strategy for Service {
         let spec = obj.get("spec").unwrap_or(&Value::Null);
         let ports = tree::list(spec, "ports");
         let service_type = ServiceType::of(spec);
-        let node_port_count = match (service_type.load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
+        let node_port_count = match (service_type.is_load_balancer, spec.get("allocateLoadBalancerNodePorts")) {
             (true, Some(Value::Bool(false))) => {
                 ports.iter().filter(|p| tree::int(p, "nodePort").is_some_and(|n| n != 0)).count()
             }
-            _ if service_type.node_ports => ports.len(),
+            _ if service_type.has_node_ports => ports.len(),
             _ => 0,
         };
         ResourceList::from([
             (def.plural.clone(), count(1)),
-            ("services.loadbalancers".into(), count(usize::from(service_type.load_balancer))),
+            ("services.loadbalancers".into(), count(usize::from(service_type.is_load_balancer))),
             ("services.nodeports".into(), count(node_port_count)),
         ])
     }
@@ -102,7 +102,7 @@ impl Strategy for Service {
         validate_external_fields(&spec, &service_type, out);
         validate_external_ips(&spec, old, out);
         if service_type.has_cluster_ip {
-            if spec.field("clusterIP").text() == HEADLESS && service_type.node_ports {
+            if spec.field("clusterIP").text() == HEADLESS && service_type.has_node_ports {
                 let message = format!("may not be set to 'None' for {} services", spec.field("type").text());
                 spec.field("clusterIP").invalid(&message, out);
             }
@@ -119,17 +119,17 @@ impl Strategy for Service {
         let Some(spec) = obj.get("spec") else { return Vec::new() };
         let service_type = ServiceType::of(spec);
         let mut out = service_cluster_ips::cluster_ip_requests(spec);
-        if service_type.node_ports {
+        if service_type.has_node_ports {
             let allocate_all = tree::at(spec, "allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
-            out.extend(node_port_requests(spec, allocate_all || !service_type.load_balancer));
+            out.extend(node_port_requests(spec, allocate_all || !service_type.is_load_balancer));
         }
         if needs_health_check(spec) {
-            let number = tree::int(spec, HEALTH_PORT).filter(|n| *n != 0);
+            let number = tree::int(spec, HEALTH_CHECK_PORT).filter(|n| *n != 0);
             out.push(AllocationRequest {
                 pool: Pool::NodePort,
                 class: "TCP".into(),
                 value: number.map(|n| format_smolstr!("{n}")),
-                pointers: vec![format!("/spec/{HEALTH_PORT}")],
+                pointers: vec![format!("/spec/{HEALTH_CHECK_PORT}")],
             });
         }
         out
@@ -148,9 +148,9 @@ pub(super) struct ServiceType {
     /// True if the type uses `clusterIP`, which holds an address or `None`. All types but ExternalName do.
     pub(super) has_cluster_ip: bool,
     /// True if the type uses node ports: NodePort and LoadBalancer.
-    pub(super) node_ports: bool,
+    pub(super) has_node_ports: bool,
     /// True for the LoadBalancer type.
-    pub(super) load_balancer: bool,
+    pub(super) is_load_balancer: bool,
 }
 
 impl ServiceType {
@@ -158,8 +158,8 @@ impl ServiceType {
         let service_type = tree::text(spec, "type");
         Self {
             has_cluster_ip: service_type != "ExternalName",
-            node_ports: matches!(service_type, "NodePort" | "LoadBalancer"),
-            load_balancer: service_type == "LoadBalancer",
+            has_node_ports: matches!(service_type, "NodePort" | "LoadBalancer"),
+            is_load_balancer: service_type == "LoadBalancer",
         }
     }
 }
@@ -167,12 +167,12 @@ impl ServiceType {
 /// Returns true if the service can be reached from outside the cluster.
 pub(super) fn is_externally_accessible(spec: &Value) -> bool {
     let service_type = ServiceType::of(spec);
-    service_type.node_ports || (service_type.has_cluster_ip && !tree::list(spec, "externalIPs").is_empty())
+    service_type.has_node_ports || (service_type.has_cluster_ip && !tree::list(spec, "externalIPs").is_empty())
 }
 
 /// Returns true if the service needs a health check node port, which tells load balancers which nodes have endpoints.
 pub(super) fn needs_health_check(spec: &Value) -> bool {
-    ServiceType::of(spec).load_balancer && tree::text(spec, "externalTrafficPolicy") == "Local"
+    ServiceType::of(spec).is_load_balancer && tree::text(spec, "externalTrafficPolicy") == "Local"
 }
 
 fn set_session_affinity_defaults(spec: &mut Value) {
@@ -244,7 +244,7 @@ fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Ca
         }
         let node_port = port.field("nodePort");
         let Some(node_port_number) = node_port.int().filter(|n| *n != 0) else { continue };
-        if !service_type.node_ports {
+        if !service_type.has_node_ports {
             node_port.forbidden("may not be used when `type` is 'ClusterIP'", out);
         }
         if !seen_node_ports.insert((protocol.text(), node_port_number)) {
@@ -291,7 +291,7 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
     if !is_externally_accessible(spec.value) && policy.is_set() {
         policy.invalid("may only be set for externally-accessible services", out);
     }
-    let port = spec.field(HEALTH_PORT);
+    let port = spec.field(HEALTH_CHECK_PORT);
     if let Some(number) = port.int().filter(|n| *n != 0) {
         if needs_health_check(spec.value) {
             port.invalid_each(names::port_number(number), out);
@@ -301,18 +301,18 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
         }
     }
     for key in ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-        if !service_type.load_balancer && spec.field(key).is_present() {
+        if !service_type.is_load_balancer && spec.field(key).is_present() {
             spec.field(key).forbidden("may only be used when `type` is 'LoadBalancer'", out);
         }
     }
-    if service_type.load_balancer {
+    if service_type.is_load_balancer {
         spec.field("loadBalancerClass").valid_if_present(names::qualified_name, out);
     }
 }
 
 /// Validates the load balancer's addresses in `status.loadBalancer.ingress`.
 fn validate_status(ingress: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
-    if !service_type.load_balancer {
+    if !service_type.is_load_balancer {
         if !ingress.is_empty() {
             ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'", out);
         }

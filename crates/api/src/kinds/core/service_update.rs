@@ -2,7 +2,7 @@
 //! immutable fields.
 
 use super::service_cluster_ips;
-use super::service_strategy::{HEALTH_PORT, ServiceType, is_externally_accessible, needs_health_check};
+use super::service_strategy::{HEALTH_CHECK_PORT, ServiceType, is_externally_accessible, needs_health_check};
 use crate::kind::Causes;
 use crate::tree;
 use crate::validate::Field;
@@ -20,13 +20,13 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
     if new_type.has_cluster_ip && old_type.has_cluster_ip {
         keep_cluster_ips(spec, old);
     }
-    if new_type.node_ports && old_type.node_ports {
+    if new_type.has_node_ports && old_type.has_node_ports {
         keep_node_ports(spec, old);
     }
     if !new_type.has_cluster_ip && old_type.has_cluster_ip {
         drop_unchanged(spec, old, &ADDRESS_FIELDS);
     }
-    if old_type.node_ports && !new_type.node_ports {
+    if old_type.has_node_ports && !new_type.has_node_ports {
         let allocated: HashSet<Option<&Value>> = tree::list(old, "ports").iter().map(|p| p.get("nodePort")).collect();
         tree::for_each(spec, "ports", |port| {
             if allocated.contains(&port.get("nodePort")) {
@@ -38,11 +38,13 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
         drop_unchanged(spec, old, &["externalTrafficPolicy"]);
     }
     match (needs_health_check(old), needs_health_check(spec)) {
-        (true, true) if tree::int(spec, HEALTH_PORT).unwrap_or_default() == 0 => tree::copy(spec, old, HEALTH_PORT),
-        (true, false) => drop_unchanged(spec, old, &[HEALTH_PORT]),
+        (true, true) if tree::int(spec, HEALTH_CHECK_PORT).unwrap_or_default() == 0 => {
+            tree::copy(spec, old, HEALTH_CHECK_PORT)
+        }
+        (true, false) => drop_unchanged(spec, old, &[HEALTH_CHECK_PORT]),
         _ => {}
     }
-    if old_type.load_balancer && !new_type.load_balancer {
+    if old_type.is_load_balancer && !new_type.is_load_balancer {
         drop_unchanged(spec, old, &["allocateLoadBalancerNodePorts", "loadBalancerClass"]);
     }
 }
@@ -110,12 +112,12 @@ pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Cause
         service_cluster_ips::validate_update(new, old, out);
     }
     if needs_health_check(new.value) && needs_health_check(old.value) {
-        let (port, old_value) = (new.field(HEALTH_PORT), old.field(HEALTH_PORT));
+        let (port, old_value) = (new.field(HEALTH_CHECK_PORT), old.field(HEALTH_CHECK_PORT));
         if port.value != old_value.value {
             port.immutable(&old_value, out);
         }
     }
-    if new_type.load_balancer && old_type.load_balancer {
+    if new_type.is_load_balancer && old_type.is_load_balancer {
         let (class, old_value) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
         if class.value != old_value.value {
             class.invalid("may not change once set", out);

@@ -104,11 +104,11 @@ pub(super) fn check_counters(counters: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates a device's node selection. If `per_device` is true, the device must specify the nodes on which it is
 /// available. Otherwise it must not, because the ResourceSlice specifies them for all its devices.
-pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Causes) {
+pub(super) fn check_node_selection(device: &Field<'_, '_>, per_device: bool, out: &mut Causes) {
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
     const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     if per_device {
-        return require_exactly_one(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
+        return require_exactly_one_node_field(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
     }
     if KEYS.iter().any(|key| device.field(key).is_present()) {
         let message = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -118,7 +118,12 @@ pub(super) fn check_nodes(device: &Field<'_, '_>, per_device: bool, out: &mut Ca
 
 /// Requires exactly one of the node selection fields in `keys`, and validates its value. The first of `messages` is
 /// reported if none of them is set, the second if several are.
-pub(super) fn require_exactly_one(parent: &Field<'_, '_>, keys: &[&str], messages: (&str, &str), out: &mut Causes) {
+pub(super) fn require_exactly_one_node_field(
+    parent: &Field<'_, '_>,
+    keys: &[&str],
+    messages: (&str, &str),
+    out: &mut Causes,
+) {
     let mut set_fields = Vec::new();
     for key in keys {
         let field = parent.field(key);

@@ -71,7 +71,7 @@ impl Strategy for ResourceSlice {
             spec.field("pool").field("name").immutable(&old.field("pool").field("name"), out);
             ["driver", "nodeName"].iter().for_each(|key| spec.field(key).immutable(&old.field(key), out));
         }
-        device::require_exactly_one(
+        device::require_exactly_one_node_field(
             &spec,
             &NODE_SELECTION_FIELDS,
             (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE),
@@ -84,7 +84,7 @@ impl Strategy for ResourceSlice {
         let per_device = spec.field("perDeviceNodeSelection").flag();
         validate_named_items(&devices, devices_max(devices.value), out, |device, out| {
             device::validate(device, out);
-            device::check_nodes(device, per_device, out);
+            device::check_node_selection(device, per_device, out);
         });
         validate_named_items(&counters, COUNTER_SETS_MAX, out, |set, out| {
             device::check_counters(&set.field("counters"), out)

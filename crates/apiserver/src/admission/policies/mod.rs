@@ -48,7 +48,7 @@ impl AdmissionPipeline<'_> {
     /// Returns true for requests that no policy applies to: requests on policies and bindings, so that those can always
     /// be deleted, and requests on resources that are never stored.
     fn is_exempt_from_policies(&self) -> bool {
-        let is_policy = self.is_exempt() && !self.def.plural.ends_with("webhookconfigurations");
+        let is_policy = self.is_exempt_from_webhooks() && !self.def.plural.ends_with("webhookconfigurations");
         is_policy || UNSTORED_RESOURCES.contains(&(self.def.group.as_str(), self.def.plural.as_str()))
     }
 
@@ -127,7 +127,7 @@ impl AdmissionPipeline<'_> {
     /// Returns the Namespace object for the request, without managed fields and owner references; null for
     /// cluster-scoped resources.
     fn namespace_object(&self) -> Value {
-        let found = (!self.namespace.is_empty() && !self.is_namespace())
+        let found = (!self.namespace.is_empty() && !self.is_namespace_request())
             .then(|| self.server.storage.kinds.get("", "namespaces", "", self.namespace));
         let Some(mut tree) = found.flatten().and_then(|namespace| namespace.tree().ok()) else { return Value::Null };
         if let Some(metadata) = tree["metadata"].as_object_mut() {

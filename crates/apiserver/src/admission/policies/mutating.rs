@@ -13,7 +13,7 @@ use crate::patch::patch_if_tests_pass;
 use crate::registry::kinds::Resource;
 use crate::registry::schemas::{definition_of, served_schema};
 use kybern_admission::{Operation, Request};
-use kybern_api::codec::{FieldValidation, check_config};
+use kybern_api::codec::{FieldValidation, check_apply_config};
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::schema::{self, SchemaNode};
 use kybern_api::tree::text;
@@ -176,7 +176,7 @@ impl AdmissionPipeline<'_> {
         let review = ReviewRequest::new(self, &invocation.matched, request, Some(obj)).await;
         let review = review.map_err(|status| status.message)?;
         let request_resource = self.request_resource(review.name());
-        let documents = review.documents(&invocation.parameter, namespace);
+        let documents = review.cel_variables(&invocation.parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
             policy.meets_conditions(ExpressionInputs::new(
                 documents,
@@ -202,7 +202,7 @@ impl AdmissionPipeline<'_> {
         let patched = match self.evaluate_mutation(invocation, mutation, &review, namespace).await? {
             Patch::Configuration(config) => {
                 let custom = resource.served().custom.as_deref();
-                let config = check_config(config, &schema.definition, custom).map_err(|error| {
+                let config = check_apply_config(config, &schema.definition, custom).map_err(|error| {
                     format!("error applying patch: failed to convert patch object to typed object: {error}")
                 })?;
                 let merged = merge_configuration(&schema.node, review.object, config)
@@ -230,7 +230,7 @@ impl AdmissionPipeline<'_> {
         namespace: &Value,
     ) -> Result<Patch, String> {
         let request_resource = self.request_resource(review.name());
-        let documents = review.documents(&invocation.parameter, namespace);
+        let documents = review.cel_variables(&invocation.parameter, namespace);
         let policy = invocation.policy;
         let decide = |calls: &ExternalCalls<'_>| {
             policy.evaluate(

@@ -5,7 +5,7 @@ use super::{ConfigurationError, Invocation};
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::conditions::RequestAuthorizer;
 use crate::admission::pipeline::AdmissionPipeline;
-use crate::admission::review::{ReviewRequest, Reviews};
+use crate::admission::review::{ReviewCache, ReviewRequest};
 use kybern_admission::Request;
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_extensions::expression::ExpressionInputs;
@@ -35,7 +35,7 @@ impl AdmissionPipeline<'_> {
         &self,
         request: &Request<'_>,
         obj: Option<&Value>,
-        reviews: &mut Reviews,
+        reviews: &mut ReviewCache,
     ) -> Result<(), Status> {
         if self.is_exempt_from_policies() {
             return Ok(());
@@ -54,7 +54,7 @@ impl AdmissionPipeline<'_> {
         &'r self,
         request: &Request<'r>,
         obj: Option<&Value>,
-        reviews: &mut Reviews,
+        reviews: &mut ReviewCache,
     ) -> Result<PolicyReport<'r>, Status> {
         let bound = self.server.admission.validating_policies.load(&self.server.storage.kinds);
         let invocations = self.find_invocations(&bound, request, obj).await;
@@ -85,7 +85,7 @@ impl AdmissionPipeline<'_> {
         namespace: &Value,
     ) -> Result<PolicyDecision, String> {
         let request_resource = self.request_resource(review.name());
-        let documents = review.documents(parameter, namespace);
+        let documents = review.cel_variables(parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
             policy.evaluate(ExpressionInputs::new(
                 documents,

@@ -53,7 +53,7 @@ pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> 
     let found = server.storage.kinds.find(&labels.group, &labels.version, &labels.resource);
     let has_subresource = |found: &Resource| found.def().subresource(&labels.subresource).is_some();
     let is_served = found.is_some_and(|found| labels.subresource.is_empty() || has_subresource(&found));
-    let labels = if is_served { labels } else { labels.without_names() };
+    let labels = if is_served { labels } else { labels.verb_only() };
     server.metrics.count_termination(labels, StatusCode::TOO_MANY_REQUESTS);
     let text = "Too many requests, please try again later.\n";
     let mut response = respond::text_response(StatusCode::TOO_MANY_REQUESTS, text);

@@ -1,7 +1,7 @@
 //! Rewrites the links in proxied HTML pages, so that links to the same host go through the proxy.
 
 /// Maximum size in bytes of a page whose links are rewritten.
-pub(super) const MAX_PAGE: usize = 4 << 20;
+pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// Attributes that hold a URL, according to the index of attributes in the HTML specification.
 const URL_ATTRIBUTES: [&[u8]; 15] = [

@@ -7,7 +7,7 @@ mod target;
 
 use crate::forwarding::{confine_to_path, remove_hop_by_hop, switch_protocols};
 use crate::pod_network::address::Address;
-use crate::pod_network::unreachable;
+use crate::pod_network::unreachable_error;
 use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::body::read_body;
@@ -101,7 +101,7 @@ impl ProxyRequest<'_> {
     async fn run(self, mut request: Request<Body>) -> Result<Response<Body>, Status> {
         let io = self.server.connections.network.connect(&self.address).await?;
         let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(unreachable)?;
+            hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(unreachable_error)?;
         let drain = self.server.tasks.drain.clone();
         self.server.tasks.spawn(async move {
             tokio::select! {
@@ -114,9 +114,11 @@ impl ProxyRequest<'_> {
         let upgrade = request.headers().get(header::UPGRADE).cloned();
         let client_upgrade = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
         self.prepare(&mut request, upgrade)?;
-        let mut response = sender.send_request(request).await.map_err(unreachable)?;
+        let mut response = sender.send_request(request).await.map_err(unreachable_error)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let Some(client_upgrade) = client_upgrade else { return Err(unreachable("unexpected protocol switch")) };
+            let Some(client_upgrade) = client_upgrade else {
+                return Err(unreachable_error("unexpected protocol switch"));
+            };
             return Ok(switch_protocols(response, client_upgrade, &self.server.tasks));
         }
         remove_hop_by_hop(response.headers_mut());
@@ -173,11 +175,11 @@ impl ProxyRequest<'_> {
         let is_compressed = response.headers().contains_key(header::CONTENT_ENCODING);
         let length = response.headers().get(header::CONTENT_LENGTH).and_then(|l| l.to_str().ok()?.parse().ok());
         let is_page = content_type.starts_with("text/html") && !is_compressed;
-        if !is_page || length.is_some_and(|l: usize| l > links::MAX_PAGE) {
+        if !is_page || length.is_some_and(|l: usize| l > links::MAX_PAGE_BYTES) {
             return Ok(response.map(Body::from_body));
         }
         let (mut parts, body) = response.into_parts();
-        let (prefix, rest) = body::read_up_to(body, links::MAX_PAGE).await.map_err(unreachable)?;
+        let (prefix, rest) = body::read_up_to(body, links::MAX_PAGE_BYTES).await.map_err(unreachable_error)?;
         // A page that exceeds the size limit is forwarded unchanged.
         let body = match rest {
             Some(rest) => body::resume_body(prefix, rest),

@@ -69,7 +69,7 @@ pub(super) async fn find_target(
         "pods" => pod_address(&decode(&object)?, &target).map(ProxyTarget::Address),
         "services" => {
             let network = &server.connections.network;
-            network.endpoint_of(&object, target.port, target.tls).map(ProxyTarget::Address)
+            network.pick_endpoint(&object, target.port, target.tls).map(ProxyTarget::Address)
         }
         "nodes" => node_target(&object, &target),
         _ => Err(no_such_path()),

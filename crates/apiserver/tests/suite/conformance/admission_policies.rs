@@ -169,7 +169,7 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
 
     let name = created.remove(0);
     let first_path = format!("{path}/{name}");
-    let patched = cluster.merge(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let patched = cluster.merge_patch(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
     let mut stored = cluster.get(&first_path).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
@@ -182,7 +182,7 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
     if has_status {
         let condition = json!({"type": "Test", "status": "False", "reason": "ByTest", "message": "changed",
             "lastTransitionTime": "2026-01-01T00:00:00Z"});
-        let patched = cluster.merge(&status_path, &json!({"status": {"conditions": [condition]}})).await;
+        let patched = cluster.merge_patch(&status_path, &json!({"status": {"conditions": [condition]}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
         assert_eq!(cluster.get(&first_path).await.json["status"]["conditions"], json!([condition]));
     }

@@ -59,7 +59,7 @@ fn an_extension_api_server_is_reached_through_every_server() {
         assert_eq!(received[received.len() - 12..], ["POST", "GET", "GET", "DELETE"].repeat(3));
 
         let patch = json!({"metadata": {"labels": {"patched": "yes"}}, "spec": {"versionPriority": 400}});
-        let patched = cluster.merge(&path, &patch).await;
+        let patched = cluster.merge_patch(&path, &patch).await;
         assert_eq!((patched.code, &patched.json["spec"]["versionPriority"]), (200, &json!(400)), "{}", patched.json);
         let condition = |message: &str| json!({"type": message, "status": "True", "reason": "E2E", "message": message, "lastTransitionTime": null});
         let mut stored = cluster.get(&format!("{path}/status")).await.json;

@@ -2,8 +2,8 @@
 //! for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
 
 use super::{
-    DEFINITIONS, JSON_PATCH, any_fields, create, create_crd, definition, finish_deletion, next_event, run, thing,
-    things, type_and_name, wait_for_all_servers,
+    DEFINITIONS, JSON_PATCH, any_fields_schema, create, create_crd, definition, finish_deletion, next_event, run,
+    thing, things_path, type_and_name, wait_for_all_servers,
 };
 use crate::conversion_webhooks::{V1, V2, Webhook, v1, v2};
 use crate::helpers::{names, no_body};
@@ -14,17 +14,17 @@ use serde_json::{Value, json};
 fn a_definition_is_created_and_deleted() {
     run(async |cluster| {
         const GROUP: &str = "created.example.com";
-        let path = create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
-        create(cluster, &things(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
+        let path = create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
+        create(cluster, &things_path(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
         for _ in 0..3 {
-            assert_eq!(names(&cluster.get(&things(GROUP, "v1")).await.json), ["a"]);
+            assert_eq!(names(&cluster.get(&things_path(GROUP, "v1")).await.json), ["a"]);
         }
         let deleted = cluster.delete(&path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
-        assert_eq!(cluster.delete(&format!("{}/a", things(GROUP, "v1")), &no_body()).await.code, 200);
+        assert_eq!(cluster.delete(&format!("{}/a", things_path(GROUP, "v1")), &no_body()).await.code, 200);
         finish_deletion(cluster, &path).await;
         wait_for_all_servers("the kind is gone", async || {
-            let reply = cluster.get(&things(GROUP, "v1")).await;
+            let reply = cluster.get(&things_path(GROUP, "v1")).await;
             if reply.code == 404 { Ok(()) } else { Err(reply.json) }
         })
         .await;
@@ -36,7 +36,7 @@ fn a_definition_is_created_and_deleted() {
 fn definitions_are_listed_and_deleted_by_label() {
     run(async |cluster| {
         for number in 0..10 {
-            let mut crd = definition(&format!("listed{number}.example.com"), &[("v1", any_fields())]);
+            let mut crd = definition(&format!("listed{number}.example.com"), &[("v1", any_fields_schema())]);
             crd["metadata"]["labels"] = json!({"test": "listed"});
             create(cluster, DEFINITIONS, &crd).await;
         }
@@ -57,7 +57,7 @@ fn definitions_are_listed_and_deleted_by_label() {
 #[test]
 fn the_status_of_a_definition_is_read_and_written() {
     run(async |cluster| {
-        let path = create_crd(cluster, &definition("status.example.com", &[("v1", any_fields())])).await;
+        let path = create_crd(cluster, &definition("status.example.com", &[("v1", any_fields_schema())])).await;
         let status_path = format!("{path}/status");
         let mut stored = cluster.get(&status_path).await.json;
         // Go clients also send the fields that they leave empty.
@@ -74,7 +74,7 @@ fn the_status_of_a_definition_is_read_and_written() {
         };
         assert!(messages(&cluster.get(&path).await.json).contains(&json!("updated")));
         conditions.push(condition("patched"));
-        let patched = cluster.merge(&status_path, &json!({"status": {"conditions": conditions}})).await;
+        let patched = cluster.merge_patch(&status_path, &json!({"status": {"conditions": conditions}})).await;
         assert_eq!((patched.code, &patched.json["spec"]), (200, &stored["spec"]), "{}", patched.json);
         assert!(messages(&cluster.get(&path).await.json).ends_with(&[json!("updated"), json!("patched")]));
     });
@@ -103,7 +103,7 @@ fn defaults_are_set_when_objects_are_read_and_written() {
         let schema =
             json!({"type": "object", "properties": {"a": string_schema, "b": string_schema, "c": string_schema}});
         let path = create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
-        let collection = things(GROUP, "v1");
+        let collection = things_path(GROUP, "v1");
         create(cluster, &collection, &thing(GROUP, "v1", "old", json!({}))).await;
         let fields = |object: &Value| [&object["a"], &object["b"], &object["c"]].map(Clone::clone);
         let change_schema = async |patch: Value| {
@@ -140,7 +140,7 @@ fn defaults_are_set_when_objects_are_read_and_written() {
 fn objects_are_watched_by_name() {
     run(async |cluster| {
         const GROUP: &str = "watched.example.com";
-        let mut cluster_scoped = definition(GROUP, &[("v1", any_fields())]);
+        let mut cluster_scoped = definition(GROUP, &[("v1", any_fields_schema())]);
         cluster_scoped["spec"]["scope"] = "Cluster".into();
         create_crd(cluster, &cluster_scoped).await;
         let collection = format!("/apis/{GROUP}/v1/test-things");
@@ -154,7 +154,7 @@ fn objects_are_watched_by_name() {
         }
         for name in ["b", "a"] {
             let object_path = format!("{collection}/{name}");
-            assert_eq!(cluster.merge(&object_path, &json!({"num": 1})).await.code, 200);
+            assert_eq!(cluster.merge_patch(&object_path, &json!({"num": 1})).await.code, 200);
             assert_eq!(cluster.delete(&object_path, &no_body()).await.code, 200);
         }
         for (lines, name) in watches.iter_mut().zip(["a", "b"]) {
@@ -197,7 +197,7 @@ fn field_selectors_use_the_fields_of_the_requested_version() {
             (format!("{V2}/a"), json!({"spec": {"port": "8080"}})),
             (format!("{V1}/b"), json!({"spec": {"hostPort": "host1:80"}})),
         ] {
-            let changed = cluster.merge(&path, &patch).await;
+            let changed = cluster.merge_patch(&path, &patch).await;
             assert_eq!(changed.code, 200, "{}", changed.json);
         }
         for (lines, field) in watches.iter_mut().zip(["hostPort", "host"]) {

@@ -19,7 +19,7 @@ async fn check_verbs(cluster: &TestCluster, collection: &str, spec: &Value) {
     }
     assert_eq!(names(&cluster.get(&selector_path).await.json), ["first", "second"]);
 
-    let patched = cluster.merge(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
+    let patched = cluster.merge_patch(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
     let mut stored = cluster.get(&first_path).await.json;
     stored["metadata"]["annotations"]["updated"] = "yes".into();
@@ -103,7 +103,7 @@ fn resource_claims_support_all_verbs_and_the_status_subresource() {
         let status_path = format!("{claims}/a/status");
         let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "n1", "device": "d0"});
         let allocation = json!({"devices": {"results": [result]}});
-        let patched = cluster.merge(&status_path, &json!({"status": {"allocation": allocation}})).await;
+        let patched = cluster.merge_patch(&status_path, &json!({"status": {"allocation": allocation}})).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
         let mut stored = cluster.get(&status_path).await.json;
         assert_eq!(stored["status"]["allocation"]["devices"]["results"][0]["device"], "d0");

@@ -1,6 +1,6 @@
 //! Conformance tests for discovery.
 
-use super::{any_fields, create, create_crd, definition, run, wait_for_all_servers};
+use super::{any_fields_schema, create, create_crd, definition, run, wait_for_all_servers};
 use crate::helpers::names;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const CLIENT_GO_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=A
 
 /// Reads an aggregated discovery document.
 async fn get_aggregated_discovery(cluster: &TestCluster, path: &str, accept: &str) -> Value {
-    let reply = cluster.get_as(path, accept).await;
+    let reply = cluster.get_with_accept(path, accept).await;
     let content_type = reply.headers["content-type"].to_str().expect("text").to_owned();
     assert!(content_type.contains("as=APIGroupDiscoveryList") && content_type.contains("v=v2"), "{content_type}");
     assert_eq!((reply.code, &reply.json["kind"]), (200, &json!("APIGroupDiscoveryList")));
@@ -44,7 +44,7 @@ fn client_libraries_get_aggregated_discovery() {
 
 fn check_new_group(group: &'static str, accept: &'static str) {
     run(async |cluster| {
-        create_crd(cluster, &definition(group, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(group, &[("v1", any_fields_schema())])).await;
         wait_for_all_servers("the new group", async || {
             let document = get_aggregated_discovery(cluster, "/apis", accept).await;
             let mut found = document["items"].as_array().into_iter().flatten();
@@ -107,7 +107,7 @@ fn review_cannot_be_returned_as_a_table() {
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
         let review = json!({"spec": {"resourceAttributes": {"verb": "list", "resource": "pods"}}});
         create(cluster, path, &review).await;
-        let response = cluster.post_as(path, "application/json;as=Table;v=v1;g=meta.k8s.io", &review).await;
+        let response = cluster.post_with_accept(path, "application/json;as=Table;v=v1;g=meta.k8s.io", &review).await;
         assert_eq!(response.code_and_reason(), "406 NotAcceptable", "{}", response.json);
     });
 }

@@ -1,6 +1,6 @@
 //! Conformance tests for `fieldValidation=Strict`.
 
-use super::{APPLY_PATCH, any_fields, create_crd, definition, run, thing, things};
+use super::{APPLY_PATCH, any_fields_schema, create_crd, definition, run, thing, things_path};
 use crate::three_servers::{Reply, TestCluster};
 use kybern_testkit::objects;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn schema() -> Value {
 
 /// Applies `config`, which is JSON or YAML, to the object named `a` with server-side apply.
 async fn apply(cluster: &TestCluster, group: &str, config: String) -> Reply {
-    let path = format!("{}/a?fieldManager=test&fieldValidation=Strict", things(group, "v1"));
+    let path = format!("{}/a?fieldManager=test&fieldValidation=Strict", things_path(group, "v1"));
     cluster.request("PATCH", &path, APPLY_PATCH, config).await
 }
 
@@ -68,7 +68,7 @@ fn a_valid_custom_resource_is_applied() {
         let fields = json!({"spec": {"schedule": "* * * * *", "template": template}});
         let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
         assert_eq!(applied.code, 201, "{}", applied.json);
-        assert_eq!(cluster.get(&format!("{}/a", things(GROUP, "v1"))).await.json["spec"]["template"], template);
+        assert_eq!(cluster.get(&format!("{}/a", things_path(GROUP, "v1"))).await.json["spec"]["template"], template);
     });
 }
 
@@ -76,7 +76,7 @@ fn a_valid_custom_resource_is_applied() {
 fn arbitrary_fields_are_applied_without_a_schema() {
     run(async |cluster| {
         const GROUP: &str = "open.example.com";
-        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
         let fields = json!({"unknownField": {"unknown": [1]}});
         let applied = apply(cluster, GROUP, thing(GROUP, "v1", "a", fields).to_string()).await;
         assert_eq!((applied.code, &applied.json["unknownField"]["unknown"]), (201, &json!([1])), "{}", applied.json);
@@ -108,7 +108,7 @@ fn unknown_metadata_in_a_custom_resource_is_rejected() {
 fn duplicate_field_in_a_custom_resource_is_rejected_with_its_line_number() {
     run(async |cluster| {
         const GROUP: &str = "duplicates.example.com";
-        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
         let head = format!("apiVersion: {GROUP}/v1\nkind: Test-Thing\nmetadata:\n  name: a\n");
         let config = format!("{head}spec:\n  first: 1\n  foo: foo1\n  second: 2\n  foo: foo2\n");
         let response = apply(cluster, GROUP, config).await;

@@ -115,12 +115,12 @@ fn definition(group: &str, versions: &[(&str, Value)]) -> Value {
 }
 
 /// A schema that allows any field.
-fn any_fields() -> Value {
+fn any_fields_schema() -> Value {
     json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }
 
 /// Returns the path of the `test-things` collection (see [`definition`]) in the namespace `default`.
-fn things(group: &str, version: &str) -> String {
+fn things_path(group: &str, version: &str) -> String {
     format!("/apis/{group}/{version}/namespaces/default/test-things")
 }
 
@@ -146,13 +146,13 @@ async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     let decision = calculate_names(&created, others, "2026-01-01T00:00:00Z");
     let path = format!("{DEFINITIONS}/{name}");
     let status = json!({"status": {"acceptedNames": decision.accepted, "conditions": decision.conditions}});
-    let accepted = cluster.merge(&format!("{path}/status"), &status).await;
+    let accepted = cluster.merge_patch(&format!("{path}/status"), &status).await;
     assert_eq!(accepted.code, 200, "{}", accepted.json);
     path
 }
 
 /// Removes the finalizers from a deleted CRD, which a controller would do once the CRD's objects are deleted.
 async fn finish_deletion(cluster: &TestCluster, crd_path: &str) {
-    let response = cluster.merge(crd_path, &json!({"metadata": {"finalizers": null}})).await;
+    let response = cluster.merge_patch(crd_path, &json!({"metadata": {"finalizers": null}})).await;
     assert_eq!(response.code, 200, "{}", response.json);
 }

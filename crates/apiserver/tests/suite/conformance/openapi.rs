@@ -1,7 +1,7 @@
 //! Conformance tests for the OpenAPI schemas that are published for custom resources. kubectl uses them to validate and
 //! explain objects.
 
-use super::{JSON_PATCH, any_fields, create_crd, definition, run, thing, things};
+use super::{JSON_PATCH, any_fields_schema, create_crd, definition, run, thing, things_path};
 use crate::helpers::wait_until;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ async fn explain(cluster: &TestCluster, group: &str, version: &str, fields: &[&s
 
 /// Creates an object with strict field validation, as `kubectl create` does. Returns the status code and the message.
 async fn create_strictly(cluster: &TestCluster, group: &str, object: &Value) -> (u16, String) {
-    let path = format!("{}?fieldManager=kubectl-create&fieldValidation=Strict", things(group, "v1"));
+    let path = format!("{}?fieldManager=kubectl-create&fieldValidation=Strict", things_path(group, "v1"));
     let reply = cluster.post(&path, object).await;
     (reply.code, reply.message().to_owned())
 }
@@ -81,8 +81,8 @@ fn a_schema_is_published_and_enforced() {
         let valid = with_bar(json!({"name": "one", "age": "10", "feeling": "Great"}));
         assert_eq!(create_strictly(cluster, GROUP, &valid).await.0, 201);
         let apply_path =
-            format!("{}/a?fieldManager=kubectl-client-side-apply&fieldValidation=Strict", things(GROUP, "v1"));
-        assert_eq!(cluster.merge(&apply_path, &json!({"spec": {"bars": [{"name": "two"}]}})).await.code, 200);
+            format!("{}/a?fieldManager=kubectl-client-side-apply&fieldValidation=Strict", things_path(GROUP, "v1"));
+        assert_eq!(cluster.merge_patch(&apply_path, &json!({"spec": {"bars": [{"name": "two"}]}})).await.code, 200);
         for (bar, code, expected_message) in [
             (
                 json!({"name": "one", "unknown": 1}),
@@ -112,7 +112,7 @@ fn a_schema_is_published_and_enforced() {
 /// Creates an object with fields that no schema declares, and checks that they are stored.
 async fn check_unknown_fields_are_stored(cluster: &TestCluster, group: &str, fields: Value) {
     assert_eq!(create_strictly(cluster, group, &thing(group, "v1", "a", fields.clone())).await.0, 201);
-    let stored = cluster.get(&format!("{}/a", things(group, "v1"))).await.json;
+    let stored = cluster.get(&format!("{}/a", things_path(group, "v1"))).await.json;
     for (field, value) in fields.as_object().expect("fields") {
         assert_eq!(&stored[field], value);
     }
@@ -122,7 +122,7 @@ async fn check_unknown_fields_are_stored(cluster: &TestCluster, group: &str, fie
 fn a_crd_without_a_schema_is_published_as_a_plain_object() {
     run(async |cluster| {
         const GROUP: &str = "schemaless.example.com";
-        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
         let name = model_name(GROUP, "v1");
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});

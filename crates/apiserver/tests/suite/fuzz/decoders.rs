@@ -119,7 +119,7 @@ fn check_apply_config(input: &Input) -> String {
     }
     let text = codec::to_yaml(&tree).expect("YAML");
     let _guard = ExecutionGuard::new("an apply", text.as_bytes());
-    match codec::decode_config(text.as_bytes(), input.def, &input.def.served[0], FieldValidation::Strict) {
+    match codec::decode_apply_config(text.as_bytes(), input.def, &input.def.served[0], FieldValidation::Strict) {
         Ok(decoded) => format!("apply {}", decoded.warnings.len()),
         Err(status) => {
             // Kubernetes also returns 500 for fields and list items that apply cannot handle.

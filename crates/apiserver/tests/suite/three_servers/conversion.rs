@@ -10,13 +10,13 @@ async fn every_server_converts_objects_written_through_the_others() {
     for cluster in TestCluster::start_on_each_store().await {
         let webhook = Webhook::start().await;
         assert_eq!(cluster.post(DEFINITIONS, &webhook.definition("v1")).await.code, 201);
-        assert_eq!(cluster.merge(&format!("{DEFINITION}/status"), &accepted_status()).await.code, 200);
+        assert_eq!(cluster.merge_patch(&format!("{DEFINITION}/status"), &accepted_status()).await.code, 200);
         let mut lines = cluster.watch(&format!("{V2}?watch=1")).await;
         let mut expected = Vec::new();
         // Requests go to the servers in turn. The storage version changes halfway through.
         for round in 0..12 {
             if round == 6 {
-                let changed = cluster.merge(DEFINITION, &json!({"spec": webhook.definition("v2")["spec"]})).await;
+                let changed = cluster.merge_patch(DEFINITION, &json!({"spec": webhook.definition("v2")["spec"]})).await;
                 assert_eq!(changed.code, 200, "{}", changed.json);
             }
             let name = format!("b{round:02}");

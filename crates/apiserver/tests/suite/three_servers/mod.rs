@@ -98,7 +98,8 @@ impl TestCluster {
         for store in stores {
             let front_proxy = has_front_proxy.then(|| certificates.front_proxy.clone());
             let builder = Builder::default().store(store).configure(|config| config.front_proxy = front_proxy);
-            test_servers.push(if test_servers.is_empty() { builder } else { builder.empty() }.start().await);
+            test_servers
+                .push(if test_servers.is_empty() { builder } else { builder.without_bootstrap() }.start().await);
         }
         let (mut listeners, tls) = (Vec::new(), certificates.api_server());
         for server in &test_servers {
@@ -150,11 +151,11 @@ impl TestCluster {
         self.request("GET", path, "application/json", "").await
     }
     /// Sends a GET request with this Accept header.
-    pub async fn get_as(&self, path: &str, accept: &str) -> Reply {
+    pub async fn get_with_accept(&self, path: &str, accept: &str) -> Reply {
         self.send_and_read("GET", path, &[("accept", accept)], Bytes::new()).await
     }
     /// Sends a POST request with this Accept header.
-    pub async fn post_as(&self, path: &str, accept: &str, body: &Value) -> Reply {
+    pub async fn post_with_accept(&self, path: &str, accept: &str, body: &Value) -> Reply {
         let headers = [("accept", accept), ("content-type", "application/json")];
         self.send_and_read("POST", path, &headers, body.to_string().into()).await
     }
@@ -164,7 +165,7 @@ impl TestCluster {
     pub async fn put(&self, path: &str, body: &Value) -> Reply {
         self.request("PUT", path, "application/json", body.to_string()).await
     }
-    pub async fn merge(&self, path: &str, patch: &Value) -> Reply {
+    pub async fn merge_patch(&self, path: &str, patch: &Value) -> Reply {
         self.request("PATCH", path, "application/merge-patch+json", patch.to_string()).await
     }
     pub async fn delete(&self, path: &str, options: &Value) -> Reply {

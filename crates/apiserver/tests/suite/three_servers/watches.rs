@@ -71,8 +71,9 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
         for round in 0..20 {
             let name = format!("m{round}");
             expected_events.push(("ADDED", cluster.create_config_maps(&[&name]).await));
-            let changed =
-                cluster.merge(&format!("{CONFIG_MAPS}/{name}"), &json!({"data": {"key": round.to_string()}})).await;
+            let changed = cluster
+                .merge_patch(&format!("{CONFIG_MAPS}/{name}"), &json!({"data": {"key": round.to_string()}}))
+                .await;
             expected_events.push(("MODIFIED", changed.revision()));
             if round % 3 == 0 {
                 cluster.delete(&format!("{CONFIG_MAPS}/{name}"), &no_body()).await;
@@ -103,11 +104,11 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
             .await;
         let label = |value: &str| json!({"metadata": {"labels": {"app": value}}});
         let path = format!("{CONFIG_MAPS}/a");
-        cluster.merge(&path, &label("web")).await;
-        cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
-        let unmatched_revision = cluster.merge(&path, &label("db")).await.revision();
-        cluster.merge(&path, &json!({"data": {"key": "3"}})).await;
-        cluster.merge(&path, &label("web")).await;
+        cluster.merge_patch(&path, &label("web")).await;
+        cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
+        let unmatched_revision = cluster.merge_patch(&path, &label("db")).await.revision();
+        cluster.merge_patch(&path, &json!({"data": {"key": "3"}})).await;
+        cluster.merge_patch(&path, &label("web")).await;
         cluster.delete(&path, &no_body()).await;
         let mut events = Vec::new();
         for _ in 0..5 {
@@ -208,8 +209,8 @@ async fn one_object_is_watched_by_its_name() {
     let start_revision = cluster.create_config_maps(&["a", "b"]).await;
     let query = format!("watch=1&resourceVersion={start_revision}&fieldSelector=metadata.name%3Db");
     let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?{query}")).await;
-    cluster.merge(&format!("{CONFIG_MAPS}/a"), &json!({"data": {"key": "2"}})).await;
-    cluster.merge(&format!("{CONFIG_MAPS}/b"), &json!({"data": {"key": "2"}})).await;
+    cluster.merge_patch(&format!("{CONFIG_MAPS}/a"), &json!({"data": {"key": "2"}})).await;
+    cluster.merge_patch(&format!("{CONFIG_MAPS}/b"), &json!({"data": {"key": "2"}})).await;
     assert_eq!(describe(&lines.next().await.expect("an event")), "MODIFIED b");
     let mut legacy_watch = cluster.watch("/api/v1/watch/namespaces/default/configmaps").await;
     assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the deprecated /watch path");

@@ -23,8 +23,8 @@ async fn writes_without_changes_are_skipped() {
             revision,
             "system metadata need not be sent"
         );
-        assert_eq!(cluster.merge(&path, &json!({"data": {"key": "x"}})).await.revision(), revision);
-        assert_eq!(cluster.merge(&path, &json!({})).await.revision(), revision);
+        assert_eq!(cluster.merge_patch(&path, &json!({"data": {"key": "x"}})).await.revision(), revision);
+        assert_eq!(cluster.merge_patch(&path, &json!({})).await.revision(), revision);
         let patch = r#"[{"op":"replace","path":"/data/key","value":"x"}]"#;
         assert_eq!(cluster.request("PATCH", &path, "application/json-patch+json", patch).await.revision(), revision);
         let strategic =
@@ -35,7 +35,7 @@ async fn writes_without_changes_are_skipped() {
         assert!(applied > revision, "an apply adds a field manager");
         let again = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await;
         assert_eq!(again.revision(), applied, "the same apply again is a no-op");
-        let changed = cluster.merge(&path, &json!({"data": {"key": "y"}})).await.revision();
+        let changed = cluster.merge_patch(&path, &json!({"data": {"key": "y"}})).await.revision();
         for expected in [applied, changed] {
             let event = lines.next().await.expect("an event");
             assert_eq!(event["object"]["metadata"]["resourceVersion"], expected.to_string(), "no other events");
@@ -49,10 +49,10 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
     for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
-        cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
+        cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
         let mut stale = objects::config_map("a", "3");
         stale["metadata"]["resourceVersion"] = old.to_string().into();
-        for response in [cluster.put(&path, &stale).await, cluster.merge(&path, &stale).await] {
+        for response in [cluster.put(&path, &stale).await, cluster.merge_patch(&path, &stale).await] {
             assert_eq!(response.code_and_reason(), "409 Conflict");
             let text = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again";
             assert_eq!(response.message(), text);
@@ -91,7 +91,7 @@ async fn delete_checks_its_preconditions() {
         let path = format!("{CONFIG_MAPS}/a");
         let old = cluster.create_config_maps(&["a"]).await;
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
-        cluster.merge(&path, &json!({"data": {"key": "2"}})).await;
+        cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
         for (preconditions, message_part) in [
             (json!({"uid": "other"}), "UID in precondition: other"),
             (json!({"resourceVersion": old.to_string()}), "ResourceVersion in precondition: "),
@@ -125,7 +125,7 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         let path = format!("{CONFIG_MAPS}/kept");
         let dry_run_path = format!("{path}?dryRun=All");
         assert_eq!(cluster.put(&dry_run_path, &objects::config_map("kept", "2")).await.json["data"]["key"], "2");
-        assert_eq!(cluster.merge(&dry_run_path, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
+        assert_eq!(cluster.merge_patch(&dry_run_path, &json!({"data": {"key": "3"}})).await.json["data"]["key"], "3");
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: new}, data: {key: x}}";
         assert_eq!(
             cluster
@@ -189,7 +189,7 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     let path = format!("{CONFIG_MAPS}/quiet?fieldValidation=Strict");
     let put = cluster.request("PUT", &path, json, body("quiet")).await;
     assert_eq!(put.code_and_reason(), "400 BadRequest");
-    let patch = cluster.merge(&path, &json!({"dta": {}})).await;
+    let patch = cluster.merge_patch(&path, &json!({"dta": {}})).await;
     assert_eq!(patch.code_and_reason(), "422 Invalid");
     assert_eq!(patch.json["details"]["causes"][0]["field"], "patch");
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, dta: {}}";
@@ -219,11 +219,12 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         let path = format!("{CONFIG_MAPS}/held");
         let terminating = cluster.delete(&path, &no_body()).await;
         assert_eq!((terminating.code, &terminating.json["metadata"]["deletionGracePeriodSeconds"]), (200, &json!(0)));
-        let finalizer_added =
-            cluster.merge(&path, &json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}})).await;
+        let finalizer_added = cluster
+            .merge_patch(&path, &json!({"metadata": {"finalizers": ["example.com/hold", "example.com/more"]}}))
+            .await;
         assert_eq!(finalizer_added.code_and_reason(), "422 Invalid", "no finalizer can be added now");
-        assert_eq!(cluster.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.code, 200);
-        assert_eq!(cluster.merge(&path, &json!({"metadata": {"finalizers": null}})).await.code, 200);
+        assert_eq!(cluster.merge_patch(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.code, 200);
+        assert_eq!(cluster.merge_patch(&path, &json!({"metadata": {"finalizers": null}})).await.code, 200);
         assert_eq!(cluster.get(&path).await.code, 404);
 
         let mut pod = objects::pod("slow");
@@ -248,7 +249,7 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
 async fn collection_delete_applies_the_selector() {
     let cluster = TestCluster::start().await;
     cluster.create_config_maps(&["a", "b", "c"]).await;
-    cluster.merge(&format!("{CONFIG_MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
+    cluster.merge_patch(&format!("{CONFIG_MAPS}/b"), &json!({"metadata": {"labels": {"app": "web"}}})).await;
     let deleted = cluster.delete(&format!("{CONFIG_MAPS}?labelSelector=app%3Dweb"), &no_body()).await;
     assert_eq!((deleted.code, names(&deleted.json)), (200, vec!["b".to_owned()]));
     assert_eq!(names(&cluster.get(CONFIG_MAPS).await.json), ["a", "c"]);

@@ -104,7 +104,8 @@ fn review_request(
     let is_own_request = username_matches && in_group("system:nodes");
     if spec.signer_name == NODE_CLIENT {
         let is_own_request = is_own_request || username_matches && in_group(EXPIRED_NODES);
-        let has_no_alt_names = request.dns_names.is_empty() && request.addresses.is_empty() && !request.other_names;
+        let has_no_alt_names =
+            request.dns_names.is_empty() && request.addresses.is_empty() && !request.has_other_alt_names;
         if !has_no_alt_names || !usages_are(spec, "client auth") {
             return Ok(Approval::Manual);
         }
@@ -123,7 +124,7 @@ fn review_request(
             (false, false) => Approval::Manual,
         });
     }
-    if !is_own_request || request.other_names || !usages_are(spec, "server auth") {
+    if !is_own_request || request.has_other_alt_names || !usages_are(spec, "server auth") {
         return Ok(Approval::Manual);
     }
     Ok(match find_owner(view, node, &request, service_cidrs, signer)? {

@@ -15,7 +15,7 @@ pub(super) struct CertificateRequest {
     pub(super) dns_names: Vec<String>,
     pub(super) addresses: Vec<IpAddr>,
     /// True if the request contains e-mail addresses, URIs or other alternative names, which nodes never have.
-    pub(super) other_names: bool,
+    pub(super) has_other_alt_names: bool,
 }
 
 impl CertificateRequest {
@@ -46,9 +46,9 @@ impl CertificateRequest {
             GeneralName::DNSName(dns) => self.dns_names.push((*dns).to_owned()),
             GeneralName::IPAddress(bytes) => match parse_address(bytes) {
                 Some(address) => self.addresses.push(address),
-                None => self.other_names = true,
+                None => self.has_other_alt_names = true,
             },
-            _ => self.other_names = true,
+            _ => self.has_other_alt_names = true,
         }
     }
 

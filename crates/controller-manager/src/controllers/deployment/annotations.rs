@@ -40,7 +40,7 @@ pub(super) fn set_replicas_annotations(set: &mut ReplicaSet, desired: i32, max: 
 
 /// Updates the annotations of the new ReplicaSet: copies the Deployment's annotations, and sets the revision and the
 /// revision history.
-pub(super) fn set_new_set_annotations(set: &mut ReplicaSet, deployment: &Deployment, revision: i64) {
+pub(super) fn annotate_new_replica_set(set: &mut ReplicaSet, deployment: &Deployment, revision: i64) {
     let annotations = set.metadata.annotations.get_or_insert_with(BTreeMap::new);
     for (key, value) in
         deployment.metadata.annotations.iter().flatten().filter(|(k, _)| !ANNOTATIONS_TO_SKIP.contains(&k.as_str()))

@@ -43,7 +43,7 @@ impl Rollout<'_> {
         let mut plan = Plan::none();
         let Some(new) = &self.sets.new else { return Ok(plan) };
         let mut updated = new.object.clone();
-        annotations::set_new_set_annotations(&mut updated, &self.deployment, self.sets.max_old_revision() + 1);
+        annotations::annotate_new_replica_set(&mut updated, &self.deployment, self.sets.max_old_revision() + 1);
         if let Some(spec) = updated.spec.as_mut() {
             spec.min_ready_seconds = self.deployment.spec.as_ref().and_then(|s| s.min_ready_seconds);
         }
@@ -108,7 +108,7 @@ impl Rollout<'_> {
             }),
             status: None,
         };
-        annotations::set_new_set_annotations(&mut set, &self.deployment, self.sets.max_old_revision() + 1);
+        annotations::annotate_new_replica_set(&mut set, &self.deployment, self.sets.max_old_revision() + 1);
         annotations::set_replicas_annotations(&mut set, self.desired(), self.max_replicas());
         Ok(set)
     }

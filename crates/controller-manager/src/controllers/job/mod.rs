@@ -64,7 +64,7 @@ fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static 
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    if orphan::is_key(key) {
+    if orphan::is_pod_key(key) {
         return orphan::plan(context, key);
     }
     let Some(item) = context.view.get::<Job>(&key.namespace, &key.name) else { return Ok(Plan::none()) };

@@ -16,7 +16,7 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 const POD_KEY_KIND: &str = "pod";
 
 /// Returns true if the key refers to a pod.
-pub(super) fn is_key(key: &Key) -> bool {
+pub(super) fn is_pod_key(key: &Key) -> bool {
     key.kind == POD_KEY_KIND
 }
 

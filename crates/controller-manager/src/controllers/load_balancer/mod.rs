@@ -154,7 +154,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         Vec::new()
     });
     let mut status = json!({});
-    let is_changed = ingress_addresses(&service) != desired;
+    let is_changed = assigned_addresses(&service) != desired;
     if is_changed {
         let entries: Vec<Value> = desired.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
         status["loadBalancer"] =
@@ -194,7 +194,7 @@ fn conditions(service: &Service, announced: bool, context: &PlanContext<'_>) -> 
 }
 
 /// Returns a Service's current load balancer addresses, from `status.loadBalancer.ingress`.
-fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
+fn assigned_addresses(service: &Service) -> Vec<IpAddr> {
     let entries = service.status.as_ref().and_then(|s| s.load_balancer.as_ref()).and_then(|l| l.ingress.as_ref());
     entries.into_iter().flatten().filter_map(|i| i.ip.as_ref()?.parse().ok()).collect()
 }

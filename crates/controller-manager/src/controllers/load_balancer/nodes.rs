@@ -3,7 +3,7 @@
 //! need it themselves.
 
 use super::{
-    AddressResult, has_ip_family, has_local_traffic_policy, ingress_addresses, is_managed, pools, reserved_ports,
+    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, pools, reserved_ports,
     service_ports,
 };
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -54,7 +54,7 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
 fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<Option<(String, String)>, Error> {
     let rank = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
-        (ingress_addresses(s).is_empty(), created, i.object.metadata.key())
+        (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
     };
     let own_rank = rank(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {

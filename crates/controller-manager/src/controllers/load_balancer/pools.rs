@@ -2,7 +2,7 @@
 //! or else keeps its current one, or else gets the first free one. An address normally belongs to one Service, but
 //! Services that all request the same address share it if their ports differ.
 
-use super::{AddressResult, has_ip_family, has_local_traffic_policy, ingress_addresses, is_managed, service_ports};
+use super::{AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, service_ports};
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
@@ -89,7 +89,7 @@ impl Claimant {
         Ok(Self {
             key,
             rank,
-            assigned: ingress_addresses(&service),
+            assigned: assigned_addresses(&service),
             requested: requested_addresses(&service).unwrap_or_default(),
             service,
         })

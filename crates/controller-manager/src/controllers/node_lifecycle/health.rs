@@ -11,7 +11,7 @@ use kybern_reconcile::view::PlanContext;
 
 /// Status of the Ready condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReadyCondition {
+pub(super) enum ReadyStatus {
     True,
     False,
     /// The node does not respond, or has never reported a status.
@@ -34,11 +34,11 @@ pub(super) fn heartbeat_deadline(context: &PlanContext<'_>, node: &Node) -> Opti
 }
 
 /// Returns the status of the Ready condition.
-pub(super) fn ready_condition(node: &Node) -> ReadyCondition {
+pub(super) fn ready_status(node: &Node) -> ReadyStatus {
     match condition(node, "Ready").map(|c| c.status.as_str()) {
-        Some("True") => ReadyCondition::True,
-        Some("False") => ReadyCondition::False,
-        _ => ReadyCondition::Unknown,
+        Some("True") => ReadyStatus::True,
+        Some("False") => ReadyStatus::False,
+        _ => ReadyStatus::Unknown,
     }
 }
 

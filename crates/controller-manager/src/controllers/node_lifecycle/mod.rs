@@ -103,8 +103,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         health::mark_unknown(context, &mut updated);
     }
     plan.add_action(patch_object(&node, &updated, "status")?);
-    let ready = health::ready_condition(&updated);
-    if health::ready_condition(&node) == health::ReadyCondition::True && ready != health::ReadyCondition::True {
+    let ready = health::ready_status(&updated);
+    if health::ready_status(&node) == health::ReadyStatus::True && ready != health::ReadyStatus::True {
         plan.add_event(EventRecord {
             involved_object: reference::<Node>(&item.object),
             warning: false,
@@ -121,7 +121,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         plan.add_action(patch_object(&node, &tainted, "")?);
     }
     // A responsive node reports the status of its pods itself.
-    if ready == health::ReadyCondition::Unknown {
+    if ready == health::ReadyStatus::Unknown {
         plan.extend(eviction::mark_pods_not_ready(context, &key.name)?);
     }
     plan.extend(eviction::evict_pods(context, &key.name, taints::no_execute_taints(&tainted))?);

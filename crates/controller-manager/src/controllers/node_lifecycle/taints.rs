@@ -1,6 +1,6 @@
 //! The taints that correspond to a node's conditions.
 
-use super::health::{self, ReadyCondition, condition};
+use super::health::{self, ReadyStatus, condition};
 use super::zones::{self, EvictionTime};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
@@ -24,12 +24,12 @@ const NO_EXECUTE: &str = "NoExecute";
 /// which it can be set.
 pub(super) fn update_taints(context: &PlanContext<'_>, with_new_status: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready = health::ready_condition(with_new_status);
+    let ready = health::ready_status(with_new_status);
     let mut desired: Vec<(&str, &str)> = Vec::new();
     let readiness_taint = match ready {
-        ReadyCondition::True => None,
-        ReadyCondition::False => Some(NOT_READY),
-        ReadyCondition::Unknown => Some(UNREACHABLE),
+        ReadyStatus::True => None,
+        ReadyStatus::False => Some(NOT_READY),
+        ReadyStatus::Unknown => Some(UNREACHABLE),
     };
     let mut retry_at = None;
     if let Some(key) = readiness_taint {

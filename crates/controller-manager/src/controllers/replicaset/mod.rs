@@ -35,7 +35,7 @@ pub(crate) fn def() -> ControllerDef {
 }
 
 /// Returns the definition of the controller that manages ReplicationControllers.
-pub(crate) fn replication_controllers() -> ControllerDef {
+pub(crate) fn replication_controller_def() -> ControllerDef {
     controller_for::<ReplicationController>("replication-controller")
 }
 

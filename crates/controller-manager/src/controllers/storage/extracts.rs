@@ -46,7 +46,7 @@ pub(crate) struct VolumeExtract {
     pub(super) phase: SmolStr,
     pub(super) has_delete_policy: bool,
     /// True if the reclaim policy is Recycle: the volume's files are deleted, and then another claim can use it.
-    pub(super) is_recycled: bool,
+    pub(super) has_recycle_policy: bool,
     pub(super) is_bound_by_controller: bool,
     pub(super) provisioner: SmolStr,
     pub(super) migrated_to: SmolStr,
@@ -135,7 +135,7 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
         claim: spec.claim_ref.map(|c| (NamespacedName::new(text(c.namespace), text(c.name)), text(c.uid))),
         phase: text(volume.status.as_ref().and_then(|s| s.phase.clone())),
         has_delete_policy: spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"),
-        is_recycled: spec.persistent_volume_reclaim_policy.as_deref() == Some("Recycle"),
+        has_recycle_policy: spec.persistent_volume_reclaim_policy.as_deref() == Some("Recycle"),
         is_bound_by_controller: annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_some(),
         provisioner: annotation(&volume.metadata, PROVISIONED_BY).unwrap_or_default(),
         migrated_to: annotation(&volume.metadata, MIGRATED_TO).unwrap_or_default(),

@@ -102,7 +102,7 @@ fn keys_for_class(delta: &Delta, view: &View) -> Vec<Key> {
 /// Returns the volume that a pod recycles, or the unbound claims of a pod that the scheduler could not place.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(pod) = delta.latest() else { return Vec::new() };
-    if let Some(volume) = recycle::volume_of(pod) {
+    if let Some(volume) = recycle::volume_recycled_by(pod) {
         return vec![volume_key(volume)];
     }
     let unschedulable = |item: &Item| item.extract::<PodExtract>().filter(|extract| extract.is_unschedulable).cloned();

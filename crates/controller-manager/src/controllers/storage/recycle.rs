@@ -37,7 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 const FAILED_RECYCLE: &str = "VolumeFailedRecycle";
 
 /// Returns the name of the volume that a pod recycles.
-pub(super) fn volume_of(pod: &Item) -> Option<&str> {
+pub(super) fn volume_recycled_by(pod: &Item) -> Option<&str> {
     let metadata = &pod.object.metadata;
     metadata.name.strip_prefix(POD_NAME_PREFIX).filter(|_| metadata.namespace == NAMESPACE)
 }

@@ -38,7 +38,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
             let prefix = format!("error getting deleter volume plugin for volume {:?}", item.object.metadata.name);
             let message = format!("{prefix}: no deletable volume plugin matched");
             mark_failed(context, item, "VolumeFailedDelete", message, &mut plan);
-        } else if extract.is_recycled && item.object.metadata.deletion_timestamp.is_none() {
+        } else if extract.has_recycle_policy && item.object.metadata.deletion_timestamp.is_none() {
             recycle::plan(context, item, (extract, uid.as_str()), &mut plan)?;
         }
         return Ok(plan);

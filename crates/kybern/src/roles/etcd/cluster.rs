@@ -1,6 +1,6 @@
 //! The cluster as clients of the etcd API see it.
 
-use super::ADDRESS;
+use super::ADDRESS_KEY;
 use crate::migration::files::create_unnamed;
 use crate::roles::members::name_of;
 use crate::snapshot::directory::spare_space;
@@ -43,7 +43,7 @@ fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged: &[u64]) -> Mem
         id: info.id,
         name: name_of(info),
         peer_url: format!("https://{}", info.member.peer),
-        client_url: info.member.meta.get(ADDRESS).map(|address| format!("https://{address}")),
+        client_url: info.member.meta.get(ADDRESS_KEY).map(|address| format!("https://{address}")),
         is_learner: !info.voter,
         is_witness: info.member.is_witness(),
         is_disk_full: full_disks.contains(&info.id),
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn members_have_urls() {
-        let meta = [("name", "server-1"), ("api", "10.0.0.1:6443"), (ADDRESS, "10.0.0.1:2379")];
+        let meta = [("name", "server-1"), ("api", "10.0.0.1:6443"), (ADDRESS_KEY, "10.0.0.1:2379")];
         let meta = meta.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let info = kybern_raftstore::Member { peer: "10.0.0.1:2380".into(), meta };
         let expected = Member {

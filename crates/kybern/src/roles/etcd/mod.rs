@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The key in a member's metadata that holds the address of its etcd API.
-const ADDRESS: &str = "etcd";
+const ADDRESS_KEY: &str = "etcd";
 
 /// Listens on the port for the etcd API, if that API is enabled.
 ///
@@ -43,7 +43,7 @@ pub(super) async fn listen(config: &ServerConfig) -> Result<Option<TcpListener>>
 pub(super) fn metadata(config: &ServerConfig) -> Option<(String, String)> {
     let address = config.etcd_listen?;
     let ip = if address.ip().is_unspecified() { IpAddr::from(config.address) } else { address.ip() };
-    Some((ADDRESS.to_owned(), SocketAddr::new(ip, address.port()).to_string()))
+    Some((ADDRESS_KEY.to_owned(), SocketAddr::new(ip, address.port()).to_string()))
 }
 
 /// The parts of a server that its etcd API uses.

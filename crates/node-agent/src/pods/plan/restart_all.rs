@@ -20,8 +20,11 @@ pub struct RemovedContainer {
 
 /// Returns the trigger: the container whose exit code causes all containers to restart. If there are several, returns
 /// the one that exited first.
-pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a ObservedContainer> {
-    let triggers = spec::declared(pod.spec.as_ref()?).filter_map(|(c, _)| {
+pub(in crate::pods) fn find_restart_all_trigger<'a>(
+    pod: &Pod,
+    observed: &'a ObservedPod,
+) -> Option<&'a ObservedContainer> {
+    let triggers = spec::non_ephemeral(pod.spec.as_ref()?).filter_map(|(c, _)| {
         let latest = observed.latest(&c.name).filter(|latest| latest.state == RuntimeState::Exited)?;
         spec::restarts_all_containers(c, latest.exit_code).then_some(latest)
     });
@@ -29,15 +32,15 @@ pub(in crate::pods) fn find_trigger<'a>(pod: &Pod, observed: &'a ObservedPod) ->
 }
 
 /// Returns true if a container exited after the trigger did, which means that it was killed for the restart.
-pub(super) fn is_interrupted(pod: &Pod, observed: &ObservedPod, instance: &ObservedContainer) -> bool {
-    find_trigger(pod, observed).is_some_and(|trigger| instance.finished > trigger.finished)
+pub(super) fn was_killed_for_restart(pod: &Pod, observed: &ObservedPod, instance: &ObservedContainer) -> bool {
+    find_restart_all_trigger(pod, observed).is_some_and(|trigger| instance.finished > trigger.finished)
 }
 
 /// Plans the restart of all containers. Returns false if no container has triggered one.
 pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
-    let Some(trigger) = find_trigger(input.pod, input.observed) else { return false };
+    let Some(trigger) = find_restart_all_trigger(input.pod, input.observed) else { return false };
     let is_non_ephemeral =
-        |c: &&ObservedContainer| spec::declared(spec).any(|(spec_container, _)| spec_container.name == c.name);
+        |c: &&ObservedContainer| spec::non_ephemeral(spec).any(|(spec_container, _)| spec_container.name == c.name);
     let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_non_ephemeral).collect();
     // The trigger is removed last, so that it is still there to trigger the restart if this plan is interrupted.
     containers.sort_by_key(|c| c.id == trigger.id);
@@ -56,7 +59,7 @@ pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out:
     let must_wait = running().next().is_some() || retry_at.is_some();
     if !must_wait && !is_backing_off(input, trigger, step(trigger), out) {
         out.actions.extend(containers.iter().map(|c| Action::Remove(c.id.clone())));
-        let latest = spec::declared(spec).filter_map(|(c, _)| input.observed.latest(&c.name));
+        let latest = spec::non_ephemeral(spec).filter_map(|(c, _)| input.observed.latest(&c.name));
         out.removed = latest
             .map(|c| {
                 let step = step(c) + u32::from(c.id == trigger.id);

@@ -67,10 +67,10 @@ impl LogWriter {
     pub(super) fn write_line(&mut self, line: &[u8]) -> bool {
         let Some(line) = LogLine::parse(line) else {
             tracing::debug!("a log line is not in the CRI format");
-            return !self.is_done();
+            return !self.is_limit_reached();
         };
         if self.is_too_old(line.time) || self.stream.is_some_and(|s| s != line.stream) {
-            return !self.is_done();
+            return !self.is_limit_reached();
         }
         if self.timestamps && !self.in_partial_line {
             self.write_limited(line.time);
@@ -78,7 +78,7 @@ impl LogWriter {
         }
         self.write_limited(line.text);
         self.in_partial_line = line.partial;
-        !self.is_done()
+        !self.is_limit_reached()
     }
     /// Returns true if the line is older than `since`. Timestamps only increase, so checking stops at the first line
     /// that is recent enough.
@@ -104,11 +104,11 @@ impl LogWriter {
         self.out.extend_from_slice(&bytes[..n]);
     }
     /// Returns true if the byte limit has been reached.
-    pub(super) fn is_done(&self) -> bool {
+    pub(super) fn is_limit_reached(&self) -> bool {
         self.remaining == Some(0)
     }
     /// Returns true if there is enough data to send.
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn has_full_chunk(&self) -> bool {
         self.out.len() >= CHUNK_SIZE
     }
     /// Removes and returns the buffered data.

@@ -4,7 +4,7 @@
 mod file;
 mod line;
 
-use super::{PendingChannel, StreamServices};
+use super::{PendingChannel, StreamHandlers};
 use crate::pods::lookup::ContainerRef;
 use file::{LogEvent, LogFile, LogWatch};
 use kybern_api::error::Status;
@@ -23,14 +23,14 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
-pub(super) async fn serve(services: &StreamServices, request: Logs, pending: PendingChannel) {
-    let opened = open_log(services, &request).await;
+pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending: PendingChannel) {
+    let opened = open_log(handlers, &request).await;
     let (mut log, writer) = match opened {
         Ok(opened) => opened,
         Err(status) => return pending.reject(&status),
     };
     let Channel { sender, mut receiver } = pending.accept(200, "text/plain");
-    let sending = send_log(services, &request, &mut log, writer, &sender);
+    let sending = send_log(handlers, &request, &mut log, writer, &sender);
     let error = tokio::select! {
         sent = sending => sent.err().map(|e| e.to_string()).unwrap_or_default(),
         // The client only sends something when it disconnects.
@@ -48,12 +48,12 @@ struct Log {
     watch: Option<LogWatch>,
 }
 
-async fn open_log(services: &StreamServices, request: &Logs) -> Result<(Log, LogWriter), Status> {
+async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, LogWriter), Status> {
     let read_error = |e: std::io::Error| {
         Status::internal(format!("cannot read the log of container \"{}\": {e}", request.container))
     };
-    let found = find_container(services, request).await?;
-    let since = since_time(services, request)?;
+    let found = find_container(handlers, request).await?;
+    let since = since_time(handlers, request)?;
     let follow = request.follow && !request.previous && found.running;
     let watch = if follow { Some(LogWatch::new(&found.log_path).map_err(read_error)?) } else { None };
     let mut file = LogFile::open(&found.log_path).await.map_err(read_error)?;
@@ -64,17 +64,17 @@ async fn open_log(services: &StreamServices, request: &Logs) -> Result<(Log, Log
     Ok((Log { container: found.id, file, watch }, LogWriter::new(since, request.timestamps, &request.stream, limit)))
 }
 
-async fn find_container(services: &StreamServices, request: &Logs) -> Result<ContainerRef, Status> {
-    services.containers.find(&request.namespace, &request.pod, &request.uid, &request.container, request.previous).await
+async fn find_container(handlers: &StreamHandlers, request: &Logs) -> Result<ContainerRef, Status> {
+    handlers.containers.find(&request.namespace, &request.pod, &request.uid, &request.container, request.previous).await
 }
 
-fn since_time(services: &StreamServices, request: &Logs) -> Result<Option<jiff::Timestamp>, Status> {
+fn since_time(handlers: &StreamHandlers, request: &Logs) -> Result<Option<jiff::Timestamp>, Status> {
     if let Some(time) = &request.since_time {
         return time.parse().map(Some).map_err(|_| Status::bad_request(format!("invalid sinceTime \"{time}\"")));
     }
     let Some(seconds) = request.since_seconds else { return Ok(None) };
     let ago = jiff::SignedDuration::from_secs(seconds);
-    Ok(services.clock.now().saturating_sub(ago).ok())
+    Ok(handlers.clock.now().saturating_sub(ago).ok())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -86,7 +86,7 @@ enum SendError {
 }
 
 async fn send_log(
-    services: &StreamServices,
+    handlers: &StreamHandlers,
     request: &Logs,
     log: &mut Log,
     mut writer: LogWriter,
@@ -95,7 +95,7 @@ async fn send_log(
     loop {
         while let Some(line) = log.file.next_line().await? {
             let is_below_limit = writer.write_line(line);
-            if writer.is_full() {
+            if writer.has_full_chunk() {
                 sender.send(0, writer.take()).await?;
             }
             if !is_below_limit {
@@ -103,16 +103,16 @@ async fn send_log(
             }
         }
         sender.send(0, writer.take()).await?;
-        let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_done()) else { return Ok(()) };
+        let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_limit_reached()) else { return Ok(()) };
         let ended = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,
-            Some(LogEvent::Closed) => wait_for_exit(services, request, &log.container).await,
+            Some(LogEvent::Closed) => wait_for_exit(handlers, request, &log.container).await,
             Some(LogEvent::Replaced) => {
                 log.file.reopen_after_end().await?;
                 *watch = LogWatch::new(log.file.path())?;
                 false
             }
-            None => !is_running(services, request, &log.container).await,
+            None => !is_running(handlers, request, &log.container).await,
         };
         if ended {
             // Stop following, but loop once more to send the rest of the log.
@@ -123,10 +123,10 @@ async fn send_log(
 
 /// Waits for the container to exit after its log was closed. Returns false if it keeps running, which happens if the
 /// log was rotated or the program merely closed its output.
-async fn wait_for_exit(services: &StreamServices, request: &Logs, container: &str) -> bool {
+async fn wait_for_exit(handlers: &StreamHandlers, request: &Logs, container: &str) -> bool {
     let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
     while Instant::now() < deadline {
-        if !is_running(services, request, container).await {
+        if !is_running(handlers, request, container).await {
             return true;
         }
         tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
@@ -135,8 +135,8 @@ async fn wait_for_exit(services: &StreamServices, request: &Logs, container: &st
 }
 
 /// Returns true if the container is running, or if the runtime does not respond.
-async fn is_running(services: &StreamServices, request: &Logs, container: &str) -> bool {
-    match find_container(services, request).await {
+async fn is_running(handlers: &StreamHandlers, request: &Logs, container: &str) -> bool {
+    match find_container(handlers, request).await {
         Ok(found) => found.running && found.id == container,
         Err(status) => status.code >= 500,
     }

@@ -107,7 +107,7 @@ impl Driver {
 }
 
 /// Returns true if the driver may still be working on a call that failed with this error.
-pub(super) fn is_uncertain(error: &Error) -> bool {
+pub(super) fn may_still_be_running(error: &Error) -> bool {
     let Error::Plugin { code, .. } = error else { return false };
     matches!(
         code,

@@ -3,7 +3,7 @@
 //!
 //! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
-use super::driver::{Driver, is_uncertain};
+use super::driver::{Driver, may_still_be_running};
 use super::request::{Step, VolumeRequest, storage_bytes};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
@@ -81,7 +81,7 @@ impl CsiVolumes {
     fn local_and_reported_size(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
         let reported = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
         let mut volumes = self.volumes.lock();
-        let Some(volume) = volumes.get_mut(&request.id).filter(|_| request.is_for_many_writers()) else {
+        let Some(volume) = volumes.get_mut(&request.id).filter(|_| request.is_read_write_many()) else {
             return Some((reported, reported));
         };
         let is_required =
@@ -111,7 +111,7 @@ impl CsiVolumes {
         else {
             return Ok(None);
         };
-        let secrets = self.secret("NodeExpandSecretRef", request.expand_secret.as_ref()).await?;
+        let secrets = self.read_secret("NodeExpandSecretRef", request.expand_secret.as_ref()).await?;
         Ok(Some(Expansion { claim, capacity, bytes, is_reported: reported >= bytes, secrets }))
     }
 
@@ -142,7 +142,7 @@ impl CsiVolumes {
     ///
     /// # Errors
     /// When the pod has to wait for another attempt.
-    pub(super) async fn finish_first_expansion(
+    pub(super) async fn finish_expansion_during_mount(
         self: &Arc<Self>,
         request: &VolumeRequest,
         expansion: &Expansion,
@@ -184,7 +184,7 @@ impl CsiVolumes {
     /// Reports the driver's error in the claim's status, unless the call may still be running or another node has
     /// completed the expansion.
     async fn report_failure(&self, expansion: &Expansion, error: &Error) {
-        if expansion.is_reported || is_uncertain(error) {
+        if expansion.is_reported || may_still_be_running(error) {
             return;
         }
         let Some(status) = failure_status(&expansion.claim, error, self.clock.now()) else { return };

@@ -1,6 +1,6 @@
 //! Mounts volumes: attach, stage, publish.
 
-use super::driver::{Driver, is_uncertain};
+use super::driver::{Driver, may_still_be_running};
 use super::expand::Expansion;
 use super::parameters::Parameters;
 use super::record::{VolumeId, WriteMode};
@@ -68,7 +68,7 @@ impl CsiVolumes {
     ) -> Result<ReadyVolume> {
         let mut volumes = self.volumes.lock();
         let volume = volumes.entry(request.id.clone()).or_insert_with(|| VolumeState::new(&request));
-        volume.check_use(&request).map_err(|e| request.step_error(Step::Publish, &e))?;
+        volume.check_can_share(&request).map_err(|e| request.step_error(Step::Publish, &e))?;
         let mount = volume.mount_for(&request, user);
         match &mount.status {
             MountStatus::Ready => {}
@@ -151,7 +151,7 @@ impl CsiVolumes {
             }
         };
         if let Some((expansion, outcome)) = expanded {
-            let result = self.finish_first_expansion(request, expansion, outcome).await;
+            let result = self.finish_expansion_during_mount(request, expansion, outcome).await;
             result.map_err(|e| request.step_error(Step::Expand, &e))?;
         }
         self.apply_fs_group(request, &context, cancel).await;
@@ -171,7 +171,7 @@ impl CsiVolumes {
         } else {
             self.wait_for_attachment(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
         };
-        let stage_secrets = self.secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
+        let stage_secrets = self.read_secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
         let expansion = self.pending_expansion(request, &driver).await;
         Ok(MountContext {
             attachment_uid,
@@ -278,7 +278,7 @@ impl CsiVolumes {
 
     /// Records whether the driver may still mount the volume even though the call failed.
     fn record_failed_call(&self, request: &VolumeRequest, error: &Error) {
-        self.change_mount(request, |mount| mount.may_mount_late |= is_uncertain(error));
+        self.change_mount(request, |mount| mount.may_mount_late |= may_still_be_running(error));
     }
 
     pub(super) fn set_staging(&self, id: &VolumeId, staging: Staging) {

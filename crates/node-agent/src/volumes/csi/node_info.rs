@@ -55,7 +55,7 @@ impl DriverInfo {
 }
 
 /// Writes the information about a node's drivers to its CSINode and Node objects.
-pub(super) struct NodeInfo {
+pub(super) struct NodeInfoWriter {
     node: String,
     writer: Writer,
     /// The changes that have not been written yet, by driver name. None removes the driver.
@@ -63,7 +63,7 @@ pub(super) struct NodeInfo {
     changed: Notify,
 }
 
-impl NodeInfo {
+impl NodeInfoWriter {
     /// Creates the writer for a node.
     pub(super) fn new(node: &str, writer: Writer) -> Self {
         Self { node: node.into(), writer, changes: Mutex::default(), changed: Notify::new() }
@@ -297,7 +297,7 @@ mod tests {
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         informer.wait_for_sync().await;
 
-        let node_info = Arc::new(NodeInfo::new("n1", writer));
+        let node_info = Arc::new(NodeInfoWriter::new("n1", writer));
         let (running, source) = (node_info.clone(), informer.clone());
         tokio::spawn(async move { running.run(&source).await });
         let stored = async || {

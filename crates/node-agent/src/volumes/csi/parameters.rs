@@ -23,7 +23,7 @@ pub(super) struct Parameters {
 impl CsiVolumes {
     /// Returns the parameters for publishing a volume.
     pub(super) async fn publish_parameters(&self, request: &VolumeRequest, spec: &CSIDriverSpec) -> Result<Parameters> {
-        let secrets = self.secret("NodePublishSecretRef", request.publish_secret.as_ref()).await?;
+        let secrets = self.read_secret("NodePublishSecretRef", request.publish_secret.as_ref()).await?;
         let volume_context = request.attributes.clone().into_iter().collect();
         let mut parameters = Parameters { secrets, volume_context };
         if spec.pod_info_on_mount == Some(true) {
@@ -39,7 +39,7 @@ impl CsiVolumes {
 
     /// Returns the content of a Secret, or an empty map if there is no reference. `field` names the field that holds
     /// the reference, for error messages.
-    pub(super) async fn secret(
+    pub(super) async fn read_secret(
         &self,
         field: &str,
         reference: Option<&SecretReference>,

@@ -158,12 +158,12 @@ impl VolumeRequest {
     }
 
     /// Returns true if only one pod may use the volume.
-    pub(super) fn is_for_one_pod(&self) -> bool {
+    pub(super) fn is_read_write_once_pod(&self) -> bool {
         self.access_modes.iter().any(|mode| mode == "ReadWriteOncePod")
     }
 
     /// Returns true if several nodes may write to the volume.
-    pub(super) fn is_for_many_writers(&self) -> bool {
+    pub(super) fn is_read_write_many(&self) -> bool {
         self.access_modes.iter().any(|mode| mode == "ReadWriteMany")
     }
 
@@ -248,7 +248,7 @@ fn check_driver_name(name: &str) -> Result<()> {
 
 /// Checks that containers list a block volume in `volumeDevices`, and a file system volume in `volumeMounts`.
 fn check_volume_mode(pod: &Pod, name: &str, block: bool) -> Result<()> {
-    let containers = pod.spec.iter().flat_map(spec::declared).map(|(c, _)| c);
+    let containers = pod.spec.iter().flat_map(spec::non_ephemeral).map(|(c, _)| c);
     for c in containers {
         let is_mounted = c.volume_mounts.iter().flatten().any(|m| m.name == name);
         let is_device = c.volume_devices.iter().flatten().any(|d| d.name == name);

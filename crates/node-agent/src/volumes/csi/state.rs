@@ -166,12 +166,12 @@ impl VolumeState {
     }
 
     /// Checks that a pod may use the volume alongside the pods that already use it.
-    pub(super) fn check_use(&self, request: &VolumeRequest) -> Result<()> {
+    pub(super) fn check_can_share(&self, request: &VolumeRequest) -> Result<()> {
         if self.record.block != request.block {
             return Err(Error::Pod("the volume is in use with another volumeMode".into()));
         }
         let is_shared = self.mounts.keys().any(|pod| pod != request.pod_uid());
-        if is_shared && request.is_for_one_pod() {
+        if is_shared && request.is_read_write_once_pod() {
             let message = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
             return Err(Error::Pod(message.into()));
         }

@@ -12,7 +12,7 @@ use crate::pods::fields::FieldContext;
 use crate::references::ReferenceManager;
 use crate::volumes::sub_path;
 use bytes::Bytes;
-use fake_driver::{DRIVER, FakeDriver, HANGING};
+use fake_driver::{DRIVER, FakeDriver, HANGING_VOLUME};
 use futures::FutureExt;
 use futures::stream::BoxStream;
 use jiff::{SignedDuration, Timestamp};
@@ -434,9 +434,9 @@ async fn a_volume_is_unstaged_even_if_the_disk_is_full() {
 async fn a_hanging_call_delays_only_its_volume() {
     let node = TestNode::start(json!({ "attachRequired": false })).await;
     node.register().await;
-    node.create_claim(HANGING, "1Gi").await;
+    node.create_claim(HANGING_VOLUME, "1Gi").await;
     node.create_claim("v", "1Gi").await;
-    assert!(node.set_up_once(&pod_with_claim("u1", HANGING), now()).await.unwrap_err().is_pending());
+    assert!(node.set_up_once(&pod_with_claim("u1", HANGING_VOLUME), now()).await.unwrap_err().is_pending());
     assert_eq!(node.driver.wait_for_calls(1).await, ["stage hanging"]);
     node.mount(&pod_with_claim("u2", "v")).await;
     node.csi.unmount_pod("u2").await.unwrap();

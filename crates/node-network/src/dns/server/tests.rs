@@ -33,7 +33,7 @@ impl TestServers {
         let upstream_zone = with_services(Zone::new("example.org"), upstream_services);
         let upstream = DnsServer::new(upstream_zone.clone(), Some(Upstream::default()));
         let dns = DnsServer::new(with_services(zone(), cluster_services), Some(Upstream::new(vec![upstream_address])));
-        let custom = dns.custom();
+        let custom = dns.custom_config();
         tokio::spawn(serve_on(upstream, upstream_udp, upstream_tcp, cancel.clone()));
         tokio::spawn(serve_on(dns, udp, tcp, cancel.clone()));
         Self { address, upstream: upstream_address, upstream_zone, custom, _serving: cancel.drop_guard() }

@@ -146,11 +146,11 @@ async fn handle(store: &RaftStore, command: Command) -> Vec<u8> {
             encode(&(metrics.purged.map(|id| id.index), metrics.last_log_index))
         }
         Command::SlowSyncs(delay) => {
-            sync::DELAY.store(delay, Ordering::Relaxed);
+            sync::DELAY_MILLIS.store(delay, Ordering::Relaxed);
             encode(&())
         }
         Command::FailSyncs => {
-            sync::FAILS.store(true, Ordering::Relaxed);
+            sync::SHOULD_FAIL.store(true, Ordering::Relaxed);
             encode(&())
         }
         Command::Watch(..) => Vec::new(),

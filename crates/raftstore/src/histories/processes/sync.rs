@@ -17,10 +17,10 @@ use std::time::Duration;
 pub(super) const RECORD_ENV: &str = "KYBERN_TEST_SYNC_RECORD";
 
 /// Delay added to each sync, in milliseconds.
-pub(super) static DELAY: AtomicU64 = AtomicU64::new(0);
+pub(super) static DELAY_MILLIS: AtomicU64 = AtomicU64::new(0);
 
 /// True if every sync fails.
-pub(super) static FAILS: AtomicBool = AtomicBool::new(false);
+pub(super) static SHOULD_FAIL: AtomicBool = AtomicBool::new(false);
 
 #[expect(unsafe_code, reason = "RocksDB calls this function by its name")]
 #[unsafe(no_mangle)]
@@ -40,11 +40,11 @@ fn sync(syscall_number: c_long, file: c_int) -> c_int {
     if crate::simulation::is_running() {
         return 0;
     }
-    if FAILS.load(Ordering::Relaxed) {
+    if SHOULD_FAIL.load(Ordering::Relaxed) {
         Errno::EIO.set();
         return -1;
     }
-    std::thread::sleep(Duration::from_millis(DELAY.load(Ordering::Relaxed)));
+    std::thread::sleep(Duration::from_millis(DELAY_MILLIS.load(Ordering::Relaxed)));
     // Only data that was written before the call is guaranteed to be on disk after it.
     let record_and_metadata =
         record_file().and_then(|record| Some((record, std::fs::metadata(format!("/proc/self/fd/{file}")).ok()?)));

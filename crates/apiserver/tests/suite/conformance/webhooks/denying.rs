@@ -1,6 +1,6 @@
 //! Tests webhooks that deny requests or fail.
 
-use super::super::{DEFINITIONS, any_fields, create, create_crd, create_namespace, definition, run, thing};
+use super::super::{DEFINITIONS, any_fields_schema, create, create_crd, create_namespace, definition, run, thing};
 use super::{hook_settings, register};
 use crate::helpers::no_body;
 use crate::test_webhook::{Reply, Reviewer};
@@ -83,7 +83,10 @@ fn webhook_denies_pods_and_config_maps() {
         assert_denied(&cluster.post(&config_maps, &bad).await, message);
         create(cluster, &config_maps, &objects::config_map("a", "x")).await;
         assert_denied(&cluster.put(&format!("{config_maps}/a"), &bad).await, message);
-        assert_denied(&cluster.merge(&format!("{config_maps}/a"), &json!({"data": {"unwanted": "x"}})).await, message);
+        assert_denied(
+            &cluster.merge_patch(&format!("{config_maps}/a"), &json!({"data": {"unwanted": "x"}})).await,
+            message,
+        );
         let other_namespace_path = create_namespace(cluster, "webhook-denies-not").await;
         create(cluster, &format!("{other_namespace_path}/configmaps"), &bad).await;
     });
@@ -117,7 +120,7 @@ fn webhook_denies_writes_to_custom_resources() {
         const NAME: &str = "webhook-custom";
         const GROUP: &str = "denied.example.com";
         create_namespace(cluster, NAME).await;
-        create_crd(cluster, &definition(GROUP, &[("v1", any_fields())])).await;
+        create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
         let collection = format!("/apis/{GROUP}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(GROUP, "v1", "kept", json!({"data": {"unwanted": "x"}}))).await;
         let reviewer = Reviewer::start(|_, request| {
@@ -135,9 +138,9 @@ fn webhook_denies_writes_to_custom_resources() {
         let (existing_path, message) = (format!("{collection}/kept"), "the custom resource contains unwanted data");
         let bad = thing(GROUP, "v1", "new", json!({"data": {"unwanted": "x"}}));
         assert_denied(&cluster.post(&collection, &bad).await, message);
-        assert_denied(&cluster.merge(&existing_path, &json!({"data": {"other": "x"}})).await, message);
+        assert_denied(&cluster.merge_patch(&existing_path, &json!({"data": {"other": "x"}})).await, message);
         assert_denied(&cluster.delete(&existing_path, &no_body()).await, message);
-        let corrected = cluster.merge(&existing_path, &json!({"data": {"unwanted": null}})).await;
+        let corrected = cluster.merge_patch(&existing_path, &json!({"data": {"unwanted": null}})).await;
         assert_eq!(corrected.code, 200, "{}", corrected.json);
         let deleted = cluster.delete(&existing_path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
@@ -166,7 +169,7 @@ fn webhook_denies_crds_selected_by_label() {
         let mut settings = hook_settings(NAME, "apiextensions.k8s.io", &["customresourcedefinitions"]);
         settings["objectSelector"] = json!({"matchLabels": {"webhook-test": "unwanted"}});
         register(cluster, "Validating", NAME, vec![reviewer.hook("deny", settings)]).await;
-        let mut bad = definition("unwanted.example.com", &[("v1", any_fields())]);
+        let mut bad = definition("unwanted.example.com", &[("v1", any_fields_schema())]);
         create(cluster, DEFINITIONS, &bad).await;
         bad["metadata"] = json!({"name": "test-things.unwanted2.example.com", "labels": {"webhook-test": "unwanted"}});
         bad["spec"]["group"] = "unwanted2.example.com".into();

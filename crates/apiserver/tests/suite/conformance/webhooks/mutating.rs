@@ -1,6 +1,6 @@
 //! Tests webhooks that change objects.
 
-use super::super::{JSON_PATCH, any_fields, create, create_crd, create_namespace, definition, run, thing};
+use super::super::{JSON_PATCH, any_fields_schema, create, create_crd, create_namespace, definition, run, thing};
 use super::{hook_settings, register};
 use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::TestCluster;
@@ -76,7 +76,7 @@ async fn create_crd_with_webhooks(cluster: &TestCluster, name: &str, versions: &
 fn custom_resources_are_mutated() {
     run(async |cluster| {
         const NAME: &str = "webhook-changes";
-        create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields())]).await;
+        create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields_schema())]).await;
         let group = format!("{NAME}.example.com");
         let collection = format!("/apis/{group}/v1/namespaces/{NAME}/test-things");
         create(cluster, &collection, &thing(&group, "v1", "a", json!({"data": {"start": "yes"}}))).await;
@@ -104,7 +104,8 @@ fn webhook_changes_to_custom_resources_are_pruned() {
 fn custom_resources_are_mutated_after_the_storage_version_changes() {
     run(async |cluster| {
         const NAME: &str = "webhook-stored";
-        let path = create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields()), ("v2", any_fields())]).await;
+        let path =
+            create_crd_with_webhooks(cluster, NAME, &[("v1", any_fields_schema()), ("v2", any_fields_schema())]).await;
         let group = format!("{NAME}.example.com");
         let collection = |version: &str| format!("/apis/{group}/{version}/namespaces/{NAME}/test-things");
         create(cluster, &collection("v1"), &thing(&group, "v1", "a", json!({"data": {}}))).await;

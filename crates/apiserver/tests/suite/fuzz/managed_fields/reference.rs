@@ -331,7 +331,7 @@ impl Diff {
 
     /// Compares the fields or items of two values. Returns false if they can only be compared as a whole.
     fn compare_contents(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
-        if node.is_atomic_at(new) {
+        if node.is_atomic_for(new) {
             return false;
         }
         match (old, new) {
@@ -423,7 +423,7 @@ fn with_self(mut children: Map<String, Value>) -> Value {
 
 /// Returns every path below a value; empty for atomic values.
 fn paths_below(node: &SchemaNode, value: &Value) -> Map<String, Value> {
-    if node.is_atomic_at(value) {
+    if node.is_atomic_for(value) {
         return Map::new();
     }
     match value {

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Response, Status};
 /// The driver's name.
 pub(super) const DRIVER: &str = "d.example.com";
 /// The driver never responds to calls for this volume.
-pub(super) const HANGING: &str = "hanging";
+pub(super) const HANGING_VOLUME: &str = "hanging";
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -81,7 +81,7 @@ impl FakeDriver {
             let next = state.errors.iter().position(|(m, _)| *m == method);
             error = next.map(|index| state.errors.remove(index).1);
         });
-        if volume == HANGING {
+        if volume == HANGING_VOLUME {
             std::future::pending::<()>().await;
         }
         error.map_or(Ok(()), |code| Err(Status::new(code, "injected")))

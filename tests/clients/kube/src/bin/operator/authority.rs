@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Watches the webhook configuration or APIService called `name`, and writes the certificate into its `caBundle`
 /// whenever it is missing there. Runs forever.
-pub async fn publish<K: Resource<DynamicType = ()>>(
+pub async fn inject_ca_bundle<K: Resource<DynamicType = ()>>(
     client: &Client,
     name: &str,
     certificate: &Certificate,

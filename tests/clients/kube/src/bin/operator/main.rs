@@ -35,18 +35,18 @@ const PORT: u16 = 9443;
 /// - `FORBIDDEN`: the word that no Greeting may contain
 /// - `REVISION`: the value of the annotation that `rewrite` sets on the Greetings
 /// - `POD_ID`, `NAMESPACE`: name and namespace of this pod
-fn variable(name: &str) -> Result<String> {
+fn env_var(name: &str) -> Result<String> {
     std::env::var(name).with_context(|| format!("the environment variable {name} is missing"))
 }
 
 /// Serves the webhooks, and runs the controller while this replica is the leader.
 async fn run(client: &Client) -> Result<()> {
-    let certificate = Certificate::ensure(client, &variable("SERVICE")?).await?;
-    let registration = variable("REGISTRATION")?;
+    let certificate = Certificate::ensure(client, &env_var("SERVICE")?).await?;
+    let registration = env_var("REGISTRATION")?;
     tokio::try_join!(
         server::serve(PORT, certificate.server_config(None)?, webhooks::review),
-        authority::publish::<MutatingWebhookConfiguration>(client, &registration, &certificate),
-        authority::publish::<ValidatingWebhookConfiguration>(client, &registration, &certificate),
+        authority::inject_ca_bundle::<MutatingWebhookConfiguration>(client, &registration, &certificate),
+        authority::inject_ca_bundle::<ValidatingWebhookConfiguration>(client, &registration, &certificate),
         lead(client),
     )?;
     Ok(())
@@ -54,7 +54,7 @@ async fn run(client: &Client) -> Result<()> {
 
 /// Runs the controller while this replica holds the Lease.
 async fn lead(client: &Client) -> Result<()> {
-    let (pod, group) = (variable("POD_ID")?, variable("GROUP")?);
+    let (pod, group) = (env_var("POD_ID")?, env_var("GROUP")?);
     let mut election = leader::Election::new(client, "greetings", &pod);
     election.acquire().await;
     println!("{pod} is the leader");
@@ -73,8 +73,8 @@ async fn main() -> Result<()> {
     let work = async {
         match mode.as_str() {
             "run" => run(&client).await,
-            "certificate" => Certificate::ensure(&client, &variable("SERVICE")?).await.map(drop),
-            "rewrite" => controller::rewrite(&client, &variable("GROUP")?, &variable("REVISION")?).await,
+            "certificate" => Certificate::ensure(&client, &env_var("SERVICE")?).await.map(drop),
+            "rewrite" => controller::rewrite(&client, &env_var("GROUP")?, &env_var("REVISION")?).await,
             "metrics" => metrics::run(&client).await,
             other => bail!("unknown argument {other:?}"),
         }

@@ -2,7 +2,7 @@
 //! distinguish from real measurements.
 
 use crate::certificate::Certificate;
-use crate::{PORT, authority, server, variable};
+use crate::{PORT, authority, env_var, server};
 use anyhow::{Context, Result};
 use hyper::StatusCode;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -16,19 +16,19 @@ const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
 /// Serves the API forever. Only the API servers can connect, because the front-proxy client certificate is required.
 pub async fn run(client: &Client) -> Result<()> {
-    let certificate = Certificate::ensure(client, &variable("SERVICE")?).await?;
+    let certificate = Certificate::ensure(client, &env_var("SERVICE")?).await?;
     let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let authentication = config_maps.get("extension-apiserver-authentication").await?.data.unwrap_or_default();
     let client_ca = authentication.get("requestheader-client-ca-file").context("the front-proxy CA is missing")?;
     tokio::try_join!(
         server::serve(PORT, certificate.server_config(Some(client_ca))?, handle_request),
-        authority::publish::<APIService>(client, "v1beta1.metrics.k8s.io", &certificate),
+        authority::inject_ca_bundle::<APIService>(client, "v1beta1.metrics.k8s.io", &certificate),
     )?;
     Ok(())
 }
 
 fn handle_request(path: &str, _: &[u8]) -> (StatusCode, Value) {
-    let env = |variable_name: &str| variable(variable_name).unwrap_or_default();
+    let env = |variable_name: &str| env_var(variable_name).unwrap_or_default();
     match path.strip_prefix("/apis/metrics.k8s.io/v1beta1") {
         Some("") => (StatusCode::OK, resources()),
         Some(list) if list.ends_with("/pods") => {

@@ -2,7 +2,7 @@
 //! contain a forbidden word.
 
 use crate::controller::Greeting;
-use crate::variable;
+use crate::env_var;
 use hyper::StatusCode;
 use kube::core::admission::{AdmissionRequest, AdmissionResponse, AdmissionReview};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ fn respond(path: &str, request: &AdmissionRequest<Greeting>) -> anyhow::Result<A
         let patch = json!([{"op": "replace", "path": "/spec/text", "value": text.trim()}]);
         return Ok(response.with_patch(serde_json::from_value(patch)?)?);
     }
-    let forbidden_word = variable("FORBIDDEN")?;
+    let forbidden_word = env_var("FORBIDDEN")?;
     if path == "/validate" && text.contains(&forbidden_word) {
         return Ok(response.deny(format!("the text must not contain {forbidden_word:?}")));
     }
