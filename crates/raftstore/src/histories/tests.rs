@@ -165,7 +165,7 @@ fn every_kind_of_violation_is_found() {
     ];
     for (guarantee, description, add_violation) in cases {
         let mut history = correct_history();
-        change(&mut history);
+        add_violation(&mut history);
         match check(&history) {
             Err(Failure::Violations(violations)) => {
                 assert!(

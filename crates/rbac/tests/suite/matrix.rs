@@ -1,5 +1,5 @@
 //! Tests every default ClusterRole with every verb and every served resource. The expected results are in
-//! `cases/people.txt` (the user-facing roles) and `cases/system.txt` (all other roles). Both list the permissions that
+//! `cases/user-roles.txt` (the user-facing roles) and `cases/system.txt` (all other roles). Both list the permissions that
 //! Kubernetes documents for its default roles.
 
 use crate::support::{FakeLister, binding, user};
@@ -40,10 +40,10 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter(|l| !l.starts_with('#') && !l.trim().is_empty())
 }
 
-/// Returns all tested resources: every resource that `people.txt` or `system.txt` lists.
+/// Returns all tested resources: every resource that `user-roles.txt` or `system.txt` lists.
 pub fn resources() -> BTreeSet<Target> {
-    let user_facing =
-        lines(include_str!("../../cases/people.txt")).map(|l| Target::parse(l.split('|').next().expect("a resource")));
+    let user_facing = lines(include_str!("../../cases/user-roles.txt"))
+        .map(|l| Target::parse(l.split('|').next().expect("a resource")));
     let system = lines(include_str!("../../cases/system.txt"))
         .filter(|l| l.starts_with(' '))
         .map(|l| Target::parse(l.split('|').next().expect("a resource")))
@@ -76,7 +76,7 @@ impl Permissions {
 
 fn expected_permissions() -> BTreeMap<String, Permissions> {
     let mut roles: BTreeMap<String, Permissions> = BTreeMap::new();
-    for line in lines(include_str!("../../cases/people.txt")) {
+    for line in lines(include_str!("../../cases/user-roles.txt")) {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let target = Target::parse(columns[0]);
         for (role, letters) in ["view", "edit", "admin"].into_iter().zip(&columns[1..]) {
@@ -177,5 +177,5 @@ fn every_resource_that_is_served_is_in_the_matrix() {
             missing.push(format!("{} {resource}", row.group));
         }
     }
-    assert!(missing.is_empty(), "add the permissions for {missing:?} to cases/people.txt");
+    assert!(missing.is_empty(), "add the permissions for {missing:?} to cases/user-roles.txt");
 }
