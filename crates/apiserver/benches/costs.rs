@@ -292,14 +292,14 @@ impl Stages {
         measure("store in memory", env_number("COUNT", 20_000), async |i| {
             let (key, value) = (Bytes::from(format!("/pods/{i}")), encoded.bytes.clone());
             let guards = vec![Guard::Absent(key.clone())];
-            let put = Op::Put { key, value, revision_offset: Some(encoded.stamp), lease: 0, ttl: None };
+            let put = Op::Put { key, value, revision_offset: Some(encoded.revision_offset), lease: 0, ttl: None };
             store.txn(Txn { guards, ops: vec![put], term: 0 }).await.map_or(500, |_| 201)
         })
         .await;
         let bytes = codec::stamp(&encoded, 1_000_000);
         let metadata_reader = ObjectMetaReader::new(Arc::new(self.def.clone()));
         measure_stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
-        let object = Object { metadata: Arc::new(encoded.head), revision: 1_000_000, bytes: bytes.clone() };
+        let object = Object { metadata: Arc::new(encoded.metadata), revision: 1_000_000, bytes: bytes.clone() };
         measure_stage("each component: typed pod", &object, |object| object.deserialize::<Pod>().expect("a pod"));
         measure_stage("drop the tree", pod, |pod| drop(std::mem::take(pod)));
         bytes

@@ -65,7 +65,7 @@ async fn statuses(storage: &Storage) -> Vec<Object> {
 
 /// Checks that a server has taken the component's Lease, and therefore runs the component.
 fn check_leader(storage: &Storage, lease: &str) -> Result<(), String> {
-    let leases = storage.kinds.resource("coordination.k8s.io", "leases");
+    let leases = storage.kinds.by_plural("coordination.k8s.io", "leases");
     let lease_object = leases.and_then(|kind| {
         let keys = kind.cache.keys();
         kind.cache.get(&keys.suffix_of(&keys.object("kube-system", lease)))

@@ -47,7 +47,7 @@ pub(crate) async fn run(
 
 /// Returns the kind whose objects are measured: Node or Pod.
 fn measured_kind(storage: &Storage, resource: &Resource) -> Result<Arc<Kind>, Status> {
-    storage.kinds.resource("", &resource.def().plural).ok_or_else(no_such_path)
+    storage.kinds.by_plural("", &resource.def().plural).ok_or_else(no_such_path)
 }
 
 /// Returns the usage of one node or pod.

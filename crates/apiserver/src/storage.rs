@@ -127,7 +127,7 @@ impl Storage {
     /// Waits until this server serves the kinds of all CustomResourceDefinitions that were written before the call.
     pub(crate) async fn wait_for_definitions(&self) -> Result<(), Status> {
         self.cache_barrier().await?;
-        let Some(definitions) = self.kinds.resource(GROUP, PLURAL) else { return Ok(()) };
+        let Some(definitions) = self.kinds.by_plural(GROUP, PLURAL) else { return Ok(()) };
         let last_change = definitions.cache.changed_at();
         let mut revision = self.custom_kinds.revision.subscribe();
         // After a timeout, the request proceeds with the definitions that are already served.

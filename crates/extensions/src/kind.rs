@@ -69,7 +69,7 @@ pub struct StorageFormat {
     /// `apiVersion` of the storage version.
     pub api_version: String,
     /// `apiVersion` of stored objects that do not record their version; see [`crate::stored_version`].
-    pub first_api_version: String,
+    pub implicit_api_version: String,
     /// True if converting objects between versions requires a webhook.
     pub has_webhook: bool,
 }
@@ -112,7 +112,7 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
     let storage = StorageFormat {
         def: stored.map_or_else(|| preferred_def.clone(), def_of),
         api_version: format!("{group}/{}", preferred_version.stored_version()),
-        first_api_version: format!("{group}/{}", first_storage_version(&definition)),
+        implicit_api_version: format!("{group}/{}", first_storage_version(&definition)),
         has_webhook,
     };
     let conversion = has_webhook.then(|| ConversionWebhook::parse(&definition, builder.name("kind"), all_versions));

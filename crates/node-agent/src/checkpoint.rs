@@ -88,7 +88,7 @@ impl CheckpointStore {
             secrets: encode_all("secrets")?,
             volumes,
         };
-        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Decode { target: "Pod", source })?;
+        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Encode { target: "Pod", source })?;
         let file = self.file(uid);
         private_file::replace(&file, encoded).map_err(Error::file("write", &file))?;
         self.fingerprints.lock().insert(uid.to_owned(), fingerprint);

@@ -62,6 +62,14 @@ pub enum Error {
         /// The cause.
         source: serde_json::Error,
     },
+    /// A value cannot be serialised as JSON.
+    #[error("cannot encode {target}: {source}")]
+    Encode {
+        /// The type that was being encoded.
+        target: &'static str,
+        /// The cause.
+        source: serde_json::Error,
+    },
     /// An image archive cannot be used.
     #[error("cannot import {path}: {reason}")]
     Archive {

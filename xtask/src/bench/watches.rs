@@ -155,7 +155,7 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     let load = WatchLoad { path: CONFIG_MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
     let Deliveries { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
     let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
-    print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the limit");
+    print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the machine's maximum");
     for (label, batch_size) in
         [("unbatched", 1), ("as measured", batch_size), ("16 KB writes", (16 << 10) / event_size)]
     {
@@ -163,7 +163,7 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
             .await??;
         let reached = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
-            &format!("  limit: events of {event_size} B, {batch_size} per write ({label})"),
+            &format!("  maximum: events of {event_size} B, {batch_size} per write ({label})"),
             format!("{limit:.0}/s"),
             &reached,
         );
@@ -219,7 +219,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     latencies.sort_unstable();
     let ms = |q: usize| latencies[events * q / 100] as f64 / 1e3;
     let quantiles = format!("p50 {:.1}, p99 {:.1} ms", ms(50), ms(99));
-    print_row(&format!("commit to the last of {watchers} watchers"), quantiles, "p99 <= 20 ms");
+    print_row(&format!("time from a commit until {watchers} watchers have it"), quantiles, "p99 <= 20 ms");
     Ok(())
 }
 

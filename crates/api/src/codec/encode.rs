@@ -20,21 +20,21 @@ pub struct Encoded {
     /// JSON without `kind`, `apiVersion` and the digits of the revision.
     pub bytes: Bytes,
     /// Offset into `bytes` at which the digits of the revision are inserted.
-    pub stamp: u32,
+    pub revision_offset: u32,
     /// The parsed metadata.
-    pub head: ObjectMeta,
+    pub metadata: ObjectMeta,
 }
 
-/// Serialises an object for the store, leaving a gap for the revision, which `stamp` fills in.
+/// Serialises an object for the store, leaving a gap for the revision, which [`stamp`] fills in.
 pub fn encode(def: &KindDef, tree: &Value) -> Encoded {
-    let head = object_meta(def, tree);
-    Encoded { bytes: stored_bytes(tree, ""), stamp: STORED_PREFIX.len() as u32, head }
+    let metadata = object_meta(def, tree);
+    Encoded { bytes: stored_bytes(tree, ""), revision_offset: STORED_PREFIX.len() as u32, metadata }
 }
 
 /// Returns the bytes with the revision inserted.
 pub fn stamp(encoded: &Encoded, revision: u64) -> Bytes {
     let digits = revision.to_string();
-    let (before, after) = encoded.bytes.split_at(encoded.stamp as usize);
+    let (before, after) = encoded.bytes.split_at(encoded.revision_offset as usize);
     Bytes::from([before, digits.as_bytes(), after].concat())
 }
 

@@ -249,13 +249,13 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
         "spec": {"paused": true}
     });
     let encoded = encode(&def, &tree);
-    assert_eq!(encoded.head, ObjectMetaReader::new(Arc::new(def.clone())).read(&encoded.bytes).unwrap());
-    assert_eq!(encoded.head.selectable_fields, ["true"]);
-    assert_eq!(encoded.head.label("b"), Some("2"));
-    assert_eq!(encoded.head.controller().map(|o| o.name.as_str()), Some("o"));
+    assert_eq!(encoded.metadata, ObjectMetaReader::new(Arc::new(def.clone())).read(&encoded.bytes).unwrap());
+    assert_eq!(encoded.metadata.selectable_fields, ["true"]);
+    assert_eq!(encoded.metadata.label("b"), Some("2"));
+    assert_eq!(encoded.metadata.controller().map(|o| o.name.as_str()), Some("o"));
     let bytes = stamp(&encoded, 17);
     assert!(bytes.starts_with(br#"{"metadata":{"resourceVersion":"17",""#));
-    let object = Object { metadata: Arc::new(encoded.head), revision: 17, bytes };
+    let object = Object { metadata: Arc::new(encoded.metadata), revision: 17, bytes };
     let response = render(&def, &def.served[0], &object).unwrap();
     let rendered: Value = serde_json::from_slice(&response).unwrap();
     let mut expected = tree;

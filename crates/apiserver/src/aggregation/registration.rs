@@ -35,7 +35,7 @@ type GroupVersion = (String, String);
 pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport, informer: &Informer) {
     let served: BTreeSet<GroupVersion> = table()
         .iter()
-        .filter(|def| storage.kinds.resource(&def.group, &def.plural).is_some())
+        .filter(|def| storage.kinds.by_plural(&def.group, &def.plural).is_some())
         // The APIService group is always served locally. For the metrics group, an installed metrics server creates its
         // own APIService.
         .filter(|def| def.group != GROUP && def.group != metrics::GROUP)

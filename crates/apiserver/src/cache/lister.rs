@@ -6,12 +6,12 @@ use kybern_api::object::Object;
 
 impl Lister for Kinds {
     fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Object> {
-        let kind = self.resource(group, resource)?;
+        let kind = self.by_plural(group, resource)?;
         kind.cache.get(kind.cache.keys().suffix(namespace, name).as_bytes())
     }
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
-        let Some(kind) = self.resource(group, resource) else { return Vec::new() };
+        let Some(kind) = self.by_plural(group, resource) else { return Vec::new() };
         let prefix = kind.cache.keys().namespace(namespace);
         kind.cache.snapshot(0).range(&prefix, None).map(|(_, o)| o.clone()).collect()
     }

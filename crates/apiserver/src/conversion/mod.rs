@@ -159,7 +159,7 @@ impl Converter {
         let encoded = trees.iter().zip(objects).map(|(tree, object)| {
             let encoded = codec::encode(def, tree);
             let bytes = codec::stamp(&encoded, object.revision);
-            Object { metadata: Arc::new(encoded.head), revision: object.revision, bytes }
+            Object { metadata: Arc::new(encoded.metadata), revision: object.revision, bytes }
         });
         Ok(encoded.collect())
     }

@@ -59,7 +59,7 @@ fn deserialize_object<T: DeserializeOwned>(object: &Object) -> Result<T, Status>
 }
 
 fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>, Status> {
-    let kind = kinds.resource("discovery.k8s.io", "endpointslices").ok_or_else(no_such_path)?;
+    let kind = kinds.by_plural("discovery.k8s.io", "endpointslices").ok_or_else(no_such_path)?;
     let labels = format!("{SERVICE_NAME_LABEL}={}", service.metadata.name);
     let selector = Selector::parse(&kind.def, &labels, "")?;
     let snapshot = kind.cache.snapshot(0);

@@ -64,7 +64,7 @@ impl<'a> Owner<'a> {
         match request.pool {
             Pool::NodePort => Ok(node_port_key(request, value)),
             Pool::ServiceAddress => {
-                let kind = storage.kinds.resource(GROUP, IP_ADDRESSES);
+                let kind = storage.kinds.by_plural(GROUP, IP_ADDRESSES);
                 kind.map(|k| k.cache.keys().object("", value)).ok_or_else(ip_addresses_not_served)
             }
         }
@@ -90,10 +90,10 @@ impl<'a> Owner<'a> {
                 ttl: None,
             });
         }
-        let kind = server.storage.kinds.resource(GROUP, IP_ADDRESSES).ok_or_else(ip_addresses_not_served)?;
+        let kind = server.storage.kinds.by_plural(GROUP, IP_ADDRESSES).ok_or_else(ip_addresses_not_served)?;
         let address = self.ip_address(request, value, server.ids.uid(), server.clock.now());
         let encoded = codec::encode(&kind.def, &address);
-        Ok(Op::Put { key, value: encoded.bytes, revision_offset: Some(encoded.stamp), lease: 0, ttl: None })
+        Ok(Op::Put { key, value: encoded.bytes, revision_offset: Some(encoded.revision_offset), lease: 0, ttl: None })
     }
 
     /// Returns the IPAddress object that records the allocation of the address `value` to the owner.
@@ -129,7 +129,7 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
             Pool::NodePort => (node_port_key(&request, value), owner.namespaced_name().into(), None),
             Pool::ServiceAddress => {
                 let encoded = codec::encode(addresses, &owner.ip_address(&request, value, ids.uid(), now));
-                (Keys::new(GROUP, IP_ADDRESSES, false).object("", value), encoded.bytes, Some(encoded.stamp))
+                (Keys::new(GROUP, IP_ADDRESSES, false).object("", value), encoded.bytes, Some(encoded.revision_offset))
             }
         };
         Some(Op::Put { key, value, revision_offset, lease: 0, ttl: None })

@@ -74,9 +74,9 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
         Mutation::Delete => Op::Delete(key.clone()),
         Mutation::Put(encoded) => {
             // An encrypted value gets its revision when it is decrypted.
-            let stamp = (!def.encrypted).then_some(encoded.stamp);
+            let revision_offset = (!def.encrypted).then_some(encoded.revision_offset);
             let value = resource.kind.decoder.encrypt(&key, encoded.bytes).map_err(Status::internal)?;
-            Op::Put { key: key.clone(), value, revision_offset: stamp, lease: 0, ttl: def.ttl }
+            Op::Put { key: key.clone(), value, revision_offset, lease: 0, ttl: def.ttl }
         }
     };
     let mut guards = Vec::with_capacity(1 + extra_guards.len());

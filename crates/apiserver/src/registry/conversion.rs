@@ -80,7 +80,7 @@ impl ObjectWriter<'_> {
             Err(status) => {
                 tracing::warn!(error = status.message, "cannot convert the stored object for the response");
                 let bytes = codec::stamp(&unconverted, revision);
-                Object { metadata: Arc::new(unconverted.head), revision, bytes }
+                Object { metadata: Arc::new(unconverted.metadata), revision, bytes }
             }
         }
     }

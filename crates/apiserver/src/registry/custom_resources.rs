@@ -49,7 +49,7 @@ impl DefinitionWatcher {
     /// Creates the watcher and starts serving the kinds of all existing definitions. Returns `None` if the
     /// CustomResourceDefinition resource itself is not served.
     pub(crate) fn start(server: &ServerState) -> Option<Self> {
-        let definitions = server.storage.kinds.resource(GROUP, PLURAL)?;
+        let definitions = server.storage.kinds.by_plural(GROUP, PLURAL)?;
         let (kinds, store) = (server.storage.kinds.clone(), server.storage.store.clone());
         let mut watcher = Self { kinds, store, definitions, served: BTreeMap::new() };
         watcher.sync_all(server);
@@ -143,7 +143,7 @@ impl DefinitionWatcher {
         let Some(kind) = kind else { return self.remove_definition(&metadata.name) };
         // The storage version stands in for all versions.
         let Some(storage_def) = kind.defs.iter().find(|def| def.storage_resource.is_none()) else { return };
-        if self.kinds.resource(&storage_def.group, &storage_def.plural).is_some_and(|kind| !kind.def.is_custom()) {
+        if self.kinds.by_plural(&storage_def.group, &storage_def.plural).is_some_and(|kind| !kind.def.is_custom()) {
             tracing::warn!(name = %metadata.name, "ignoring a CustomResourceDefinition for a built-in kind");
             return;
         }

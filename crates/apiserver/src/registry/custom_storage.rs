@@ -30,13 +30,13 @@ impl CustomStorage {
 
     /// Returns the `apiVersion` of a stored object.
     pub(crate) fn version_of<'a>(&'a self, stored: &'a [u8]) -> &'a str {
-        api_version(stored).unwrap_or(&self.format.first_api_version)
+        api_version(stored).unwrap_or(&self.format.implicit_api_version)
     }
 
     /// Returns true if a stored object is in the storage version and does not record an `apiVersion`, so that it can be
     /// returned unchanged.
     pub(crate) fn is_plain(&self, stored: &[u8]) -> bool {
-        self.format.api_version == self.format.first_api_version && api_version(stored).is_none()
+        self.format.api_version == self.format.implicit_api_version && api_version(stored).is_none()
     }
 
     /// Returns true if the entry is not in the storage version, so that even a no-op write must store it again.
@@ -47,7 +47,7 @@ impl CustomStorage {
     /// Serialises an object for the store in the given version.
     pub(super) fn encode(&self, tree: &Value, version: &str) -> Encoded {
         let mut encoded = codec::encode(&self.format.def, tree);
-        if version != self.format.first_api_version {
+        if version != self.format.implicit_api_version {
             encoded.bytes = with_api_version(&encoded.bytes, version);
         }
         encoded

@@ -29,7 +29,7 @@ const EXEMPT: &str = "exempt";
 pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(), Error> {
     let defaults = default_objects();
     for plural in ["flowschemas", "prioritylevelconfigurations"] {
-        let Some(kind) = kinds.resource(GROUP, plural) else { continue };
+        let Some(kind) = kinds.by_plural(GROUP, plural) else { continue };
         for (name, write) in restoring_writes(&kind, &defaults) {
             let resource = Resource::new(GROUP, &kind.def.served[0].version, plural);
             let body = serde_json::json!({"metadata": {"name": name}});

@@ -24,7 +24,7 @@ pub struct Kind {
     pub def: Arc<KindDef>,
     /// The cache of its objects. Kinds with the same storage share it.
     pub cache: Arc<KindCache>,
-    /// Decodes and encrypts stored values.
+    /// Decrypts and decodes values read from the store, and encrypts values written to it.
     pub decoder: Arc<ObjectDecoder>,
     /// Converts the kind's objects between versions if that requires a webhook.
     pub(crate) conversion: Option<Arc<Conversion>>,
@@ -168,7 +168,7 @@ impl Kinds {
     ) {
         let CustomKind { defs, storage, conversion } = kind;
         let Some(first) = defs.first() else { return };
-        let previous = self.resource(&first.group, &first.plural);
+        let previous = self.by_plural(&first.group, &first.plural);
         let reusable = previous.as_ref().filter(|_| objects_unaffected);
         let previous_conversion = reusable.and_then(|previous| previous.conversion.as_deref());
         let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, previous_conversion)));
@@ -206,7 +206,7 @@ impl Kinds {
 
     /// Removes a custom resource.
     pub(crate) fn remove(&self, group: &str, plural: &str) {
-        let Some(kind) = self.resource(group, plural) else { return };
+        let Some(kind) = self.by_plural(group, plural) else { return };
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
             table.remove(group, plural);
@@ -237,7 +237,7 @@ impl Kinds {
     }
 
     /// Returns a kind by group and plural. For a custom resource, this is the preferred version.
-    pub fn resource(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
+    pub fn by_plural(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
         self.table.load().by_group.get(group)?.get(plural)?.first().cloned()
     }
 

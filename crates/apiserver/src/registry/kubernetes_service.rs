@@ -141,7 +141,7 @@ fn system_objects(server: &ServerState) -> Vec<Value> {
 }
 
 fn object_key(server: &ServerState, group: &str, plural: &str) -> bytes::Bytes {
-    let kind = server.storage.kinds.resource(group, plural);
+    let kind = server.storage.kinds.by_plural(group, plural);
     kind.map(|kind| kind.cache.keys().object(NAMESPACE, NAME)).unwrap_or_default()
 }
 

@@ -74,7 +74,7 @@ impl QuotaDelta {
         if !quota::is_charged(def) || (new.is_some() && old.is_some() && !def.strategy.usage_varies()) {
             return Ok(quota_delta);
         }
-        let Some(quotas) = server.storage.kinds.resource("", QUOTAS) else { return Ok(quota_delta) };
+        let Some(quotas) = server.storage.kinds.by_plural("", QUOTAS) else { return Ok(quota_delta) };
         // Read from the store, because the caches may not yet have a quota whose creation this server has just
         // confirmed.
         for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quotas, namespace) {

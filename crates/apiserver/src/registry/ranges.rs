@@ -126,7 +126,7 @@ pub(super) fn open_ranges(
 
 /// Returns the ServiceCIDR objects.
 fn service_cidrs(kinds: &Kinds, view: &dyn View) -> Vec<KeyValue> {
-    let Some(kind) = kinds.resource(GROUP, SERVICE_CIDRS) else { return Vec::new() };
+    let Some(kind) = kinds.by_plural(GROUP, SERVICE_CIDRS) else { return Vec::new() };
     let prefix = kind.cache.keys().prefix();
     view.range(prefix, &prefix_end(prefix), 0).0
 }

@@ -191,7 +191,7 @@ impl Repair<'_> {
     }
 
     fn kind(&self, group: &str, plural: &str) -> Result<Arc<Kind>, Status> {
-        self.storage().kinds.resource(group, plural).ok_or_else(retry_later)
+        self.storage().kinds.by_plural(group, plural).ok_or_else(retry_later)
     }
 
     /// Returns the key of a Service and its stored entry.

@@ -29,7 +29,7 @@ impl SystemObject {
         let text = |path: &str| body.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (api_version, kind) = (text("/apiVersion"), text("/kind"));
         let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-        let served = by_kind(group, &kind).and_then(|def| kinds.resource(group, &def.plural));
+        let served = by_kind(group, &kind).and_then(|def| kinds.by_plural(group, &def.plural));
         let Some(served) = served else {
             let source = Status::internal(format!("no kind {kind} in {api_version}"));
             return Err(Error::Bootstrap { object_name: text("/metadata/name"), source });
@@ -42,7 +42,7 @@ impl SystemObject {
     /// Returns the key prefix to watch: the whole kind for a cluster-scoped object, since such kinds have few objects,
     /// and otherwise only this object.
     fn watch_prefix(&self, kinds: &Kinds) -> Bytes {
-        match kinds.resource(&self.resource.group, &self.resource.plural) {
+        match kinds.by_plural(&self.resource.group, &self.resource.plural) {
             Some(kind) if self.namespace.is_empty() => kind.cache.keys().prefix().clone(),
             _ => self.key.clone(),
         }

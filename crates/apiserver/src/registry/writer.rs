@@ -168,7 +168,7 @@ impl ObjectWriter<'_> {
             let (guards, ops) = allocations.assign_values(self.server, obj).await?;
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
-            let meta = std::mem::take(&mut encoded.head);
+            let meta = std::mem::take(&mut encoded.metadata);
             // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
             // fails, the tree is rebuilt from its bytes. A custom resource cannot be rebuilt this way, because its
             // bytes may be in another version.
@@ -216,7 +216,7 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let name = metadata::text(obj, "name");
         let mut status = Status::already_exists(&def.group, &def.plural, name);
-        if self.server.storage.kinds.resource(&def.group, &def.plural).is_some_and(|k| {
+        if self.server.storage.kinds.by_plural(&def.group, &def.plural).is_some_and(|k| {
             k.cache
                 .get(k.cache.keys().suffix(self.namespace, name).as_bytes())
                 .is_some_and(|o| o.metadata.deletion_timestamp.is_some())
@@ -338,7 +338,7 @@ impl ObjectWriter<'_> {
             if allocations.allocates_nothing() {
                 obj = Value::Null;
             }
-            let meta = Arc::new(std::mem::take(&mut encoded.head));
+            let meta = Arc::new(std::mem::take(&mut encoded.metadata));
             match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
                     let object = self.convert_for_response(self.object_from_entry(&entry, meta)?, unconverted).await;
@@ -381,7 +381,7 @@ impl ObjectWriter<'_> {
         match self.propose(&old.object, Mutation::Delete, Vec::new(), ops).await? {
             CommitOutcome::Applied { revision, .. } => {
                 let bytes = codec::stamp(&encoded, revision);
-                let object = Object { metadata: Arc::new(encoded.head), revision, bytes };
+                let object = Object { metadata: Arc::new(encoded.metadata), revision, bytes };
                 Ok(WriteAttempt::done(object, WriteOutcome::Deleted))
             }
             CommitOutcome::Conflict(current) => Ok(WriteAttempt::Conflict(current)),
@@ -575,7 +575,7 @@ impl ObjectWriter<'_> {
             Some(_) => codec::stamp(&encoded, revision),
             None => crate::registry::encryption::unstamped(&encoded.bytes),
         };
-        Object { metadata: Arc::new(encoded.head), revision, bytes }
+        Object { metadata: Arc::new(encoded.metadata), revision, bytes }
     }
 }
 

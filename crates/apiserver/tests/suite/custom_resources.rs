@@ -165,7 +165,7 @@ async fn new_crd_appears_immediately_in_discovery_and_openapi() {
 async fn replaced_definition_is_freed() {
     let test_server = server_with_crontabs().await;
     let current_def =
-        || test_server.server.kinds().resource("stable.example.com", "crontabs").expect("it is served").def.clone();
+        || test_server.server.kinds().by_plural("stable.example.com", "crontabs").expect("it is served").def.clone();
     let controller_kinds = test_server.server.custom_kinds().borrow().clone();
     assert_eq!(controller_kinds[0].plural, "crontabs");
     for path in ["/openapi/v2", "/openapi/v3/apis/stable.example.com/v1"] {

@@ -98,6 +98,7 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
         return Ok(plan);
     }
     let server_ca = published_ca(context.view, certificates::CONFIG_MAP, certificates::CA_KEY)?;
+    // The client CA also signs the kubelets' serving certificates.
     let kubelet_ca = published_ca(context.view, certificates::CLIENT_CA_CONFIG_MAP, certificates::CLIENT_CA_KEY)?;
     let is_complete = server_ca.is_some() && kubelet_ca.is_some();
     let mut pem = server_ca.unwrap_or_else(|| ca_pem.to_owned());

@@ -117,9 +117,9 @@ async fn keys_have_revisions_and_versions() {
     assert_eq!(found.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
 }
 
-/// The compacted revision can still be read, but earlier revisions cannot.
+/// After a compaction at revision N, revision N can still be read, but earlier revisions cannot.
 #[tokio::test]
-async fn compacted_revisions_are_not_available() {
+async fn revisions_before_a_compaction_cannot_be_read() {
     let server = TestServer::start().await;
     for value in ["1", "2", "3", "4", "5"] {
         server.put("a", value).await;

@@ -100,7 +100,7 @@ impl Exporter {
         let (def, api_version) = match (kinds::find(group, plural), custom) {
             (Some(def), _) => (def, def.api_version(def.stored_version())),
             (None, Some(format)) => {
-                let version = stored_version::api_version(&row.value).unwrap_or(&format.first_api_version);
+                let version = stored_version::api_version(&row.value).unwrap_or(&format.implicit_api_version);
                 (&*format.def, version.to_owned())
             }
             (None, None) => {

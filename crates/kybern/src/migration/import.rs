@@ -224,7 +224,8 @@ impl<'a> Importer<'a> {
         }
         let mut encoded = codec::encode(def, &object);
         if let Some(format) = custom
-            && let Some(version) = object["apiVersion"].as_str().filter(|version| *version != format.first_api_version)
+            && let Some(version) =
+                object["apiVersion"].as_str().filter(|version| *version != format.implicit_api_version)
         {
             encoded.bytes = with_api_version(&encoded.bytes, version);
         }
@@ -233,7 +234,7 @@ impl<'a> Importer<'a> {
         let entry = if def.encrypted {
             store_entry(kv, key.clone(), self.keys.sealing.seal(&encoded.bytes, &key)?.into(), None)?
         } else {
-            store_entry(kv, key, encoded.bytes, Some(encoded.stamp))?
+            store_entry(kv, key, encoded.bytes, Some(encoded.revision_offset))?
         };
         let mut entries = vec![entry];
         if (group, plural) == ("", "services") {

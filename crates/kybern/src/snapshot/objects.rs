@@ -139,7 +139,7 @@ fn custom_object(row: &KeyValue, definition: &KeyValue) -> Result<Value> {
     let custom_resource =
         custom_kind(&definition.value)?.context("the definition of this custom resource was not accepted")?;
     let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
-    let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.first_api_version);
+    let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.implicit_api_version);
     let mut object: Value = serde_json::from_slice(&row.value)?;
     object["apiVersion"] = version.into();
     object["kind"] = kind.into();

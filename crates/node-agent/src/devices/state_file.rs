@@ -47,7 +47,7 @@ impl StateFile {
 }
 
 fn write(path: &Path, state: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_vec(state).map_err(|source| Error::Decode { target: "state", source })?;
+    let text = serde_json::to_vec(state).map_err(|source| Error::Encode { target: "state", source })?;
     private_file::replace(path, text).map_err(Error::file("write", path))
 }
 

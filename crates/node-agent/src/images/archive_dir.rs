@@ -136,7 +136,7 @@ impl ArchiveDirectory {
 
     fn save(&self, record: &BTreeMap<String, ImportedArchive>) -> Result<()> {
         let bytes =
-            serde_json::to_vec(record).map_err(|source| Error::Decode { target: "record of images", source })?;
+            serde_json::to_vec(record).map_err(|source| Error::Encode { target: "record of images", source })?;
         std::fs::write(&self.record_file, bytes).map_err(Error::file("write", &self.record_file))
     }
 }

@@ -329,7 +329,7 @@ fn read_file<T: DeserializeOwned>(file: &Path) -> Result<Option<T>> {
 }
 
 fn write(dir: &Path, key: &str, record: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_string(record).map_err(|source| Error::Decode { target: "image record", source })?;
+    let text = serde_json::to_string(record).map_err(|source| Error::Encode { target: "image record", source })?;
     let file = dir.join(file_name(key));
     private_file::replace(&file, text).map_err(Error::file("write", &file))
 }

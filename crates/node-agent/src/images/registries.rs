@@ -130,7 +130,7 @@ impl Registries {
         Self { mirrors: BTreeMap::new(), ..self }
     }
 
-    /// Returns the configured registries, including `*` if it is needed.
+    /// Returns the configured registries, plus `*` if images are also pulled from other nodes.
     pub(super) fn registry_names(&self) -> BTreeSet<&str> {
         let named = self.mirrors.keys().chain(self.configs.keys()).map(String::as_str);
         named.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_match_the_registrys_hosts() {
+    fn credentials_match_the_registry_hosts() {
         let mirror = "mirrors: {docker.io: {endpoint: ['https://m.example:5000']}, '*': {endpoint: [n.example]}}\n";
         let users = "configs: {'m.example:5000': {auth: {username: m}}, n.example: {auth: {username: n}}";
         let settings = format!("{mirror}{users}, 'https://index.docker.io/v2': {{auth: {{auth: hub}}}}}}");
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_with_its_own_mirrors_gets_the_registrys_credentials() {
+    fn a_runtime_with_its_own_mirrors_gets_the_registry_credentials() {
         let settings = "mirrors: {'*': {endpoint: [m.example]}}\nconfigs: {'*': {auth: {username: u}}}";
         let credentials = Registries::parse(settings).unwrap().without_mirrors().credentials("reg.example/web:1");
         let hosts: Vec<&str> = credentials.iter().map(|credential| credential.server_address.as_str()).collect();

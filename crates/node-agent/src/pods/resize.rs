@@ -69,7 +69,7 @@ impl PodResourceState {
     pub fn save(&self, dir: &Path) -> crate::error::Result<()> {
         let path = dir.join(STATE_FILE);
         let bytes =
-            serde_json::to_vec(self).map_err(|source| crate::error::Error::Decode { target: STATE_FILE, source })?;
+            serde_json::to_vec(self).map_err(|source| crate::error::Error::Encode { target: STATE_FILE, source })?;
         std::fs::create_dir_all(dir).map_err(crate::error::Error::file("create", dir))?;
         std::fs::write(&path, bytes).map_err(crate::error::Error::file("write", &path))
     }

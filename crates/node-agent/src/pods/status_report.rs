@@ -220,7 +220,7 @@ impl PodWorker {
 }
 
 fn encode_status(status: &PodStatus) -> Result<Value> {
-    serde_json::to_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })
+    serde_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
 }
 
 /// Returns `error`, from a failed write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted

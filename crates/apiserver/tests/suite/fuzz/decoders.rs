@@ -82,7 +82,7 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     drop(def.strategy.allocation_requests(&new));
     drop(def.strategy.usage(def, &new));
     let encoded = codec::encode(def, &new);
-    assert_eq!(def.strategy.cells(def, &new, &encoded.head).len(), def.columns.len());
+    assert_eq!(def.strategy.cells(def, &new, &encoded.metadata).len(), def.columns.len());
     let stored = codec::decode_stored(&codec::stamp(&encoded, 7), def).expect("the stored object decodes");
     assert_eq!(
         stored.get("spec"),

@@ -19,12 +19,12 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints on `node` to match the conditions of `with_new_status`, a copy of the node with its updated
+/// Updates the taints on `node` to match the conditions of `updated_node`, a copy of the node with its updated
 /// status. Keeps unrelated taints. If the NoExecute taint is delayed by the eviction rate limit, returns the time at
 /// which it can be set.
-pub(super) fn update_taints(context: &PlanContext<'_>, with_new_status: &Node, node: &mut Node) -> Option<Timestamp> {
+pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready = health::ready_status(with_new_status);
+    let ready = health::ready_status(updated_node);
     let mut desired: Vec<(&str, &str)> = Vec::new();
     let readiness_taint = match ready {
         ReadyStatus::True => None,
@@ -45,7 +45,7 @@ pub(super) fn update_taints(context: &PlanContext<'_>, with_new_status: &Node, n
         desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
     let active_conditions =
-        CONDITION_TAINTS.iter().filter(|(c, _)| condition(with_new_status, c).is_some_and(|c| c.status == "True"));
+        CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated_node, c).is_some_and(|c| c.status == "True"));
     desired.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = current_taints

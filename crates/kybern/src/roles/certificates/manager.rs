@@ -43,7 +43,7 @@ pub(in crate::roles) struct CertificateConfig {
     pub(in crate::roles) groups: &'static [&'static str],
     /// Path of the administrator's kubeconfig, or `None` if no kubeconfig is written.
     pub(in crate::roles) kubeconfig: Option<PathBuf>,
-    /// File permissions for the kubeconfig. None keeps those of an existing file.
+    /// File permissions for the kubeconfig. If `None`, an existing file keeps its permissions.
     pub(in crate::roles) kubeconfig_mode: Option<u32>,
 }
 
@@ -52,7 +52,7 @@ pub(in crate::roles) struct CertificateManager {
     config: CertificateConfig,
     /// The current names and addresses of the API. `config` has the initial ones.
     sans: Mutex<Vec<San>>,
-    /// The machine's clock, which others use to verify this server's certificates.
+    /// The system clock, which sets the validity period of this server's certificates.
     clock: Arc<dyn Clock>,
     /// The API server's clock, which is used to verify client certificates. Tests can shift it.
     api_clock: Arc<dyn Clock>,

@@ -20,7 +20,7 @@ use std::sync::Arc;
 struct CustomNames {
     kind: String,
     /// The `apiVersion` of objects that are stored without one.
-    first_api_version: String,
+    implicit_api_version: String,
 }
 
 /// Presents the objects in the store as kube-apiserver would store them in etcd.
@@ -50,8 +50,10 @@ impl StoredObjects {
             return Some(names);
         }
         let format = custom_kind(&definition.bytes).ok()??.storage;
-        let names =
-            CustomNames { kind: format.def.kind.to_string(), first_api_version: format.first_api_version.clone() };
+        let names = CustomNames {
+            kind: format.def.kind.to_string(),
+            implicit_api_version: format.implicit_api_version.clone(),
+        };
         self.custom.lock().insert(name, (definition.revision, names.clone()));
         Some(names)
     }
@@ -88,7 +90,7 @@ impl Objects for StoredObjects {
             }
             None => {
                 let names = self.custom_names(group, plural).ok_or("its CustomResourceDefinition is missing")?;
-                let version = api_version(&entry.value).unwrap_or(&names.first_api_version);
+                let version = api_version(&entry.value).unwrap_or(&names.implicit_api_version);
                 codec::etcd_value(version, &names.kind, &entry.value)
             }
         };

@@ -309,7 +309,7 @@ impl RecordStore {
 /// Encodes a version of a record. The text starts with a line break, because the previous line may be incomplete.
 fn encode(record: &VolumeRecord) -> Result<String> {
     let text =
-        serde_json::to_string(record).map_err(|source| Error::Decode { target: "record of a volume", source })?;
+        serde_json::to_string(record).map_err(|source| Error::Encode { target: "record of a volume", source })?;
     Ok(format!("\n{text}"))
 }
 
