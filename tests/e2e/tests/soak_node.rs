@@ -25,8 +25,10 @@ struct Node {
 impl Node {
     fn first() -> Option<Self> {
         let cluster = std::env::var("KYBERN_NAME").ok()?;
-        let node_dir = |base: &str| Path::new(base).join("kybern/dev").join(&cluster).join("node-1");
-        Some(Self { data: node_dir("/var/lib"), run: node_dir("/run"), cluster })
+        let node_dir = |base: &str| Path::new(base).join(&cluster).join("node-1");
+        let (data, run) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
+        assert!(run.join("containerd.pid").exists(), "no containerd runs in {}", run.display());
+        Some(Self { data, run, cluster })
     }
 
     /// Counts the resources on this machine that the node's pods use.
