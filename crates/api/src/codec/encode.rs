@@ -88,7 +88,8 @@ pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))
 }
 
-/// Converts a stored tree to the served version. Versions also differ in which zero values they write.
+/// Converts a stored tree to the served version. Also omits or adds fields with zero values, because
+/// `omitempty` differs between versions.
 fn convert_to(served: &ServedVersion, tree: &mut Value) {
     served.convert_from_stored(tree);
     if let Some(node) = schema::node(&served.schema) {

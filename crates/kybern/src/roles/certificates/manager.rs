@@ -269,11 +269,11 @@ fn is_renewal_due(issued_at: Timestamp, now: Timestamp) -> bool {
 
 /// Encrypts Secrets with the current keys.
 impl Encryptor for CertificateManager {
-    fn encrypt(&self, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        Encryptor::encrypt(&self.current.load().sealing, key, plain)
+    fn encrypt(&self, store_key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        Encryptor::encrypt(&self.current.load().sealing, store_key, plain)
     }
-    fn decrypt(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        Encryptor::decrypt(&self.current.load().sealing, key, sealed)
+    fn decrypt(&self, store_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
+        Encryptor::decrypt(&self.current.load().sealing, store_key, sealed)
     }
     fn is_stale(&self, sealed: &[u8]) -> bool {
         self.current.load().sealing.is_stale(sealed)
