@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_of_an_object_is_decoded_once() {
+    fn each_revision_of_an_object_is_decoded_once() {
         let cache = ViewCache::<Vec<usize>>::default();
         let first = object("[1]".into());
         let view = cache.read(&first).expect("a list");

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_stored_kind_has_its_own_keys() {
+    fn every_stored_kind_has_its_own_key_prefix() {
         assert_eq!(BY_PATH.len(), stored_kinds().count());
         for def in stored_kinds() {
             let prefix = prefix(&def.group, &def.plural);

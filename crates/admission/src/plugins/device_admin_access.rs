@@ -50,8 +50,9 @@ fn admin_access_field(claim: &Value) -> Option<String> {
         ("/status/allocation/devices/results", "/adminAccess"),
     ];
     let to_field_path = |pointer: &str| pointer.trim_start_matches('/').replace('/', ".");
-    LISTS.iter().rev().find_map(|(items, flag)| {
-        let index = list(claim, items).iter().position(|item| item.pointer(flag) == Some(&Value::Bool(true)))?;
-        Some(format!("{}[{index}].{}", to_field_path(items), to_field_path(flag)))
+    LISTS.iter().rev().find_map(|(list_pointer, flag_pointer)| {
+        let index =
+            list(claim, list_pointer).iter().position(|item| item.pointer(flag_pointer) == Some(&Value::Bool(true)))?;
+        Some(format!("{}[{index}].{}", to_field_path(list_pointer), to_field_path(flag_pointer)))
     })
 }

@@ -155,8 +155,8 @@ impl Webhook {
             #[serde(default)]
             audit_annotations: Option<BTreeMap<String, String>>,
         }
-        let head = br#"{"apiVersion":"imagepolicy.k8s.io/v1alpha1","kind":"ImageReview","metadata":{},"spec":"#;
-        let response = self.client.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
+        let body_prefix = br#"{"apiVersion":"imagepolicy.k8s.io/v1alpha1","kind":"ImageReview","metadata":{},"spec":"#;
+        let response = self.client.post(&self.url, [&body_prefix[..], spec, b"}"].concat()).await?;
         let review: Review =
             serde_json::from_slice(&response).map_err(|e| format!("the response is not an ImageReview: {e}"))?;
         let RawStatus { allowed, reason, audit_annotations } = review.status;

@@ -85,8 +85,8 @@ fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) ->
         };
         let missing: Vec<_> = defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
         if !missing.is_empty() {
-            let list: Vec<&str> = missing.iter().map(|(resource, _)| resource.as_str()).collect();
-            notes.push(format!("{} {noun} for {container_type} {name}", list.join(", ")));
+            let resource_names: Vec<&str> = missing.iter().map(|(resource, _)| resource.as_str()).collect();
+            notes.push(format!("{} {noun} for {container_type} {name}", resource_names.join(", ")));
         }
         target.extend(missing.into_iter().map(|(resource, amount)| (resource.clone(), amount.clone())));
     }

@@ -384,7 +384,7 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
 }
 
 #[test]
-fn rate_limit_rejects_excess_events_but_no_other_kinds() {
+fn rate_limit_rejects_excess_events_and_ignores_other_kinds() {
     let limits = json!({
         "apiVersion": "eventratelimit.admission.k8s.io/v1alpha1", "kind": "Configuration",
         "limits": [{ "type": "Namespace", "qps": 1, "burst": 2 }, { "type": "User", "qps": 1, "burst": 3 }],

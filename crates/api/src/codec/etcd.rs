@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn only_known_versions_are_decoded() {
+    fn only_served_or_compatible_versions_are_decoded() {
         let decode =
             |group: &str, kind: &str, value: &[u8]| decode_etcd_value(kinds::by_kind(group, kind).unwrap(), value);
         let old = br#"{"kind":"CronJob","apiVersion":"batch/v1beta1","spec":{"schedule":"@daily"}}"#;

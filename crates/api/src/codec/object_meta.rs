@@ -192,15 +192,15 @@ mod tests {
             json!([{"apiVersion": "v1", "kind": "K", "name": "o", "uid": "x", "controller": true}, {"name": 1}, 2]),
             json!({"b": "2", "a": "1", "": "", "c": 3, "d": {"a": []}}),
         ];
-        let names =
+        let field_names =
             ["name", "uid", "generation", "creationTimestamp", "deletionTimestamp", "labels", "ownerReferences"];
         let reader = ObjectMetaReader::new(Arc::new(def.clone()));
         for rotation in 0..values.len() {
             // The values rotate through the fields, so that every field gets every value once.
             let value = |index: usize| values[(rotation + index) % values.len()].clone();
             let mut metadata: Map<String, Value> =
-                names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();
-            metadata.insert("finalizers".to_owned(), value(names.len()));
+                field_names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();
+            metadata.insert("finalizers".to_owned(), value(field_names.len()));
             metadata.insert("managedFields".to_owned(), json!([{"name": "other"}]));
             let tree = json!({"metadata": metadata, "spec": {"nodeName": "n", "name": "x"}, "status": value(0)});
             let parsed = reader.read(&encode(&def, &tree).bytes).expect("metadata");

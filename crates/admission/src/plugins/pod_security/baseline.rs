@@ -160,11 +160,11 @@ pub(super) fn se_linux_v31(pod: &Pod<'_>) -> Option<Finding> {
 
 fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
     let path = "/securityContext/seLinuxOptions";
-    let option = |holder: &Value, key: &str| text(holder, &format!("{path}/{key}")).to_owned();
-    let is_forbidden = |holder: &Value| {
-        !allowed_types.contains(&option(holder, "type").as_str())
-            || !option(holder, "user").is_empty()
-            || !option(holder, "role").is_empty()
+    let option = |pod_or_container: &Value, key: &str| text(pod_or_container, &format!("{path}/{key}")).to_owned();
+    let is_forbidden = |pod_or_container: &Value| {
+        !allowed_types.contains(&option(pod_or_container, "type").as_str())
+            || !option(pod_or_container, "user").is_empty()
+            || !option(pod_or_container, "role").is_empty()
     };
     let pod_level = serde_json::json!({"securityContext": pod.at("/securityContext")});
     let names = pod.containers_where(is_forbidden);
@@ -181,7 +181,7 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
     let pod_and_containers = || std::iter::once(&pod_level).chain(pod.containers());
     let forbidden_types: Vec<String> = distinct(
         pod_and_containers()
-            .map(|holder| option(holder, "type"))
+            .map(|pod_or_container| option(pod_or_container, "type"))
             .filter(|t| !allowed_types.contains(&t.as_str()))
             .collect(),
     );
@@ -194,7 +194,7 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
         ));
     }
     for key in ["user", "role"] {
-        if pod_and_containers().any(|holder| !option(holder, key).is_empty()) {
+        if pod_and_containers().any(|pod_or_container| !option(pod_or_container, key).is_empty()) {
             options.push(format!("{key} may not be set"));
         }
     }

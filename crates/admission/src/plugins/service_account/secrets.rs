@@ -24,9 +24,9 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, account_name: &str, account:
         secrets.iter().flatten().any(|entry| text(entry, "/name") == secret)
     };
     let is_unlisted = |secret: &str| !secret.is_empty() && !is_listed(&account.secrets, secret);
-    let deny = |subject: String, secret: &str, kind: &str| {
+    let deny = |subject: String, secret: &str, noun: &str| {
         let phrase = "is not allowed because service account";
-        Err(req.forbidden(&format!("{subject}=\"{secret}\" {phrase} {account_name} does not reference that {kind}")))
+        Err(req.forbidden(&format!("{subject}=\"{secret}\" {phrase} {account_name} does not reference that {noun}")))
     };
     for volume in list(pod, "/spec/volumes") {
         let secret = text(volume, "/secret/secretName");
@@ -39,11 +39,11 @@ pub(super) fn check(req: &Request<'_>, pod: &Value, account_name: &str, account:
         ("containers", "container"),
         ("ephemeralContainers", "ephemeral container"),
     ];
-    for (field, kind) in container_lists {
+    for (field, noun) in container_lists {
         for container in list(pod, &format!("/spec/{field}")) {
             if let Some((reference, secret)) = find_unlisted_secret(container, is_unlisted) {
                 let container_name = text(container, "/name");
-                let subject = format!("{kind} {container_name} with {reference} referencing secret.secretName");
+                let subject = format!("{noun} {container_name} with {reference} referencing secret.secretName");
                 return deny(subject, secret, "secret");
             }
         }

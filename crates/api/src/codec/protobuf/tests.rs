@@ -63,7 +63,7 @@ fn json_field_names(message: &table::Message) -> BTreeSet<&str> {
 }
 
 #[test]
-fn every_field_of_the_schema_has_a_number() {
+fn every_field_in_the_schema_has_a_protobuf_number() {
     for definition in schema::all() {
         // `Info` is only served at /version, which supports only JSON.
         if definition.fields.is_empty() || definition.short_name() == "Info" {

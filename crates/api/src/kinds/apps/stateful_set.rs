@@ -183,10 +183,10 @@ const MUTABLE_FIELDS: [&str; 7] = [
 ];
 
 fn validate_immutable_fields(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
-    let mut restored_spec = spec.value.clone();
+    let mut spec_with_old_mutable_fields = spec.value.clone();
     let old = tree::at(old, "spec").unwrap_or(&tree::NULL);
-    MUTABLE_FIELDS.iter().for_each(|key| tree::copy(&mut restored_spec, old, key));
-    if restored_spec != *old {
+    MUTABLE_FIELDS.iter().for_each(|key| tree::copy(&mut spec_with_old_mutable_fields, old, key));
+    if spec_with_old_mutable_fields != *old {
         spec.forbidden(
             "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden",
             out,

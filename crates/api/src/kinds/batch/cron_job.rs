@@ -78,7 +78,7 @@ impl Strategy for CronJob {
         validate_job_template(&spec.field("jobTemplate"), out);
         spec.field("successfulJobsHistoryLimit").not_negative(out);
         spec.field("failedJobsHistoryLimit").not_negative(out);
-        if old.is_none() && metadata.field("name").text().len() > NAME_LENGTH_MAX {
+        if old.is_none() && metadata.field("name").text().len() > MAX_NAME_LENGTH {
             metadata.field("name").invalid("must be no more than 52 characters", out);
         }
     }
@@ -140,4 +140,4 @@ fn validate_job_template(template: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer and must be valid label values.
-const NAME_LENGTH_MAX: usize = 52;
+const MAX_NAME_LENGTH: usize = 52;

@@ -16,7 +16,7 @@ const COMPLETIONS_SOFT_MAX: i64 = 100_000;
 /// Upper limit for both `parallelism` and `maxFailedIndexes` when `completions` exceeds `COMPLETIONS_SOFT_MAX`.
 const HIGH_COMPLETIONS_LIMIT: i64 = 10_000;
 /// Maximum length of `managedBy`, which is the same as the maximum length of a label value.
-const MANAGED_BY_MAX: usize = 63;
+const MAX_MANAGED_BY_LENGTH: usize = 63;
 
 /// Sets the defaults of a job's spec.
 pub(super) fn set_defaults(spec: &mut Value) {
@@ -91,8 +91,8 @@ fn validate_managed_by(managed_by: &Field<'_, '_>, out: &mut Causes) {
         return;
     }
     validate::domain_prefixed_path(managed_by, out);
-    if managed_by.text().len() > MANAGED_BY_MAX {
-        managed_by.too_long(MANAGED_BY_MAX, out);
+    if managed_by.text().len() > MAX_MANAGED_BY_LENGTH {
+        managed_by.too_long(MAX_MANAGED_BY_LENGTH, out);
     }
 }
 

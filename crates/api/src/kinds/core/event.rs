@@ -73,9 +73,9 @@ impl Strategy for Event {
 }
 
 /// Maximum length of the message in bytes.
-const MESSAGE_MAX: usize = 1024;
+const MAX_MESSAGE_BYTES: usize = 1024;
 /// Maximum length of `reportingInstance`, `action` and `reason` in bytes.
-const SHORT_FIELD_MAX: usize = 128;
+const MAX_SHORT_FIELD_BYTES: usize = 128;
 
 /// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is what the
 /// request's API group calls the field that names the reporting controller.
@@ -85,9 +85,9 @@ fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Ca
     reporter.invalid_each(names::qualified_name(reporter.text()), out);
     for key in ["reportingInstance", "action", "reason"] {
         event.field(key).require(out);
-        validate_length(&event.field(key), SHORT_FIELD_MAX, out);
+        validate_length(&event.field(key), MAX_SHORT_FIELD_BYTES, out);
     }
-    validate_length(&event.field("message"), MESSAGE_MAX, out);
+    validate_length(&event.field("message"), MAX_MESSAGE_BYTES, out);
 }
 
 fn validate_length(field: &Field<'_, '_>, max: usize, out: &mut Causes) {

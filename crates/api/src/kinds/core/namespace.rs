@@ -81,7 +81,7 @@ impl Strategy for Namespace {
     }
     fn check_delete(&self, obj: &Value) -> Result<(), Status> {
         let name = tree::text(obj, "metadata.name");
-        if IMMORTAL_NAMESPACES.contains(&name) {
+        if UNDELETABLE_NAMESPACES.contains(&name) {
             return Err(Status::forbidden("", "namespaces", name, "this namespace may not be deleted"));
         }
         Ok(())
@@ -96,7 +96,7 @@ const FINALIZER: &str = "kubernetes";
 /// The label that holds the namespace's name, so that label selectors can match it.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 /// Namespaces that cannot be deleted.
-const IMMORTAL_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-system"];
+const UNDELETABLE_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-system"];
 
 #[cfg(test)]
 mod tests {
