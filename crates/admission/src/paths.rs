@@ -23,7 +23,7 @@ pub(crate) fn object_mut<'a>(tree: &'a mut Value, key: &str) -> Option<&'a mut M
     slot.as_object_mut()
 }
 
-/// Returns the field `key` as a list, and creates it if it is missing or null.
+/// Returns the field `key` as a list, and creates it if it is missing or null. Returns `None` if it has another type.
 pub(crate) fn list_mut<'a>(object: &'a mut Map<String, Value>, key: &str) -> Option<&'a mut Vec<Value>> {
     let slot = object.entry(key).or_insert(Value::Null);
     if slot.is_null() {

@@ -44,7 +44,7 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Returns true if the request is for this resource or one of its subresources.
+    /// Returns true if the request is for the resource that `group` and `plural` name, or for one of its subresources.
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.def.group == group && self.def.plural == plural
     }
@@ -67,8 +67,8 @@ pub struct AdmissionContext<'a> {
     pub ids: &'a dyn IdGenerator,
     /// Returns true if the authorizer allows a request with these attributes.
     pub is_allowed: &'a (dyn Fn(&Attributes) -> bool + Sync),
-    /// Asks the API server to make an external call, for example to a webhook. The result that the plugin returns this
-    /// time is then ignored, and the plugin runs again when the external call has finished.
+    /// Asks the API server to make an external call, for example to a webhook. The server then ignores the result of
+    /// the plugin's current run, and runs the plugin again when the call has finished.
     pub call_external: &'a (dyn Fn(ExternalCall<'static>) + Sync),
     /// Signals that the plugin rejected the request because a controller has not yet created a required object. The
     /// plugin is retried until the object exists, for about a second at most.

@@ -11,8 +11,8 @@ const MAX_VIEWS: usize = 256;
 
 /// A cache of recently decoded views of type `T`. Nearly all pods depend on the same few objects, which rarely change.
 ///
-/// The address of an object's bytes identifies a version of that object. The cache holds a reference to the bytes, so
-/// the address cannot be reused.
+/// Views are keyed by the memory address of the object's bytes, which differs for each revision of the object. The
+/// cache holds a reference to the bytes, so the address cannot be reused.
 #[derive(Debug)]
 pub(crate) struct ViewCache<T>(Mutex<HashMap<Identity, Entry<T>>>);
 

@@ -9,10 +9,10 @@ pub const NAMESPACE: &str = "kube-system";
 pub const CONFIG_MAP: &str = "kybern-certificates";
 /// The ConfigMap key that holds the CA certificates for verifying servers, in PEM format.
 pub const CA_KEY: &str = "ca.crt";
-/// The ConfigMap key that holds the current generation: the number of the step that the rotation has reached.
+/// The ConfigMap key that holds the number of the step that the rotation has reached, which is called its generation.
 pub const GENERATION_KEY: &str = "generation";
-/// The ConfigMap key that holds the rotation step in which node certificates (the leaf certificates) were last
-/// invalidated. Certificates from earlier steps must be replaced.
+/// The ConfigMap key that holds the last rotation step that invalidated the node certificates (the leaf certificates).
+/// Certificates that were issued in earlier steps must be replaced.
 pub const MIN_GENERATION_KEY: &str = "leaves";
 /// The ConfigMap in [`NAMESPACE`] that holds the CAs that extension API servers trust.
 pub const CLIENT_CA_CONFIG_MAP: &str = "extension-apiserver-authentication";

@@ -49,7 +49,8 @@ impl Indexes {
         Ok(set)
     }
 
-    /// Appends an interval, which must not begin before the last one. Merges the two if they overlap or are adjacent.
+    /// Appends an interval, which must not start earlier than the previous interval. Merges the two if they overlap or
+    /// are adjacent.
     fn push(&mut self, first: u32, last: u32) {
         match self.0.last_mut() {
             Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
@@ -57,7 +58,7 @@ impl Indexes {
         }
     }
 
-    /// Returns the union of both sets.
+    /// Returns the union of the two sets.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         let mut all: Vec<(u32, u32)> = self.0.iter().chain(&other.0).copied().collect();
@@ -67,7 +68,7 @@ impl Indexes {
         set
     }
 
-    /// Returns the intersection of both sets.
+    /// Returns the intersection of the two sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let (mut a, mut b) = (self.0.iter().peekable(), other.0.iter().peekable());

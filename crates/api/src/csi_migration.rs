@@ -1,6 +1,6 @@
-//! Translates PersistentVolumes that use one of the in-tree cloud volume plugins that Kubernetes has removed. The CSI
-//! drivers that replace those plugins manage such volumes, including new ones provisioned from StorageClasses that
-//! still name an in-tree plugin.
+//! Translates PersistentVolumes that use a removed in-tree cloud volume plugin into CSI volumes. Such volumes are
+//! managed by the CSI driver that replaces the plugin, and so are new volumes whose StorageClass still names the
+//! plugin.
 //!
 //! Each driver expects the same volume handle and attributes that Kubernetes derives from the in-tree volume source.
 

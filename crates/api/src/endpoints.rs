@@ -11,7 +11,7 @@ pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EndpointSlice {
-    /// `IPv4`, `IPv6`, `FQDN`.
+    /// The type of the addresses: `IPv4`, `IPv6` or `FQDN`.
     pub address_type: String,
     /// The endpoints.
     #[serde(deserialize_with = "or_default")]

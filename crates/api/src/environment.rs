@@ -4,7 +4,7 @@
 use crate::object::Object;
 use std::time::{Duration, Instant};
 
-/// A source of time. It is injected so that tests and clock skew scenarios can control it.
+/// A source of time. It is injected so that tests can control the time and simulate clock skew.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the wall-clock time, UTC.
     fn now(&self) -> jiff::Timestamp;
@@ -12,7 +12,7 @@ pub trait Clock: Send + Sync + 'static {
     fn monotonic(&self) -> Instant;
 }
 
-/// The machine's clocks, shifted by a fixed offset (zero outside skew tests).
+/// The machine's clocks. The wall clock is shifted by a fixed offset, which is zero except in clock skew tests.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemClock {
     /// Added to the wall clock.

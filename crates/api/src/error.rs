@@ -220,7 +220,7 @@ impl Status {
         };
         serde_json::to_vec(&document).unwrap_or_default()
     }
-    /// Parses a `Status` body; returns None for anything else.
+    /// Parses a `Status` body; returns None for anything else. `code` is used if the body contains no HTTP status code.
     pub fn from_json(code: u16, body: &[u8]) -> Option<Self> {
         let document: serde_json::Value = serde_json::from_slice(body).ok()?;
         if document.get("kind")?.as_str()? != KIND {

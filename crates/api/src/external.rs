@@ -1,8 +1,9 @@
 //! Access to the external services that authentication, authorisation and admission decisions depend on, and a cache of
 //! their responses.
 //!
-//! Decisions are synchronous, so they cannot wait for a response. If the response is not cached, the decision returns
-//! an [`ExternalCall`]. The caller awaits that call, which fills the [`ExpiringCache`], and then repeats the decision.
+//! The code that makes these decisions is synchronous, so it cannot wait for a response. If the response is not cached,
+//! the code returns an [`ExternalCall`]. Its caller awaits that call, which fills the [`ExpiringCache`], and then asks
+//! for the decision again.
 
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
@@ -12,7 +13,7 @@ use std::sync::{PoisonError, RwLock};
 /// A pending HTTP response body, or the reason why the request failed.
 pub type HttpFuture<'a> = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send + 'a>>;
 
-/// A call to an external service. It caches the response, which the decision uses when it is repeated.
+/// A call to an external service. It caches the response for the next attempt to make the decision.
 pub type ExternalCall<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// Fetches documents over HTTPS. Implementations limit the request's duration and the response's size, and follow no
@@ -60,8 +61,8 @@ impl<T: Clone> ExpiringCache<T> {
         entries.get(&key_hash(key)).filter(|entry| entry.expires_at > now).map(|entry| entry.value.clone())
     }
 
-    /// Caches a value for `seconds`, but for at least one second, because it must still be there when the decision is
-    /// repeated.
+    /// Caches a value for `seconds`, but for at least one second, because the request that triggered the external call
+    /// must still find the value.
     pub fn insert(&self, key: &[u8], value: T, now: i64, seconds: i64) {
         let expires_at = now.saturating_add(seconds.max(1));
         let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);

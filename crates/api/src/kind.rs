@@ -1,5 +1,5 @@
-//! Each kind is declared once, as data. Routing, discovery, columns, selectors, garbage collection and roles are all
-//! derived from that declaration.
+//! The types that define a kind. Each kind is declared once, as data. Routing, discovery, columns, selectors, garbage
+//! collection and roles are all derived from that declaration.
 
 use crate::attributes::UserInfo;
 use crate::custom::CustomVersion;
@@ -116,7 +116,7 @@ pub struct Subresource {
     pub verbs: Vec<SmolStr>,
 }
 
-/// A column of `kubectl get`.
+/// A column in the output of `kubectl get`.
 #[derive(Debug, Clone)]
 pub struct Column {
     /// Heading.
@@ -162,7 +162,7 @@ pub enum Cell {
     Computed(fn(&CellInput<'_>) -> Value),
     /// Computed from the object; depends on the clock.
     ComputedWithAge(fn(&CellInput<'_>) -> CellValue),
-    /// A column of a custom resource.
+    /// Computed by a closure, for a column that a CustomResourceDefinition declares.
     Custom(Arc<dyn Fn(&CellInput<'_>) -> CellValue + Send + Sync>),
 }
 
@@ -292,7 +292,7 @@ pub struct KindDef {
     pub deprecated: Option<SmolStr>,
     /// True while this custom resource's CustomResourceDefinition is being deleted. No objects can be created then.
     pub terminating: bool,
-    /// Paths for the `scale` subresource. If None, the paths of the built-in kinds are used.
+    /// Field paths for the `scale` subresource. If None, the standard fields that built-in kinds have are used.
     pub scale: Option<ScalePaths>,
     /// The kind-specific behaviour, such as defaulting and validation.
     pub strategy: StrategyRef,
@@ -301,11 +301,11 @@ pub struct KindDef {
 /// The fields of a custom resource that its `scale` subresource shows, as dotted paths.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScalePaths {
-    /// The desired replicas.
+    /// The path of the desired number of replicas.
     pub spec: SmolStr,
-    /// The observed replicas.
+    /// The path of the observed number of replicas.
     pub status: SmolStr,
-    /// The selector of the pods, as text; empty for none.
+    /// The path of the pod selector, which is a string. Empty if the resource has no such field.
     pub selector: SmolStr,
 }
 
@@ -388,7 +388,7 @@ pub enum Pool {
 /// One value that an object allocates from a [`Pool`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AllocationRequest {
-    /// The range.
+    /// The pool to allocate from.
     pub pool: Pool,
     /// The protocol for a port, or the IP family for an address. The same port number can be allocated once per
     /// protocol.
@@ -497,7 +497,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn usage_varies(&self) -> bool {
         false
     }
-    /// True when the object is in the scope of a quota.
+    /// True when the object matches this scope in a ResourceQuota.
     fn in_scope(&self, _obj: &Value, _scope: &QuotaScope) -> bool {
         false
     }
@@ -505,7 +505,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn missing_for_quota(&self, _obj: &Value, _quota: &Quota) -> Option<String> {
         None
     }
-    /// Returns the quota that this object defines.
+    /// If the object is a ResourceQuota, returns the quota that it defines.
     fn quota(&self, _obj: &Value) -> Option<Quota> {
         None
     }

@@ -36,7 +36,7 @@ fn spec_list_items_mut<'p>(pod: &'p mut Value, list: &str) -> impl Iterator<Item
     entries.into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
-/// Returns true if the request writes the containers of a pod.
+/// Returns true if the request creates or updates a pod or its ephemeral containers.
 fn applies_to(req: &Request<'_>) -> bool {
     req.is("", "pods")
         && ["", "ephemeralcontainers"].contains(&req.subresource)

@@ -32,7 +32,7 @@ impl Plugin for CertificateSigning {
 /// Checks that the user may perform `verb` on the signer that the stored CSR names. The permission can be for the
 /// signer's name or for its whole domain (`example.com/*`).
 pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-    // Uses the stored object, because the new one could name another signer.
+    // Read the signer from the stored CSR, because the updated CSR could name another signer.
     let signer = req.old.map(|old| text(old, "/spec/signerName")).unwrap_or_default();
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     let allowed = [Some(signer.to_owned()), domain].into_iter().flatten().any(|name| {

@@ -147,7 +147,7 @@ impl Plugin for EventRateLimit {
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_counted = matches!(req.operation, Operation::Create | Operation::Update) && req.subresource.is_empty();
         let Some(event) = obj.filter(|_| is_counted && !req.dry_run && req.def.kind == "Event") else { return Ok(()) };
-        // Every event counts towards all limits, even if another limit rejects it.
+        // Every event counts towards all limits, even if one of them rejects it.
         let violations: Vec<String> = self
             .0
             .iter()

@@ -1,4 +1,5 @@
-//! NodeDeclaredFeatureValidator: rejects updates to a running pod that need a feature which its node lacks.
+//! NodeDeclaredFeatureValidator: rejects an update to a running pod if the update needs a feature that the pod's node
+//! lacks.
 
 use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
@@ -39,7 +40,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
         }
         let node = node_of(pod, req, ctx)?;
         let declared = list(&node, "/status/declaredFeatures");
-        // Node agents from older releases declare no features, although they support them.
+        // Node agents from older releases support these features but do not declare any.
         if declared.is_empty() {
             return Ok(());
         }

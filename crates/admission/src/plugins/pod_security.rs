@@ -1,6 +1,7 @@
 //! PodSecurity: enforces the Pod Security Standards that a namespace's labels select (KEP-2579).
 //!
-//! The `enforce` mode rejects pods. The `audit` (audit log) and `warn` modes also check the pod templates of workloads.
+//! The `enforce` mode rejects pods. The `audit` and `warn` modes only report violations, in the audit log and to the
+//! client, and they also check the pod templates in workloads.
 //! The module `policy` parses the labels, `settings` parses the cluster's defaults, and `checks` lists all checks with
 //! the Kubernetes versions that introduced them.
 

@@ -1,7 +1,7 @@
-//! ResourceQuota: pods must specify the resources that a quota limits.
+//! ResourceQuota: rejects pods that omit a request or limit that one of the namespace's quotas tracks.
 //!
-//! This plugin does not track usage. If it is enabled, a quota's usage is updated later, in the transaction that writes
-//! the object.
+//! This plugin does not count usage itself. If the plugin is enabled, the API server updates a quota's usage later, in
+//! the transaction that writes the object.
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;

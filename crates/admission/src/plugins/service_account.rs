@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Lifetime of the token. Kubernetes uses this unusual value to tell the token volumes that it adds from user-defined
-/// ones.
+/// Lifetime of the token. Kubernetes uses this unusual value to distinguish automatically added token volumes from
+/// user-defined ones.
 const TOKEN_LIFETIME_SECONDS: u32 = 3607;
 /// The service account that a controller creates in every namespace, a moment after the namespace itself.
 const DEFAULT_ACCOUNT: &str = "default";

@@ -1,5 +1,5 @@
-//! PodTopologyLabels: copies a node's zone and region labels to the pods that are bound to it, so that they can read
-//! the labels through the downward API.
+//! PodTopologyLabels: copies a node's zone and region labels to the pods that are bound to it, so that their containers
+//! can read the labels through the downward API.
 
 use crate::paths::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};

@@ -35,7 +35,7 @@ fn plugins_run_in_kubernetes_order() {
         "ResourceQuota",
     ];
     assert!(order.windows(2).all(|pair| position(pair[0]) < position(pair[1])), "{names:?}");
-    assert_eq!(names.last(), Some(&"ResourceQuota"), "requests rejected by other plugins are not counted");
+    assert_eq!(names.last(), Some(&"ResourceQuota"), "requests that other plugins reject do not use up quota");
     assert!(!names.contains(&"AlwaysPullImages"), "the plugin is disabled by default");
 }
 

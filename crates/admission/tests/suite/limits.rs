@@ -175,6 +175,6 @@ fn resources_limited_by_a_quota_must_be_specified() {
         (403, "pods \"x\" is forbidden: failed quota: q: must specify limits.cpu for: c")
     );
     let with_limit = json!([{ "name": "c", "resources": { "limits": { "cpu": "9" } } }]);
-    assert!(Call::default().send(&lister, pod(with_limit)).is_ok(), "the usage is checked when the object is written");
+    assert!(Call::default().send(&lister, pod(with_limit)).is_ok(), "usage is only checked later, on write");
     assert!(Call { namespace: "default", ..Call::default() }.send(&lister, pod(json!([{ "name": "c" }]))).is_ok());
 }

@@ -230,7 +230,7 @@ fn node_may_only_write_pods_bound_to_it() {
         let cases = [
             ("mine", Some(stored("n1")), own_pod_allowed),
             ("other", Some(stored("n2")), other_pod_allowed),
-            // Without the stored pod, the new status is compared with an empty one.
+            // Without `old`, a status update is compared with an empty pod, so it appears to add labels.
             ("mine", None, own_pod_allowed && subresource != "status"),
             ("other", None, other_pod_allowed),
             ("ghost", None, false),
@@ -277,7 +277,7 @@ fn node_may_only_request_tokens_that_its_pods_use() {
         ("an audience that the pod does not use", "web", token_request("Pod", "mine", "u", json!(["api"])), false),
         ("API server", "web", token_request("Pod", "mine", "u", json!([])), true),
         ("API server, not projected by the pod", "web", token_request("Pod", "no-api-token", "u", json!([])), false),
-        ("another audience of that pod", "web", token_request("Pod", "no-api-token", "u", json!(["vault"])), true),
+        ("an audience that the pod projects", "web", token_request("Pod", "no-api-token", "u", json!(["vault"])), true),
         ("the driver of an inline CSI volume", "web", token_request("Pod", "mine", "u", json!(["files"])), true),
         ("the driver of a claimed CSI volume", "web", token_request("Pod", "mine", "u", json!(["disks"])), true),
         ("two audiences", "web", token_request("Pod", "mine", "u", json!(["vault", ""])), false),

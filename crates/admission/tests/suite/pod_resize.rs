@@ -22,7 +22,7 @@ fn pod(node: &str, cpu: &str, init_cpu: &str) -> Value {
     })
 }
 
-/// The message and the causes of a rejection.
+/// The message and the causes in a rejected request's status.
 type Rejection = (String, Vec<String>);
 
 /// Resizes a pod whose container and init container both start with one CPU.

@@ -19,8 +19,8 @@ struct Case {
     baseline: String,
     #[serde(default)]
     restricted: String,
-    /// The expected findings for older versions, keyed by `level:version`. `baseline` and `restricted` hold those for
-    /// the latest version.
+    /// The expected findings for older versions, keyed by `level:version`. The fields `baseline` and `restricted` hold
+    /// the findings for the latest version.
     #[serde(default)]
     at: BTreeMap<String, String>,
 }

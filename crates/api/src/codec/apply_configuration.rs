@@ -25,7 +25,7 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 ///
 /// # Errors
 /// - 400 for a configuration that cannot be parsed, is of another kind, or has managedFields.
-/// - 500 with Kubernetes' text, regardless of `validation`, for fields that are not in the schema, for values of the
+/// - 500 with Kubernetes' message, regardless of `validation`, for fields that are not in the schema, for values of the
 ///   wrong type, and for list items with duplicate or missing keys, because apply could not track the ownership
 ///   of such fields.
 /// - 400 for duplicate fields when `validation` is strict; otherwise they are warnings.

@@ -12,8 +12,8 @@ pub(super) fn quantity(text: &str) -> Option<Cow<'_, str>> {
     text.parse::<Quantity>().ok().map(|q| Cow::Owned(q.to_string()))
 }
 
-/// Recognises common quantities that are already canonical, without parsing them: a small number that no larger suffix
-/// could shorten, followed by nothing, `m`, or a binary suffix.
+/// Recognises common quantities that are already canonical, without parsing them: an integer of up to nine digits that
+/// could not be written shorter with a larger unit, and whose suffix is empty, `m`, `Ki`, `Mi` or `Gi`.
 fn is_canonical_quantity(text: &str) -> bool {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, suffix) = text.split_at(digits);

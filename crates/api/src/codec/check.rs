@@ -242,7 +242,8 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
     }
 }
 
-/// Bit set of the fields seen so far in an object. Kubernetes' largest object has fewer than 64 fields.
+/// Bit set of the fields seen so far in an object. Kubernetes' largest object has fewer than 64 fields. Unlike
+/// `HashSet::insert`, its `insert` returns true if the field was already in the set.
 #[derive(Default)]
 struct SeenFields(u64);
 
@@ -302,7 +303,7 @@ fn is_empty_collection(node: &SchemaNode, value: &Value) -> bool {
     }
 }
 
-/// Returns the zero value that replaces a null item of a list or map.
+/// Returns the zero value that replaces a null item in a list or map.
 fn zero_value(node: &SchemaNode) -> Value {
     match &node.ty {
         Type::String | Type::Bytes => Value::String(String::new()),

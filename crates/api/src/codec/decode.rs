@@ -62,7 +62,7 @@ pub struct Decoded {
 pub struct ExpectedType<'a> {
     /// Full name of the OpenAPI definition.
     pub definition: &'a str,
-    /// The apiVersion, such as `v1` or `apps/v1`. None accepts any version, which is needed for types such as
+    /// The apiVersion, such as `v1` or `apps/v1`. If `None`, any version is accepted, which is needed for types such as
     /// DeleteOptions that exist in every group version.
     pub api_version: Option<&'a str>,
     /// The kind, such as `Pod`.
@@ -193,8 +193,8 @@ fn take_unchanged_spec(def: &KindDef, tree: &mut Value, before: &Value) -> Optio
     if is_unchanged { tree::remove(tree, "spec") } else { None }
 }
 
-/// Decodes stored bytes into the form in which this release stores objects: zero values are omitted or written out as
-/// Go would do it, and defaults that were introduced after the object was stored are set.
+/// Decodes stored bytes, which an older Kybern release may have written, into the current stored form: omits or adds
+/// zero values as Go would, and sets the defaults that were introduced after the object was stored.
 ///
 /// # Errors
 /// 500 if the bytes are not JSON, which indicates a bug in the store.
@@ -261,7 +261,7 @@ pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut Dec
     decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
 }
 
-/// Normalises the zero values of a tree in the stored version, then sets the defaults.
+/// Omits or adds zero values as Go would, then sets the defaults. `tree` must be in the stored version.
 fn normalize(def: &KindDef, tree: &mut Value) {
     if let Some(node) = stored_node(def) {
         zeros::normalize(&node, tree);

@@ -79,7 +79,7 @@ impl<'de> Visitor<'de> for MessagesVisitor {
         while let Some((key, value)) = access.next_entry::<String, Spanned<Messages>>()? {
             all.extend(value.value.0);
             if seen.contains(&key) {
-                // Reports the line of the value, as Go does.
+                // As in Go, the message has the line number of the value, not of the key.
                 all.extend([format!("line {}: key {key:?} already set in map", value.referenced.line())]);
             } else {
                 seen.insert(key);

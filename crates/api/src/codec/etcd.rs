@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 /// Groups whose kinds kube-apiserver stores as JSON although they have protobuf messages.
 const JSON_GROUPS: [&str; 2] = ["apiextensions.k8s.io/", "apiregistration.k8s.io/"];
 
-/// Older API versions that kube-apiserver stores or used to store. Each is listed with the kinds that have the same
-/// fields in that version as in the version that Kybern serves.
+/// Older API versions in which kube-apiserver stores or used to store objects. Each is listed with the kinds that have
+/// the same fields in that version as in the version that Kybern serves.
 const COMPATIBLE_VERSIONS: &[(&str, &[&str])] = &[
     ("admissionregistration.k8s.io/v1alpha1", &["MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding"]),
     (
@@ -59,7 +59,7 @@ pub fn etcd_value(api_version: &str, kind: &str, stored: &[u8]) -> Result<Vec<u8
     Ok([Value::Object(fields).to_string().as_bytes(), b"\n"].concat())
 }
 
-/// Removes the digits of the revision.
+/// Returns the stored bytes with an empty `resourceVersion`.
 fn without_revision(stored: &[u8]) -> Vec<u8> {
     let Some(rest) = stored.strip_prefix(STORED_PREFIX.as_bytes()) else { return stored.to_vec() };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();

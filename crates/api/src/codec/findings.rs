@@ -125,8 +125,8 @@ impl Findings {
         self.record(ProblemKind::Inapplicable(message.into()), "");
     }
 
-    /// True if the field stays in the tree. Null counts as absent, and empty lists and maps are dropped as in Go,
-    /// except in an apply configuration.
+    /// Returns true if the field should be kept in the decoded object. Null counts as absent. Empty lists and maps are
+    /// dropped as in Go, except in an apply configuration.
     pub(super) fn keeps(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
         !value.is_null() && (self.is_apply_config || !definition.omits_empty(field, value))
     }

@@ -15,7 +15,7 @@ use thiserror::Error;
 #[derive(Debug, Clone)]
 pub(crate) struct JsonReader<'a>(&'a str);
 
-/// The text does not contain the expected token.
+/// An error that means that the JSON text does not contain the expected token.
 #[derive(Debug, Error, PartialEq, Eq)]
 #[error("{expected} was expected {remaining} bytes before the end")]
 pub(crate) struct ParseError {
@@ -98,7 +98,7 @@ impl<'a> JsonReader<'a> {
         !at_end
     }
 
-    /// Consumes the next value and returns true if it is null. Otherwise consumes nothing and returns false.
+    /// If the next value is null, consumes it and returns true. Otherwise consumes nothing and returns false.
     pub(super) fn skip_null(&mut self) -> bool {
         let is_next = self.peek() == Some(b'n');
         is_next && self.raw_value().is_ok()

@@ -1,7 +1,8 @@
 //! Writes JSON values as compact text, byte for byte as serde_json does.
 //!
-//! Every stored object and its managed fields are written here. A general serialiser examines each byte of a string
-//! separately. Nearly all strings in an object need no escaping, and this module checks for that many bytes at a time.
+//! This module serialises every stored object and its managed fields. A general serialiser examines each byte of a
+//! string separately. Nearly all strings in an object need no escaping, so this module checks many bytes at a time for
+//! characters to escape.
 
 use serde_json::Value;
 

@@ -51,7 +51,7 @@ pub(super) fn packed_list<'a>(name: &str, value: &'a Value) -> Option<&'a str> {
     value.as_str().filter(|json| name == MANAGED_FIELDS && is_stored_list(json))
 }
 
-/// True for a non-empty list. An empty list is never stored.
+/// Returns true if `json` begins like a stored `managedFields` list, which always has at least one entry.
 fn is_stored_list(json: &str) -> bool {
     json.starts_with("[{")
 }

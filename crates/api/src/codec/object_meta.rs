@@ -30,9 +30,9 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
     }
 }
 
-/// Parses the metadata from the stored bytes of objects of one kind, with the same result that [`object_meta`] gives
-/// for a JSON tree. Every server does this for every change, so the reader builds a tree only for the fields that field
-/// selectors can use, and skips managedFields, which make up half of an object.
+/// Reads the metadata from an object's stored bytes, with the same result that [`object_meta`] gives for a JSON tree.
+/// Each reader is for one kind. Every server reads the metadata of every changed object, so the reader builds a tree
+/// only for the fields that field selectors can use, and skips managedFields, which make up half of an object.
 #[derive(Debug)]
 pub struct ObjectMetaReader {
     def: Arc<KindDef>,

@@ -1,6 +1,6 @@
 //! Checks the types of the values in a server-side apply configuration. Kubernetes converts the configuration to a
-//! typed object with its structured-merge-diff library before decoding it, so errors use that library's messages and
-//! format values as Go does.
+//! typed object with its structured-merge-diff library before decoding it, so the errors here use that library's
+//! messages and format values as Go does.
 
 use super::findings::Findings;
 use super::list_keys;
@@ -89,7 +89,7 @@ fn type_mismatch_message(ty: &Type, value: &Value) -> Option<String> {
     Some(format!("expected {expected}, got {found}"))
 }
 
-/// Formats a value like Go's `%v`; with `{:#}` like `%#v`.
+/// Formats a value like Go's `%v` or, with the format specifier `{:#}`, like Go's `%#v`.
 struct GoValue<'v>(&'v Value);
 
 impl fmt::Display for GoValue<'_> {

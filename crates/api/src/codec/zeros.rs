@@ -8,7 +8,8 @@ use super::protobuf::{Layout, Member, layout};
 use crate::schema::{SchemaNode, Type, compare_names};
 use serde_json::{Map, Value};
 
-/// Removes zero values that are equivalent to absent ones, and adds those that are always written. Idempotent.
+/// Removes the zero values that Go would omit, and adds the zero values of absent fields that Go always writes.
+/// Idempotent.
 pub fn normalize(node: &SchemaNode, value: &mut Value) {
     match (&node.ty, value) {
         (Type::Object(link), Value::Object(map)) => {

@@ -178,7 +178,7 @@ mod tests {
     }
 
     /// Guards against flaws like CVE-2021-25742 and CVE-2025-1974: ingress-nginx copied annotations into its proxy's
-    /// configuration, which let them run programs.
+    /// configuration, which let the authors of Ingresses run programs in the proxy.
     #[test]
     fn annotations_cannot_inject_raw_configuration() {
         for name in ["configuration-snippet", "server-snippet", "auth-snippet", "auth-url", "mirror-target"] {

@@ -84,7 +84,7 @@ pub enum PathType {
     ImplementationSpecific,
 }
 
-/// A port of a Service in the Ingress's namespace.
+/// The destination for requests: a port on a Service in the Ingress's namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Backend {
     /// The Service.
@@ -93,7 +93,7 @@ pub struct Backend {
     pub port: Port,
 }
 
-/// A port of a Service.
+/// A reference to a Service's port.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Port {
     /// By name.

@@ -287,7 +287,7 @@ pub(crate) fn computed(heading: &str, help: &str, compute: fn(&crate::kind::Cell
     column(heading, "string", help, Cell::Computed(compute))
 }
 
-/// Returns a computed string column that depends on the current time.
+/// Returns a computed string column whose cells contain an age, and therefore depend on the current time.
 pub(crate) fn computed_with_age(
     heading: &str,
     help: &str,

@@ -7,8 +7,8 @@ use kybern_api::quota::pod::peak_container_resources;
 use kybern_api::quota::{ResourceList, resource_list};
 use serde_json::Value;
 
-/// The resources whose pod-level amounts take precedence over those of the containers. As in Kubernetes' LimitRanger,
-/// huge pages are not among them.
+/// The resources whose pod-level amounts take precedence over the containers' amounts. As in Kubernetes' LimitRanger,
+/// this does not apply to huge pages.
 const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// The requests and limits of a container or pod.
@@ -56,7 +56,7 @@ pub(super) fn claim_violations(claim: &Value, limit: &Value) -> Vec<String> {
 }
 
 /// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the most that its
-/// containers need at the same time. Unlike for a ResourceQuota, the pod's overhead does not count.
+/// containers need at the same time. Unlike in ResourceQuota accounting, the pod's overhead does not count.
 fn pod_usage(pod: &Value) -> Usage {
     let effective_amounts = |list_name: &str| {
         let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));

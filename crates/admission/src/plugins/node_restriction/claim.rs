@@ -5,7 +5,7 @@ use crate::plugin::Operation;
 use kybern_api::error::Status;
 use serde_json::Value;
 
-/// The fields of a claim's status in which a node reports that it has expanded a file system.
+/// The status fields that a node updates when it expands the file system on a claim's volume.
 const EXPANSION_FIELDS: [&str; 4] = ["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"];
 
 impl NodeRequest<'_> {

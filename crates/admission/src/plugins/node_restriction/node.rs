@@ -95,13 +95,13 @@ fn may_set_label(label: &str) -> bool {
     ALLOWED_LABELS.contains(&label) || ALLOWED_DOMAINS.into_iter().any(is_under)
 }
 
-/// Returns the uid of the stored Node.
+/// Returns the uid of the requesting node's stored Node object.
 pub(super) fn stored_uid(node_request: &NodeRequest<'_>) -> Option<String> {
     node_request.ctx.objects.get("", "nodes", "", node_request.node).map(|node| node.metadata.uid.to_string())
 }
 
-/// Returns true if `owner` is the owner reference that a mirror pod must have: it points to the requesting node, marks
-/// it as the controller, and does not block its deletion.
+/// Returns true if `owner` is the owner reference that a mirror pod must have: it points to the requesting node, with
+/// `controller` set and `blockOwnerDeletion` not set.
 pub(super) fn is_valid_mirror_pod_owner(node_request: &NodeRequest<'_>, owner: &Value) -> bool {
     let flag = |key: &str| owner.get(key).and_then(Value::as_bool).unwrap_or_default();
     text(owner, "/apiVersion") == "v1"

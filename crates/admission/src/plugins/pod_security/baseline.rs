@@ -1,4 +1,4 @@
-//! The checks of the baseline level.
+//! The checks for the baseline level of the Pod Security Standards.
 
 use super::checks::Finding;
 use super::pod::{
@@ -50,8 +50,8 @@ pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
     finding("non-default capabilities", disallowed_capabilities(pod, &DEFAULT_CAPABILITIES), "")
 }
 
-/// Returns `container "a" must not include "X" in securityContext.capabilities.add` for the capabilities that are not
-/// in `allowed`.
+/// Returns a list with the detail `container "a" must not include "X" in securityContext.capabilities.add` if
+/// containers add capabilities that are not in `allowed`, and otherwise an empty list.
 pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<String> {
     let disallowed = |c: &Value| -> Vec<String> {
         let added = list(c, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);

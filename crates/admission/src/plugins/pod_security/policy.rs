@@ -43,7 +43,7 @@ impl Level {
     }
 }
 
-/// A level as defined in a version of Kubernetes.
+/// A Pod Security level, together with the Kubernetes version whose definition of that level applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Standard {
     pub(super) level: Level,

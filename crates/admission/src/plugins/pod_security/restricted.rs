@@ -1,4 +1,4 @@
-//! The checks that the restricted level adds.
+//! The checks that the restricted level of the Pod Security Standards adds to the baseline level.
 
 use super::baseline::{container_details, disallowed_capabilities, finding, unconfined_seccomp_details};
 use super::checks::Finding;
@@ -13,7 +13,7 @@ pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
     finding("allowPrivilegeEscalation != false", details, "")
 }
 
-/// The variant for v1.25 and later, which skips Windows pods because Windows has no such feature.
+/// The variant of `privilege_escalation` for v1.25 and later. It skips Windows pods, where the field does not apply.
 pub(super) fn privilege_escalation_linux(pod: &Pod<'_>) -> Option<Finding> {
     if pod.is_windows() { None } else { privilege_escalation(pod) }
 }

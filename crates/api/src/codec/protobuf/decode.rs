@@ -223,7 +223,7 @@ impl Decoder {
 }
 
 impl ProtobufError {
-    /// Adds the name of the malformed field, unless the error already has a field name.
+    /// Turns an `InvalidTag` error into a `WrongWireType` error that names the field. Returns other errors unchanged.
     fn in_field(self, json_field: &JsonField) -> Self {
         if self == Self::InvalidTag { Self::WrongWireType(json_field.name.to_owned()) } else { self }
     }

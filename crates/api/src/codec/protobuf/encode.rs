@@ -1,4 +1,4 @@
-//! Encodes JSON into protobuf messages, directly from the text and without an intermediate tree.
+//! Encodes JSON text directly into protobuf messages, without parsing it into a `serde_json::Value`.
 
 use super::table::{self, Layout, Member};
 use super::wire::Writer;
@@ -139,7 +139,7 @@ pub fn watch_frame(event_type: &str, body: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &out.0].concat()
 }
 
-/// Writes a nested message with a `write` function that cannot fail.
+/// Writes a nested message whose content comes from `write`, which cannot fail.
 fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&mut Writer)) {
     let Ok(()) = out.message::<Infallible>(field_number, |out| {
         write(out);
@@ -178,7 +178,7 @@ fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Optio
     members.get(found)
 }
 
-/// Writes the first alternative form that matches the value.
+/// Writes a value that can have several JSON types, as the first of `alternatives` that fits its type.
 fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let first = reader.peek().unwrap_or_default();
     let fits = |alternative: &&Member| match &alternative.node.ty {

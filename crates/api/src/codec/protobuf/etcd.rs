@@ -13,10 +13,10 @@ use crate::error::Status;
 use crate::schema::{Definition, SchemaNode, Type};
 use std::borrow::Cow;
 
-/// The only field with a (non-pointer) struct type that Go omits from JSON when it is zero.
+/// The only field that Go omits from JSON when it is zero, even though it is a struct and not a pointer.
 const OMITTED_STRUCT_FIELD: &str = "creationTimestamp";
 
-/// The name of an object's member and the JSON of its value.
+/// A member of a JSON object: its name, and its value as JSON text.
 type Member<'a> = (Cow<'a, str>, &'a str);
 
 /// Encodes an object with its envelope. Returns None if its kind has no protobuf message.

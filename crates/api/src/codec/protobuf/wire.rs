@@ -120,7 +120,8 @@ impl Writer {
         self.tag(number, LENGTH_DELIMITED);
         let start = self.0.len();
         write(self)?;
-        // Appends the length, then rotates it in front of the payload. Most lengths take one or two bytes.
+        // The length is only known now, so append it and then rotate it in front of the payload. Most lengths take one
+        // or two bytes.
         let end = self.0.len();
         self.push_varint((end - start) as u64);
         let length_bytes = self.0.len() - end;

@@ -1,4 +1,4 @@
-//! Kinds of the admissionregistration group.
+//! The kinds in the `admissionregistration.k8s.io` API group.
 
 mod mutating_admission_policy;
 mod mutating_admission_policy_binding;

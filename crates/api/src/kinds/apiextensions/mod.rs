@@ -1,4 +1,4 @@
-//! Kinds of the apiextensions group.
+//! The kinds in the `apiextensions.k8s.io` API group.
 
 mod custom_resource_definition;
 

@@ -1,4 +1,4 @@
-//! APIService: registers the server for an API group version, either the API server itself or an extension API server.
+//! APIService: declares which server handles an API group version: the API server itself or an extension API server.
 
 use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};

@@ -1,4 +1,4 @@
-//! Kinds of the apiregistration group.
+//! The kinds in the `apiregistration.k8s.io` API group.
 
 mod api_service;
 

@@ -90,7 +90,8 @@ fn validate_status(status: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes
     validate::collision_count(status, old, out);
 }
 
-/// The update strategy of Deployments and DaemonSets as a Go struct, because error messages print it in that form.
+/// The Go struct for a Deployment's or DaemonSet's update strategy. Kubernetes' error messages print the value in that
+/// form.
 pub(super) const UPDATE_STRATEGY_STRUCT: GoStruct = GoStruct(&[
     ("type", "Type", GoType::Text),
     ("rollingUpdate", "RollingUpdate", GoType::Pointer(&ROLLING_UPDATE_STRUCT)),

@@ -1,4 +1,4 @@
-//! Kinds of the apps group.
+//! The kinds in the `apps` API group.
 
 mod controller_revision;
 mod daemon_set;

@@ -1,4 +1,4 @@
-//! Kinds of the authentication group.
+//! The kinds in the `authentication.k8s.io` API group.
 
 mod self_subject_review;
 mod token_review;

@@ -1,4 +1,4 @@
-//! Kinds of the authorization group.
+//! The kinds in the `authorization.k8s.io` API group.
 
 mod local_subject_access_review;
 mod self_subject_access_review;

@@ -44,7 +44,7 @@ fn targets_cell(obj: &Value) -> Value {
     }
 }
 
-/// Formats one metric as `current/target`. The metric's type determines which field describes it: for example,
+/// Formats one metric as `current/target`. The metric's type determines which field holds its details: for example,
 /// `containerResource` for the type `ContainerResource`.
 fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     let source = match tree::text(metric, "type") {

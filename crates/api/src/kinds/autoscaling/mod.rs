@@ -1,4 +1,4 @@
-//! Kinds of the autoscaling group.
+//! The kinds in the `autoscaling` API group.
 
 mod horizontal_pod_autoscaler;
 mod v1;

@@ -1,5 +1,5 @@
-//! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. Version v1 has fields only for CPU utilization, so
-//! it keeps the other metrics, the conditions and `spec.behavior` in annotations.
+//! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. CPU utilization is the only metric that v1 has
+//! fields for, so v1 objects keep the other metrics, the conditions and `spec.behavior` in annotations.
 
 use crate::tree;
 use serde_json::{Value, json};

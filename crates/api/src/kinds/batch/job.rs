@@ -78,9 +78,9 @@ impl Strategy for Job {
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() && !tree::flag(obj, "spec.manualSelector") {
             generate_selector(obj);
-            // If the job has no labels, it gets the template's labels, including the generated ones, as it would when
-            // the stored job is defaulted. This is skipped if the job's name is not a valid label value; validation
-            // then rejects the job.
+            // If the job has no labels, copy the template's labels, including the generated ones, now. Defaulting would
+            // otherwise do so when the stored job is read. Skip this if the job's name is not a valid label value;
+            // validation then rejects the job.
             if names::label_value(tree::text(obj, "metadata.name")).is_empty() {
                 pod_defaults::labels_from_template(obj);
             }

@@ -1,4 +1,4 @@
-//! Defaults and validation of a job's spec, used for Jobs and for the job template of CronJobs.
+//! Defaulting and validation for a Job spec, whether it is in a Job or in a CronJob's job template.
 
 use super::job_policies::{validate_failure_policy, validate_success_policy};
 use crate::kind::Causes;
@@ -18,7 +18,7 @@ const HIGH_COMPLETIONS_LIMIT: i64 = 10_000;
 /// Maximum length of `managedBy`, which is the same as the maximum length of a label value.
 const MAX_MANAGED_BY_LENGTH: usize = 63;
 
-/// Sets the defaults of a job's spec.
+/// Sets the defaults in a job's spec.
 pub(super) fn set_defaults(spec: &mut Value) {
     if spec.get("parallelism").is_none_or(Value::is_null) {
         tree::set_if_absent(spec, "completions", 1);

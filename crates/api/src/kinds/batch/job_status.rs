@@ -1,4 +1,4 @@
-//! Validation of a job's status, which external controllers may write too.
+//! Validates a job's status, which can be written by external controllers as well as by the built-in one.
 
 use super::job_spec::is_indexed;
 use crate::completion_indexes::Indexes;

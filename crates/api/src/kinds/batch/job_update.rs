@@ -11,7 +11,7 @@ use serde_json::Value;
 const IMMUTABLE_FIELDS: [&str; 5] =
     ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
 
-/// Validates an update of the spec.
+/// Validates an update to the spec.
 pub(super) fn validate(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let root = Field::root(old);
     let old_spec = root.field("spec");

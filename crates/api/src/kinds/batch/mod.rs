@@ -1,4 +1,4 @@
-//! Kinds of the batch group.
+//! The kinds in the `batch` API group.
 
 mod cron_job;
 mod job;

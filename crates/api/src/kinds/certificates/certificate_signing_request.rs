@@ -114,7 +114,8 @@ impl Strategy for CertificateSigningRequest {
     }
 }
 
-/// The signer name for requests that did not specify one. Only v1beta1, which is no longer served, allowed that.
+/// The signer name that a request got if it specified none. Only v1beta1, which is no longer served, allowed omitting
+/// it.
 const LEGACY_UNKNOWN_SIGNER: &str = "kubernetes.io/legacy-unknown";
 
 /// The valid key usages.
@@ -223,7 +224,7 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 }
 
 /// Returns the new conditions with each Approved or Denied condition replaced by its stored version. If the update adds
-/// or removes such a condition, returns all stored conditions instead.
+/// or removes such a condition, ignores the new conditions and returns the stored ones.
 fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
         let is_decision = |condition: &Value| tree::text(condition, "type") == decision;

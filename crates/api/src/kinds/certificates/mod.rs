@@ -1,4 +1,4 @@
-//! Kinds of the certificates group.
+//! The kinds in the `certificates.k8s.io` API group.
 
 mod certificate_signing_request;
 

@@ -1,4 +1,4 @@
-//! Kinds of the coordination group.
+//! The kinds in the `coordination.k8s.io` API group.
 
 mod lease;
 

@@ -1,4 +1,4 @@
-//! ComponentStatus: a legacy view of the control plane.
+//! ComponentStatus: a legacy API that reports the health of the control plane components.
 
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, computed, name};

@@ -5,7 +5,7 @@ use crate::tree;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 
-/// The address lists of a subset, each with a flag that is true if its addresses are ready.
+/// The names of a subset's two address lists, each with a flag that is true if the list holds ready addresses.
 const ADDRESS_LISTS: [(&str, bool); 2] = [("addresses", true), ("notReadyAddresses", false)];
 
 /// Maximum number of (port, address) pairs. Subsets with more pairs are not repacked, because a small request could

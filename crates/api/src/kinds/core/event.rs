@@ -50,8 +50,8 @@ impl Strategy for Event {
         let namespace = tree::text(obj, "metadata.namespace");
         let (involved_object, has_event_time) = (root.field("involvedObject"), root.field("eventTime").is_present());
         let object_namespace = involved_object.field("namespace");
-        // Events about cluster-scoped objects belong in `default`, or also in `kube-system` if they have an
-        // `eventTime`.
+        // Events about cluster-scoped objects must be in `default`. Those with an `eventTime` may also be in
+        // `kube-system`.
         let is_namespace_valid = match (object_namespace.text(), namespace) {
             ("", "default") => true,
             ("", "kube-system") => has_event_time,
@@ -77,8 +77,8 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// Maximum length of `reportingInstance`, `action` and `reason` in bytes.
 const MAX_SHORT_FIELD_BYTES: usize = 128;
 
-/// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is what the
-/// request's API group calls the field that names the reporting controller.
+/// Validates the reporting fields, which an event with an `eventTime` must have. `controller_field` is the name of the
+/// reporting controller's field in the request's API group, and is used in errors.
 fn validate_reporter(event: &Field<'_, '_>, controller_field: &str, out: &mut Causes) {
     let reporter = event.field(controller_field).with_value(event.field("reportingComponent").value);
     reporter.require(out);

@@ -34,7 +34,8 @@ impl Strategy for LimitRange {
     }
 }
 
-/// Copies each resource from the list named `from` to the list named `to`, unless the latter already has it.
+/// Copies each amount from the resource list named `from` to the one named `to`, unless `to` already has an amount for
+/// that resource.
 fn copy_missing(limit: &mut Value, from: &str, to: &str) {
     let Some(source) = limit.get(from).and_then(Value::as_object).cloned() else { return };
     if let Some(target) = tree::object_or_insert(limit, to) {

@@ -39,7 +39,8 @@ fn validate_limit_type(limit_type: &Field<'_, '_>, out: &mut Causes) {
     limit_type.invalid_each(problems, out);
 }
 
-/// Validates the resource names in a limit, and checks which lists its type allows or requires.
+/// Validates the resource names in an entry in `spec.limits`, and checks that the entry has only the lists that its
+/// type allows, and all that its type requires.
 fn validate_resource_lists(limit: &Field<'_, '_>, out: &mut Causes) {
     let limit_type = limit.field("type");
     let uses_container_resources = matches!(limit_type.text(), "Container" | "Pod");

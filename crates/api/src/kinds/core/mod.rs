@@ -1,4 +1,4 @@
-//! Kinds of the core group.
+//! The kinds in the core API group.
 
 mod binding;
 mod component_status;

@@ -1,4 +1,4 @@
-//! The columns of `kubectl get pods`.
+//! The columns in the output of `kubectl get pods`.
 
 use crate::kind::{CellInput, Column};
 use crate::kinds::builder::{age, computed, computed_with_age, name, text_or};
@@ -9,7 +9,7 @@ use crate::tree;
 use serde_json::Value;
 use std::collections::HashSet;
 
-/// Returns the columns. Each can compute its own cell, but [`cells()`] is faster for a whole row.
+/// Returns the columns. Each column can compute its own cell, but [`cells()`] is faster for a whole row.
 pub(super) fn columns() -> [Column; 9] {
     [
         name(),
@@ -136,8 +136,8 @@ impl Summary {
         (false, sidecar_restarts)
     }
 
-    /// Adds the regular containers to the summary from last to first, so that the first container that is waiting or
-    /// terminated determines the Status column.
+    /// Adds the regular containers to the summary. Each waiting or terminated container overwrites the Status column,
+    /// so the list is processed in reverse to let the first such container win.
     fn add_regular_containers(&mut self, pod: &Value) {
         let mut is_any_running = false;
         for container_status in tree::list(pod, "status.containerStatuses").iter().rev() {
@@ -201,8 +201,8 @@ mod tests {
     use jiff::Timestamp;
     use serde_json::json;
 
-    /// Returns the Ready, Status and Restarts cells for a pod with the given spec and status and one regular container,
-    /// `c`.
+    /// Returns the Ready, Status and Restarts cells for a pod with the given spec and status. The pod has one regular
+    /// container, `c`.
     fn render_cells(spec: Value, status: Value, deleting: bool) -> String {
         let mut obj = json!({ "spec": spec, "status": status });
         tree::set_if_absent(&mut obj["spec"], "containers", json!([{"name": "c"}]));

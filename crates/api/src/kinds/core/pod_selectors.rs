@@ -3,8 +3,8 @@
 use crate::tree;
 use serde_json::{Map, Value, json};
 
-/// The lists of pod affinity terms, each with the field of a list item that holds the term. The field name is empty if
-/// the item itself is the term.
+/// The lists of pod affinity terms. Each is paired with the name of the field that holds the term within a list item,
+/// which is empty if the item itself is the term.
 const TERM_LISTS: [(&str, &str); 2] = [
     ("requiredDuringSchedulingIgnoredDuringExecution", ""),
     ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),
@@ -36,8 +36,8 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
     }
 }
 
-/// Adds the requirements from a term's label keys to its selector. A term without a selector is left unchanged, because
-/// it selects nothing regardless of its keys.
+/// Adds the requirements from a term's `matchLabelKeys` and `mismatchLabelKeys` to its selector. A term without a
+/// selector is left unchanged, because it selects nothing regardless of those keys.
 fn merge_into_selector(term: &mut Value, labels: &Map<String, Value>) {
     let mut expressions = Vec::new();
     for (keys, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {

@@ -56,7 +56,7 @@ pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Returns true if a scope applies to a resource.
+/// Returns true if a quota with this scope can limit `resource`.
 fn scope_applies(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
@@ -65,7 +65,7 @@ fn scope_applies(scope: &str, resource: &str) -> bool {
     }
 }
 
-/// Validates spec.scopes and spec.scopeSelector against the hard limits.
+/// Validates `spec.scopes` and `spec.scopeSelector`. Each scope must support all the standard resources in `spec.hard`.
 pub(super) fn validate_scopes(spec: &Field<'_, '_>, out: &mut Causes) {
     let hard = spec.field("hard");
     let has_unsupported_resource = |scope: &str| {

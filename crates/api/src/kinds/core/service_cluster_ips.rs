@@ -94,7 +94,8 @@ fn requested_families(spec: &Value) -> Vec<Value> {
     families
 }
 
-/// Returns a description ("cluster IP" or "IP family") for each list that the update shortens from two items to one.
+/// Checks whether the update shortens `clusterIPs` or `ipFamilies` from two items to one. For each list that it
+/// shortens, returns the noun for error messages: "cluster IP" or "IP family".
 fn shortened_lists(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
     let is_shortened = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
     let lists = [(CLUSTER_IPS, "cluster IP"), (FAMILIES, "IP family")];
