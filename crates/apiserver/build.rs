@@ -97,13 +97,13 @@ fn extract_descriptions(source: &str, text: &mut String) {
 }
 
 /// Parses a line such as `"imagePullPolicy" => Field::Key_image_pull_policy,` into the Rust and JSON field names.
-fn json_name(line: &str) -> Option<(&str, &str)> {
+fn parse_field_names(line: &str) -> Option<(&str, &str)> {
     let (json, field) = line.trim().split_once(" => Field::Key_")?;
     Some((field.trim_end_matches(','), json.trim_matches('"')))
 }
 
-fn push_entry(text: &mut String, mark: char, name: &str, doc: &mut Vec<&str>) {
-    text.push(mark);
+fn push_entry(text: &mut String, line_prefix: char, name: &str, doc: &mut Vec<&str>) {
+    text.push(line_prefix);
     text.push_str(name);
     text.push('\t');
     // Join the lines with U+0001, which keeps paragraphs separate; a line feed would end the entry. Then undo the

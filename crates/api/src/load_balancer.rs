@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn pool_is_found_by_name_or_falls_back_to_the_default() {
-        let data = |keys: &[(&str, &str)]| keys.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
+        let data = |entries: &[(&str, &str)]| entries.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         let (pools, problems) = Pools::parse(&data(&[("dmz", "10.0.9.1, nonsense"), ("lan", "10.0.1.1\n10.0.2.0/30")]));
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(problems[0].starts_with("pool dmz: nonsense: must be like"), "{problems:?}");

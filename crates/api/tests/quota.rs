@@ -25,9 +25,9 @@ fn usage_matches_the_cases() {
             let all = quota::usage(def, &case.object).into_keys().map(|name| (name.to_string(), Value::from("1")));
             Value::Object(all.collect())
         });
-        let mut spec = case.quota.clone();
-        spec["spec"]["hard"] = hard;
-        let quota = quota::Quota::from_object(&spec);
+        let mut quota_object = case.quota.clone();
+        quota_object["spec"]["hard"] = hard;
+        let quota = quota::Quota::from_object(&quota_object);
         let counted = quota.limited_usage(def, &case.object);
         let actual: BTreeMap<String, String> = counted.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
         assert_eq!(actual, case.counted, "{}", case.name);

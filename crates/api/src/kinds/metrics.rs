@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_read_only_and_not_in_the_table() {
+    fn metrics_kinds_are_read_only_and_not_in_the_built_in_table() {
         for def in defs() {
             assert_eq!(def.verbs, VERBS, "{}", def.kind);
             assert!(crate::kinds::find(GROUP, &def.plural).is_none(), "{}", def.kind);

@@ -195,8 +195,8 @@ static IMAGE_NAME: LazyLock<Option<Regex>> = LazyLock::new(|| {
 
 fn uses_latest_tag(image: &str) -> bool {
     let (name, has_digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
-    let last = name.rsplit('/').next().unwrap_or_default();
-    match last.split_once(':') {
+    let last_segment = name.rsplit('/').next().unwrap_or_default();
+    match last_segment.split_once(':') {
         Some((_, tag)) => tag == "latest",
         None => !has_digest && !image.is_empty(),
     }

@@ -198,10 +198,10 @@ pub fn port_number(port: i64) -> Problems {
 /// Validates an object's name. `is_prefix` is true for a generateName, which may end with a separator since
 /// characters will be appended.
 pub fn object_name(rule: NameRule, name: &str, is_prefix: bool) -> Problems {
-    let masked;
+    let with_last_char_replaced;
     let name = if is_prefix && !matches!(rule, NameRule::Path) && name.len() > 1 && name.ends_with(['-', '.']) {
-        masked = format!("{}a", &name[..name.len() - 1]);
-        masked.as_str()
+        with_last_char_replaced = format!("{}a", &name[..name.len() - 1]);
+        with_last_char_replaced.as_str()
     } else {
         name
     };

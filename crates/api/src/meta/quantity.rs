@@ -34,9 +34,9 @@ pub enum ParseError {
     Suffix,
 }
 
-const NANO: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 /// The largest quantity, 2⁶³-1, in units of 10⁻⁹. Larger values are clamped to it.
-const MAX: i128 = i64::MAX as i128 * NANO;
+const MAX: i128 = i64::MAX as i128 * NANOS_PER_UNIT;
 /// The number of decimal digits of [`MAX`].
 const MAX_DIGITS: usize = 28;
 const BINARY_SUFFIXES: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
@@ -49,15 +49,15 @@ impl Quantity {
 
     /// Creates a quantity from a number of whole units. It is printed with decimal suffixes.
     pub fn from_int(value: i64) -> Self {
-        Self { nano: i128::from(value) * NANO, format: Format::DecimalSi }
+        Self { nano: i128::from(value) * NANOS_PER_UNIT, format: Format::DecimalSi }
     }
     /// Creates a quantity from a number of thousandths. It is printed with decimal suffixes.
     pub fn from_milli(value: i64) -> Self {
-        Self { nano: i128::from(value) * (NANO / 1000), format: Format::DecimalSi }
+        Self { nano: i128::from(value) * (NANOS_PER_UNIT / 1000), format: Format::DecimalSi }
     }
     /// Creates a quantity from a number of bytes. It is printed with binary suffixes.
     pub fn from_bytes(value: i64) -> Self {
-        Self { nano: i128::from(value) * NANO, format: Format::BinarySi }
+        Self { nano: i128::from(value) * NANOS_PER_UNIT, format: Format::BinarySi }
     }
     /// Parses a JSON string or number.
     ///
@@ -72,11 +72,11 @@ impl Quantity {
     }
     /// Returns the amount in whole units, rounded up.
     pub fn value(self) -> i64 {
-        self.in_units_rounded_up(NANO)
+        self.in_units_rounded_up(NANOS_PER_UNIT)
     }
     /// Returns the amount in thousandths (millicores, for CPU), rounded up.
     pub fn milli(self) -> i64 {
-        self.in_units_rounded_up(NANO / 1000)
+        self.in_units_rounded_up(NANOS_PER_UNIT / 1000)
     }
     fn in_units_rounded_up(self, unit: i128) -> i64 {
         let floor = self.nano.div_euclid(unit);
@@ -85,7 +85,7 @@ impl Quantity {
     }
     /// Returns the quantity rounded up to thousandths, the precision with which resource amounts are stored.
     pub fn rounded_to_milli(self) -> Self {
-        let milli = NANO / 1000;
+        let milli = NANOS_PER_UNIT / 1000;
         let remainder = self.nano.rem_euclid(milli);
         if remainder == 0 { self } else { Self { nano: self.nano - remainder + milli, ..self } }
     }
@@ -103,12 +103,12 @@ impl Quantity {
     }
     /// True for quantities without a fraction.
     pub fn is_integer(self) -> bool {
-        self.nano % NANO == 0
+        self.nano % NANOS_PER_UNIT == 0
     }
     /// Returns the nearest `f64`.
     #[expect(clippy::cast_precision_loss, reason = "rounding to the nearest value is intended")]
     pub fn to_f64(self) -> f64 {
-        self.nano as f64 / NANO as f64
+        self.nano as f64 / NANOS_PER_UNIT as f64
     }
     fn with_nano(self, nano: i128) -> Self {
         Self { nano: nano.clamp(-MAX, MAX), format: self.format }
@@ -226,7 +226,7 @@ impl fmt::Display for Quantity {
         if self.nano == 0 {
             return f.write_str("0");
         }
-        let units = self.nano / NANO;
+        let units = self.nano / NANOS_PER_UNIT;
         if self.format == Format::BinarySi && self.is_integer() && units.abs() >= 1024 {
             let power = (units.trailing_zeros() / 10).min(6);
             return write!(

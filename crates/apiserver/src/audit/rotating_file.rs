@@ -50,7 +50,8 @@ impl RotatingFile {
             _ => self.reopen()?,
         }
         // Write in chunks that fit into the file, so that a burst cannot exceed the size limit.
-        for chunk in split_lines(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size) {
+        for chunk in split_into_chunks(lines, self.settings.max_size.saturating_sub(self.size), self.settings.max_size)
+        {
             if self.size > 0 && self.size + chunk.len() as u64 > self.settings.max_size {
                 self.rotate()?;
             }
@@ -112,7 +113,7 @@ impl RotatingFile {
 
 /// Splits the text at line ends into a first chunk of at most `first_limit` bytes and further chunks of at most
 /// `later_limit` bytes. A line that exceeds the limit gets its own chunk.
-fn split_lines(lines: &[u8], first_limit: u64, later_limit: u64) -> Vec<&[u8]> {
+fn split_into_chunks(lines: &[u8], first_limit: u64, later_limit: u64) -> Vec<&[u8]> {
     let (mut chunks, mut start, mut limit) = (Vec::new(), 0, first_limit);
     let mut end = 0;
     for line in lines.split_inclusive(|b| *b == b'\n') {
@@ -257,8 +258,8 @@ mod tests {
     #[test]
     fn oversized_line_gets_its_own_chunk() {
         let lines = [b"12\n".as_slice(), &[b'x'; 20], b"\n3\n"].concat();
-        let found: Vec<usize> = split_lines(&lines, 5, 10).iter().map(|p| p.len()).collect();
+        let found: Vec<usize> = split_into_chunks(&lines, 5, 10).iter().map(|p| p.len()).collect();
         assert_eq!(found, [3, 21, 2]);
-        assert!(split_lines(b"", 5, 10).is_empty());
+        assert!(split_into_chunks(b"", 5, 10).is_empty());
     }
 }

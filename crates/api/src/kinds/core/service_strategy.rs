@@ -40,8 +40,8 @@ impl Strategy for Service {
         }
         if service_type.is_load_balancer {
             tree::set_if_absent(spec, "allocateLoadBalancerNodePorts", true);
-            if let Some(balancer) = obj.get_mut("status").and_then(|s| s.get_mut("loadBalancer")) {
-                tree::for_each(balancer, "ingress", |entry| {
+            if let Some(load_balancer) = obj.get_mut("status").and_then(|s| s.get_mut("loadBalancer")) {
+                tree::for_each(load_balancer, "ingress", |entry| {
                     if !tree::is_unset(entry.get("ip")) {
                         tree::set_if_absent(entry, "ipMode", "VIP");
                     }
@@ -177,10 +177,10 @@ pub(super) fn needs_health_check(spec: &Value) -> bool {
 
 fn set_session_affinity_defaults(spec: &mut Value) {
     if tree::text(spec, "sessionAffinity") == "ClientIP" {
-        if let Some(client) =
+        if let Some(client_ip) =
             tree::object_or_insert(spec, "sessionAffinityConfig").and_then(|c| tree::object_or_insert(c, "clientIP"))
         {
-            tree::set_if_absent(client, "timeoutSeconds", DEFAULT_AFFINITY_SECONDS);
+            tree::set_if_absent(client_ip, "timeoutSeconds", DEFAULT_AFFINITY_SECONDS);
         }
     } else {
         tree::remove(spec, "sessionAffinityConfig");
@@ -261,8 +261,8 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
     spec.field("trafficDistribution").optional_one_of(&distributions, out);
     let config = spec.field("sessionAffinityConfig");
-    let client = config.field("clientIP");
-    let seconds = client.field("timeoutSeconds");
+    let client_ip = config.field("clientIP");
+    let seconds = client_ip.field("timeoutSeconds");
     if seconds.int().is_some_and(|s| !(1..=86_400).contains(&s)) {
         seconds.invalid("must be greater than 0 and less than 86400", out);
     }

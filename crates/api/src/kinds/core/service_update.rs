@@ -52,11 +52,11 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
 /// Keeps the cluster IPs and IP families that the client omits. If `clusterIP` has changed, the old `clusterIPs` list
 /// is not kept.
 fn keep_cluster_ips(spec: &mut Value, old: &Value) {
-    let (cluster_ip, has_list) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
+    let (cluster_ip, has_cluster_ips) = (tree::text(spec, "clusterIP").to_owned(), spec.get("clusterIPs").is_some());
     let is_cluster_ip_changed = cluster_ip != tree::text(old, "clusterIP");
-    if cluster_ip.is_empty() && !has_list {
+    if cluster_ip.is_empty() && !has_cluster_ips {
         ADDRESS_FIELDS.iter().for_each(|key| keep_if_unset(spec, old, key));
-    } else if !has_list && !is_cluster_ip_changed {
+    } else if !has_cluster_ips && !is_cluster_ip_changed {
         keep_if_unset(spec, old, "clusterIPs");
     } else if is_cluster_ip_changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
         // Older clients change only `clusterIP`, so update the list to match.

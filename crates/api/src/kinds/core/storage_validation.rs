@@ -60,8 +60,8 @@ fn validate_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Requires a positive storage size.
-fn validate_storage_size(list: &Field<'_, '_>, out: &mut Causes) {
-    let amount = list.entry("storage");
+fn validate_storage_size(resource_list: &Field<'_, '_>, out: &mut Causes) {
+    let amount = resource_list.entry("storage");
     if !amount.is_present() {
         return amount.required("", out);
     }
@@ -206,13 +206,13 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
         spec.required("must specify a volume type", out);
     }
     let has_flex_volume = source_types.contains(&"flexVolume");
-    for (index, source_type) in source_types.iter().filter(|kind| **kind != "flexVolume").enumerate() {
+    for (index, source_type) in source_types.iter().filter(|source_key| **source_key != "flexVolume").enumerate() {
         if index > 0 || (has_flex_volume && EXCLUDED_WITH_FLEX_VOLUME.contains(source_type)) {
             spec.field(source_type).forbidden("may not specify more than 1 volume type", out);
         }
     }
-    for kind in ["hostPath", "local"].iter().filter(|kind| source_types.contains(kind)) {
-        spec.field(kind).field("path").require(out);
+    for source_key in ["hostPath", "local"].iter().filter(|source_key| source_types.contains(source_key)) {
+        spec.field(source_key).field("path").require(out);
     }
     validate_host_path(&spec.field("hostPath"), out);
     validate_source_options(spec, out);

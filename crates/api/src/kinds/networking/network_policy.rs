@@ -46,10 +46,10 @@ impl Strategy for NetworkPolicy {
         let root = Field::root(obj);
         let spec = root.field("spec");
         validate_label_selector(&spec.field("podSelector"), out);
-        for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
-            for rule in spec.field(rules).items() {
+        for (rules_key, peers_key) in [("ingress", "from"), ("egress", "to")] {
+            for rule in spec.field(rules_key).items() {
                 rule.field("ports").items().for_each(|p| validate_port(&p, out));
-                rule.field(peers).items().for_each(|p| validate_peer(&p, out));
+                rule.field(peers_key).items().for_each(|p| validate_peer(&p, out));
             }
         }
         let types = spec.field("policyTypes");

@@ -74,9 +74,9 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
             validate_driver_configuration(&config, out);
         }
     }
-    let nodes = allocation.field("nodeSelector");
-    if nodes.is_present() {
-        node_selector(&nodes, out);
+    let selector = allocation.field("nodeSelector");
+    if selector.is_present() {
+        node_selector(&selector, out);
     }
 }
 

@@ -69,18 +69,18 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
         if term_key.is_empty() || !terms_seen.insert(term_key) {
             expressions.with_value(&"".into()).duplicate(out);
         }
-        let mut keys = Unique::default();
+        let mut seen_keys = Unique::default();
         for requirement in term.field("matchLabelExpressions").items() {
             let (key, values) = (requirement.field("key"), requirement.field("values"));
             if values.is_empty() {
                 values.required("", out);
             }
-            let mut seen = Unique::default();
-            values.items().for_each(|value| seen.check(&value, out));
+            let mut seen_values = Unique::default();
+            values.items().for_each(|value| seen_values.check(&value, out));
             for problem in names::qualified_name(key.text()) {
                 key.invalid_value(&key.text().into(), &problem, out);
             }
-            keys.check(&key, out);
+            seen_keys.check(&key, out);
         }
     }
 }
