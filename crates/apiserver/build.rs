@@ -73,10 +73,10 @@ fn hash_files(path: &Path, hasher: &mut DefaultHasher) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Appends to `text` the descriptions of the one type that a source file defines, and of its fields.
+/// Extracts the descriptions of a type and its fields from the source file that defines it, and appends them to `text`.
 fn extract_descriptions(source: &str, text: &mut String) {
     let Some(name) = source.lines().find_map(|l| l.strip_prefix("// Generated from definition ")) else { return };
-    let json_names: BTreeMap<&str, &str> = source.lines().filter_map(json_name).collect();
+    let json_names: BTreeMap<&str, &str> = source.lines().filter_map(parse_field_names).collect();
     let mut doc: Vec<&str> = Vec::new();
     let mut in_struct = false;
     for line in source.lines().map(str::trim) {

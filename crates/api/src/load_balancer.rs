@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Namespace and name of the ConfigMap that defines the pools: one key per pool, with its addresses as the value.
 pub const POOLS_CONFIG_MAP: (&str, &str) = ("kube-system", "kybern-load-balancer");
-/// The pool for Services that do not name a pool. If it does not exist, they get the nodes' IP addresses.
+/// The pool for Services that do not name a pool. If this pool does not exist, those Services get the nodes' IP
+/// addresses.
 const DEFAULT_POOL: &str = "default";
 /// The `loadBalancerClass` of Services that get the nodes' IP addresses, even if there are pools.
 pub const NODE_CLASS: &str = "kybern.io/node";
@@ -15,7 +16,7 @@ pub const NODE_CLASS: &str = "kybern.io/node";
 /// is no default pool.
 pub const POOL_CLASS: &str = "kybern.io/pool";
 /// A Service condition. `True` means that the Service's addresses come from a pool, and that one node at a time
-/// announces them.
+/// announces them on the local network.
 pub const ANNOUNCED_CONDITION: &str = "kybern.io/Announced";
 
 /// An inclusive range of IP addresses.
@@ -116,8 +117,8 @@ impl Pools {
         self.0.contains_key(DEFAULT_POOL)
     }
 
-    /// Returns the ranges of the pool `name`, or None if there is no such pool. If `name` is None, returns the ranges
-    /// of the default pool, or of all pools if there is no default pool.
+    /// Returns the ranges in the pool called `name`, or `None` if there is no such pool. If `name` is `None`, returns
+    /// the ranges in the default pool, or in all pools if there is no default pool.
     pub fn ranges(&self, name: Option<&str>) -> Option<Vec<AddressRange>> {
         match name.or_else(|| self.has_default().then_some(DEFAULT_POOL)) {
             Some(name) => self.0.get(name).cloned(),

@@ -32,7 +32,7 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
-    /// Both families, the preferred one first.
+    /// Both families, with the preferred one (IPv4) first.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
     /// Returns the family of an address.
@@ -72,7 +72,7 @@ pub struct ClusterCidrs {
 }
 
 impl ClusterCidrs {
-    /// Returns the ranges, the preferred one first.
+    /// Returns the ranges, IPv4 first.
     pub fn ranges(self) -> impl Iterator<Item = IpNet> {
         [Some(IpNet::V4(self.v4)), self.v6.map(IpNet::V6)].into_iter().flatten()
     }

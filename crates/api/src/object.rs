@@ -1,4 +1,5 @@
-//! The in-memory form of an object: its bytes plus a little parsed metadata. No other parsed form is ever cached.
+//! The in-memory form of an object: its bytes plus a small amount of parsed metadata. No other parsed form is ever
+//! cached.
 
 use crate::codec;
 use crate::table_cells::CachedRow;

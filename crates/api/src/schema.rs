@@ -100,7 +100,7 @@ pub struct PatchStrategy {
     pub merge_key: Option<SmolStr>,
 }
 
-/// The rules for how a value is merged. Most values have none.
+/// The rules for how a value is merged. Most values use the default rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rules {
     /// For a list, how its items are identified (`x-kubernetes-list-type`).
@@ -242,7 +242,7 @@ pub struct Definition {
     pub fields: Box<[Field]>,
     /// True when server-side apply treats the object as one value.
     pub atomic: bool,
-    /// True when fields besides the declared ones are kept.
+    /// True when undeclared fields are kept instead of pruned.
     pub free_form: bool,
     /// True when empty optional lists and maps are omitted, as with Go's `omitempty`. False for custom resources.
     pub omit_empty: bool,
@@ -264,7 +264,7 @@ impl Definition {
     pub fn is_any_value(&self) -> bool {
         self.free_form && self.omit_empty && self.fields.is_empty()
     }
-    /// True for an object within a custom resource whose undeclared fields are kept.
+    /// True for an object that is part of a custom resource and keeps its undeclared fields.
     fn preserves_unknown_fields(&self) -> bool {
         self.free_form && !self.omit_empty
     }
@@ -295,7 +295,7 @@ pub fn all() -> &'static [Definition] {
     &table::builtin().definitions
 }
 
-/// Returns the built-in definition of this kind.
+/// Returns the built-in definition for a group, version and kind.
 pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Definition> {
     let matches_gvk = |gvk: &GroupVersionKind| gvk.kind == kind && gvk.version == version && gvk.group == group;
     all().iter().find(|d| d.gvk.as_ref().is_some_and(matches_gvk))

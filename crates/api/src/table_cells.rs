@@ -1,5 +1,5 @@
-//! The rows of Table responses, which `kubectl get` prints. For a given revision of an object only the ages change, so
-//! everything else is encoded once.
+//! The rows of Table responses, which `kubectl get` prints. For a given revision of an object, only the cells that show
+//! an age change over time, so everything else is encoded once.
 
 use crate::meta::time;
 use jiff::Timestamp;
@@ -86,7 +86,7 @@ impl EncodedCells {
     }
 }
 
-/// The cached data from which an object's table row is written.
+/// The cached data that is needed to write an object's table row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableRow {
     /// The cells.

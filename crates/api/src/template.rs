@@ -7,10 +7,10 @@ use serde_json::Value;
 
 const POD_TEMPLATE_SPEC: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
-/// Converts a template to the form in which this release of Kybern stores it.
+/// Converts a template to the form that this release of Kybern stores.
 ///
-/// Older releases stored zero values that this release omits, and had fewer defaults. Templates must be compared in
-/// this form; otherwise a workload's next update would look like a new template and replace its pods.
+/// Older releases stored zero values that this release omits, and had fewer defaults. Templates must be normalized
+/// before they are compared; otherwise a workload's next update would look like a new template and replace its pods.
 pub fn normalize(template: &mut Value) {
     if let Some(node) = schema::node(POD_TEMPLATE_SPEC) {
         codec::normalize_zeros(&node, template);

@@ -15,8 +15,8 @@ pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
     split_path(path, '.').try_fold(tree, |v, key| v.as_object()?.get(key))
 }
 
-/// Splits a path into its keys. The pattern is an array because a `char` pattern would call `memchr` and `memcmp` for
-/// each key, which is slower for such short strings.
+/// Splits a path into its keys. The separator is wrapped in an array because a plain `char` pattern would call `memchr`
+/// and `memcmp` for each key, which is slower for such short strings.
 fn split_path(path: &str, separator: char) -> impl Iterator<Item = &str> {
     path.split([separator])
 }
@@ -69,7 +69,7 @@ pub fn entries<'a>(tree: &'a Value, path: &str) -> impl Iterator<Item = (&'a Str
     at(tree, path).and_then(Value::as_object).into_iter().flatten()
 }
 
-/// Returns the value at a dotted path for modification.
+/// Returns a mutable reference to the value at a dotted path.
 pub fn at_mut<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     split_path(path, '.').try_fold(tree, |v, key| v.as_object_mut()?.get_mut(key))
 }

@@ -13,11 +13,12 @@ use std::path::Path;
 struct Golden {
     group: String,
     plural: String,
-    /// Pairs of a request body and the object that is read back after defaulting. Both omit `kind` and `apiVersion`,
-    /// and `metadata` unless it matters. The object may omit zero values that are always written (`status: {}`).
+    /// Each entry pairs a request body with the object that is read back after defaulting. Both omit `kind` and
+    /// `apiVersion`, and also `metadata` unless it matters. The expected object may omit zero values that are always
+    /// written (`status: {}`).
     #[serde(default)]
     defaulted: Vec<Defaulted>,
-    /// Stored objects, each with the cells of its table row one hour after its creation.
+    /// Stored objects, each with the table cells that are expected one hour after its creation.
     #[serde(default)]
     rows: Vec<(Value, Vec<Value>)>,
 }

@@ -2,8 +2,8 @@
 //! with the causes that Kubernetes returns for them.
 //!
 //! `set` modifies the object before it is created, `update` modifies it afterwards, and `expect` lists the causes as
-//! `field: message` (a message that ends in `...` is a prefix). Each modification is a JSON pointer (RFC 6901) and a
-//! value; a null value removes the field.
+//! `field: message` (a message that ends in `...` is matched as a prefix). Each modification is a JSON pointer (RFC
+//! 6901) and a value; a null value removes the field.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};
@@ -132,14 +132,14 @@ fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
     }
 }
 
-/// A list length at which validation with quadratic cost would not finish in a reasonable time.
+/// A list length so large that validation would not finish in a reasonable time if its cost were quadratic.
 const LONG_LIST_LEN: usize = 50_000;
 
 fn long_list(item: impl Fn(usize) -> Value) -> Value {
     (0..LONG_LIST_LEN).map(item).collect()
 }
 
-/// Validates an object as for a create and for an update, and computes its table cells.
+/// Validates an object both as a create and as an update, and computes its table cells.
 fn run_strategy(group: &str, plural: &str, subresource: &str, object: &Value) {
     let def = kinds::find(group, plural).expect("a kind");
     let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };

@@ -78,7 +78,7 @@ fn print_result(label: &str, elapsed: Duration, count: usize) {
     println!("{label:28} {:9.1} us {:10.0}/s", seconds_each * 1e6, 1.0 / seconds_each);
 }
 
-/// Reads a number from an environment variable. This allows lower counts under a profiler, which slows every run down.
+/// Reads a number from an environment variable, so that counts can be lowered when running under a slow profiler.
 fn env_number(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }

@@ -203,7 +203,7 @@ fn bench_handshakes(signature_micros: f64) {
             let name = "localhost".try_into().expect("a name");
             let mut session = rustls::ClientConnection::new(client.clone(), name).expect("a session");
             session.complete_io(&mut socket).expect("a handshake");
-            // Reads the rest, such as session tickets, until the server closes the connection.
+            // Reads any remaining data, such as session tickets, until the server closes the connection.
             std::io::copy(&mut rustls::Stream::new(&mut session, &mut socket), &mut std::io::sink()).ok();
         }
     });
@@ -227,7 +227,7 @@ fn bench_handshakes(signature_micros: f64) {
 }
 
 /// Measures pod creation in a namespace with a quota and in one without. Alternates between the two, so that other load
-/// on the machine affects both alike.
+/// on the machine affects both equally.
 async fn bench_quotas() {
     const BATCHES: usize = 20;
     let server = Builder::default().start().await;

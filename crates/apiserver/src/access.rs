@@ -13,7 +13,8 @@ use kybern_authn::{AuthOutcome, Authenticator, Credentials, is_health_path};
 use kybern_rbac::{Authorizer, Decision};
 use std::sync::Arc;
 
-/// Maximum number of external calls for one decision: enough for one token issuer and every webhook.
+/// Maximum number of external calls for one authentication or authorization decision: enough for one token issuer and
+/// every webhook.
 const MAX_EXTERNAL_CALLS: usize = kybern_rbac::config::MAX_WEBHOOKS + 2;
 
 /// The server's authenticator, authorizer, flow controller and auditor.
@@ -106,7 +107,7 @@ fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// Returns 403 with Kubernetes' message.
+/// Returns a 403 status with the same message as Kubernetes.
 fn forbidden(a: &Attributes, reason: &str) -> Status {
     let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
     if !a.is_resource() {

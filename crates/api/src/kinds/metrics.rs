@@ -22,9 +22,9 @@ const PACKAGE: &str = "io.k8s.api.metrics.v1beta1.";
 const OBJECT_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "@io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 
-/// The fields of a schema definition, sorted by name. Each has its type in the notation of the built-in schema table:
-/// `s` is a string, `t` a timestamp, `{q` a map of quantities, and `@NAME` another definition. The name of an entry in
-/// `DEFINITIONS` stands for a list of such objects.
+/// The fields of a schema definition as (name, type), sorted by name. Types use the notation of the built-in schema
+/// table: `s` is a string, `t` a timestamp, `{q` a map of quantities, and `@NAME` another definition. A type that names
+/// an entry in `DEFINITIONS`, such as `NodeMetrics`, means a list of those objects.
 type FieldTypes = &'static [(&'static str, &'static str)];
 
 const DEFINITIONS: [(&str, FieldTypes); 5] = [

@@ -1,4 +1,4 @@
-//! Defaults for pod specs. Most apply to pods and pod templates, some only to pods.
+//! Defaults for pod specs. Most apply to both pods and pod templates; a few apply only to pods.
 
 use crate::meta::quantity::Quantity;
 use crate::quota::pod::peak_container_resources;
@@ -270,7 +270,7 @@ fn set_projection_defaults(source: &mut Value) {
     }
 }
 
-/// Sets the defaults of volume sources that pods and persistent volumes have in common.
+/// Sets the defaults for volume sources that pods and persistent volumes have in common.
 pub(crate) fn storage_source(parent: &mut Value) {
     const DEFAULTS: [(&str, &str, &str); 9] = [
         ("iscsi", "iscsiInterface", "default"),

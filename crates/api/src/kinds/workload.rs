@@ -1,4 +1,4 @@
-//! Columns and validation that kinds with a pod template share.
+//! Columns and validation shared by the kinds that have a pod template.
 
 use super::builder::{computed, count};
 use super::cells;

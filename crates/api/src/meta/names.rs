@@ -195,7 +195,7 @@ pub fn port_number(port: i64) -> Problems {
     }
 }
 
-/// Validates an object's name. `is_prefix` is true for a generateName, which may end with a separator since
+/// Validates an object's name. `is_prefix` is true for a `generateName`, which may end with `-` or `.` because
 /// characters will be appended.
 pub fn object_name(rule: NameRule, name: &str, is_prefix: bool) -> Problems {
     let with_last_char_replaced;

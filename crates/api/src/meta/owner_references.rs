@@ -1,4 +1,4 @@
-//! Owner references.
+//! Validation and deduplication of `metadata.ownerReferences`.
 
 use crate::kind::Causes;
 use crate::tree;
@@ -113,7 +113,11 @@ mod tests {
         let text =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
         assert!(causes_for_controllers(3)[1].message.ends_with(text));
-        assert_eq!(causes_for_controllers(30_000).len(), 1, "each cause quotes all references, so few are kept");
+        assert_eq!(
+            causes_for_controllers(30_000).len(),
+            1,
+            "each cause quotes all references, so one reaches the size limit"
+        );
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub enum ParseError {
 const NANOS_PER_UNIT: i128 = 1_000_000_000;
 /// The largest quantity, 2⁶³-1, in units of 10⁻⁹. Larger values are clamped to it.
 const MAX: i128 = i64::MAX as i128 * NANOS_PER_UNIT;
-/// The number of decimal digits of [`MAX`].
+/// The number of decimal digits in [`MAX`].
 const MAX_DIGITS: usize = 28;
 const BINARY_SUFFIXES: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
 const DECIMAL_SUFFIXES: [(&str, i32); 10] =

@@ -27,8 +27,8 @@ pub fn parse_value(value: Option<&serde_json::Value>) -> Option<i64> {
     value?.as_str().and_then(parse).map(Timestamp::as_second)
 }
 
-/// Returns the age of an object created at `created` (seconds since the epoch) in kubectl's format: `<unknown>` if the
-/// time is unset, `<invalid>` if it is in the future, otherwise a [`human_duration`].
+/// Returns the age of an object created at `created` (seconds since the epoch) in kubectl's format: `<unknown>` if
+/// `created` is 0, `<invalid>` if it is in the future, otherwise a [`human_duration`].
 pub fn age(now: Timestamp, created: i64) -> String {
     if created == 0 { "<unknown>".to_owned() } else { human_duration(now.as_second() - created) }
 }

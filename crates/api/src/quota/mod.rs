@@ -41,8 +41,8 @@ pub fn object_count_name(def: &KindDef) -> SmolStr {
     }
 }
 
-/// True when a recount of quota usage must list this kind. Kinds that share another kind's storage are left out, so
-/// that no object is counted twice.
+/// True when objects of this kind must be listed to recalculate quota usage. Kinds that share another kind's storage
+/// are left out, so that no object is counted twice.
 pub fn is_countable(def: &KindDef) -> bool {
     is_charged(def) && def.storage_resource.is_none()
 }
@@ -64,13 +64,13 @@ pub fn usage(def: &KindDef, obj: &Value) -> ResourceList {
     used
 }
 
-/// Converts an amount to the integer that a usage counter holds: thousandths for CPU, whole units for everything else,
-/// rounded up.
+/// Converts an amount of the resource called `name` to the integer in which quota usage is tracked: thousandths for
+/// CPU, whole units for everything else, rounded up.
 pub fn to_counter(name: &str, amount: Quantity) -> i64 {
     if is_cpu(name) { amount.milli() } else { amount.value() }
 }
 
-/// Converts the value of a usage counter back to an amount, in the same format as `example`.
+/// Converts the integer in which quota usage is tracked back to an amount, with the same suffix style as `example`.
 pub fn from_counter(name: &str, count: i64, example: Quantity) -> Quantity {
     let amount = if is_cpu(name) { Quantity::from_milli(count) } else { Quantity::from_int(count) };
     amount.formatted_like(example)

@@ -110,7 +110,7 @@ pub fn in_scope(pod: &Value, qos_class: &str, scope: &Scope) -> bool {
     }
 }
 
-/// True when a term of the pod's (anti-)affinity names other namespaces.
+/// True when a pod affinity or anti-affinity term sets `namespaces` or `namespaceSelector`.
 fn uses_cross_namespace_affinity(pod: &Value) -> bool {
     let is_cross_namespace = |term: &Value| {
         !tree::list(term, "namespaces").is_empty() || term.get("namespaceSelector").is_some_and(|s| !s.is_null())
@@ -122,7 +122,8 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
     })
 }
 
-/// Returns an error message if containers omit values that a quota limits, such as `must specify limits.cpu for: c`.
+/// Returns an error message if a container omits a request or limit that a quota restricts, such as `must specify
+/// limits.cpu for: c`.
 pub fn missing_for_quota<'a>(pod: &Value, limited_resources: impl Iterator<Item = &'a SmolStr>) -> Option<String> {
     // If a value is set at the pod level, the containers need not set it.
     let pod_level = to_quota_resources(

@@ -1,4 +1,4 @@
-//! Quota scopes: they select the objects that a quota counts.
+//! Quota scopes, which select the objects that a quota counts.
 
 use crate::tree;
 use serde_json::Value;

@@ -42,8 +42,8 @@ pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Rejects unspecified, loopback and link-local addresses. Their meaning depends on the machine, so a Service that sent
-/// traffic to them could reach ports that are meant only for local clients.
+/// Rejects unspecified, loopback and link-local addresses. They refer to something different on each machine, so a
+/// Service that sent traffic to them could reach ports that are meant only for local clients.
 pub fn validate_endpoint_ip(address: &Field<'_, '_>, out: &mut Causes) {
     if let Some(reason) = address.text().parse().ok().and_then(endpoint_ip_error) {
         address.invalid(&reason, out);

@@ -25,7 +25,7 @@ impl Encoding {
     }
 }
 
-/// Validates the keys and the total size of the data. `maps` lists the fields that hold it, such as `data` and
+/// Validates the keys and the total size of the data. `maps` lists the fields that hold the data, such as `data` and
 /// `binaryData`.
 pub fn data_keys_and_size(root: &Field<'_, '_>, maps: &[(&str, Encoding)], out: &mut Causes) {
     let mut size = 0;

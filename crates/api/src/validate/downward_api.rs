@@ -24,7 +24,7 @@ pub(super) const FILE_FIELDS: [&str; 5] =
 /// fields.
 const SELECTOR_ONLY_FIELDS: [&str; 3] = ["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 
-/// Validates a `fieldRef`.
+/// Validates a `fieldRef`. `allowed` lists the pod fields that it may refer to.
 pub(super) fn validate_field_ref(reference: &Field<'_, '_>, allowed: &[&str], out: &mut Causes) {
     let (version, path) = (reference.field("apiVersion").text(), reference.field("fieldPath"));
     if !path.require(out) {

@@ -1,4 +1,4 @@
-//! `Field`, the cursor with which validation walks an object: a value and its path.
+//! `Field`, the cursor that validation code uses to walk an object. It holds a value and its path.
 //!
 //! Moving the cursor allocates nothing. The path is only formatted for an error.
 
@@ -49,7 +49,7 @@ impl<'p, 'v> Field<'p, 'v> {
     pub fn root(value: &'v Value) -> Self {
         Self { parent: None, element: PathElement::Root, value }
     }
-    /// Returns a field of this object.
+    /// Returns the child field called `name`.
     pub fn field<'b>(&'b self, name: &'b str) -> Field<'b, 'v> {
         Field { parent: Some(self), element: PathElement::Name(name), value: self.value.get(name).unwrap_or(&NULL) }
     }
@@ -77,7 +77,7 @@ impl<'p, 'v> Field<'p, 'v> {
             value,
         })
     }
-    /// Returns the entries of this map. Their paths are written as `[key]`, not as `.name`.
+    /// Returns the entries of this map. Their paths are written as `map[key]`, not as `map.key`.
     pub fn entries<'b>(&'b self) -> impl Iterator<Item = (&'v str, Field<'b, 'v>)>
     where
         'v: 'b,
@@ -193,14 +193,15 @@ impl<'p, 'v> Field<'p, 'v> {
         }
     }
 
-    /// Adds an error if the value is missing. Returns true if it is set.
+    /// Adds an error if the value is missing or an empty string. Returns true if it is set.
     pub fn require(&self, out: &mut Causes) -> bool {
         if !self.is_set() {
             self.required("", out);
         }
         self.is_set()
     }
-    /// Requires one of the supported values. List them in the order in which Kubernetes prints them.
+    /// Requires one of the supported values. `supported` must be in the order that Kubernetes prints in its error
+    /// message.
     pub fn one_of(&self, supported: &[&str], out: &mut Causes) {
         if self.require(out) && !supported.contains(&self.text()) {
             self.unsupported(supported, out);

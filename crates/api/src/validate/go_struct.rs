@@ -7,7 +7,7 @@ use crate::tree::NULL;
 use serde_json::Value;
 use std::fmt::{self, Display, Write as _};
 
-/// The fields of a struct in Kubernetes' order: each has its name in JSON, its name in Go, and its type.
+/// The fields of a Go struct, in the order in which Kubernetes declares them, as (JSON name, Go name, type).
 #[derive(Debug)]
 pub struct GoStruct(pub &'static [(&'static str, &'static str, GoType)]);
 

@@ -1,4 +1,4 @@
-//! Validation rules that several kinds share, and `Field`, the cursor with which they walk an object.
+//! Validation rules that several kinds share, and `Field`, the cursor that the rules use to walk an object.
 
 mod addresses;
 mod container;

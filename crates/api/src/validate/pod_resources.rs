@@ -23,8 +23,8 @@ pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     validate_resource_requirements(&resources, validate_resource_entry, out);
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     validate_at_least_container_sums(&requests, &peak_container_resources(spec.value, "requests"), "requests", out);
-    // Only huge pages are checked. For other resources, the containers' limits may add up to more than the pod's limit,
-    // because the containers need not reach them at the same time.
+    // Only huge page limits are compared with the containers' total. For other resources, the containers' limits may
+    // add up to more than the pod's limit, because the containers need not reach their limits at the same time.
     let mut hugepage_limits = peak_container_resources(spec.value, "limits");
     hugepage_limits.retain(|name, _| is_hugepages(name));
     validate_at_least_container_sums(&limits, &hugepage_limits, "limits", out);

@@ -1,4 +1,4 @@
-//! Validation of the spec of a pod or a pod template.
+//! Validation of the pod spec in a pod or a pod template.
 
 use super::container::{self, ContainerType, PodContext, container};
 use super::field::{Field, Unique};

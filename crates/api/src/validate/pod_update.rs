@@ -95,7 +95,7 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     for (term, old) in terms.items().zip(old) {
         let parts =
             ["matchExpressions", "matchFields"].map(|part| (tree::list(term.value, part), tree::list(old, part)));
-        // An empty term matches no nodes, so adding a requirement would widen it.
+        // An empty term matches no nodes, so adding a requirement to it would make it match more nodes, not fewer.
         let was_empty = parts.iter().all(|(_, old)| old.is_empty());
         let is_narrower = parts.iter().all(|(new, old)| new.starts_with(old) && (!was_empty || new.is_empty()));
         if !is_narrower {
@@ -132,7 +132,7 @@ fn restore_in_each_item(spec: &mut Value, old: &Value, list: &str, key: &str) {
     }
 }
 
-/// Formats the top-level fields that differ as a diff: `-` lines for the old values, `+` lines for the new ones.
+/// Returns a diff of the top-level fields: `-` lines for the old values, `+` lines for the new ones.
 fn format_diff(new: &Value, old: &Value) -> String {
     let empty = serde_json::Map::new();
     let (new, old) = (new.as_object().unwrap_or(&empty), old.as_object().unwrap_or(&empty));
@@ -279,7 +279,8 @@ fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subj
     }
 }
 
-/// Returns a container, or another object with a `resources` field, without the resources that a resize may change.
+/// Returns a copy of a container, or of another object with a `resources` field, without the resources that a resize
+/// may change.
 fn without_resizable(container: &Value) -> Value {
     let mut container = container.clone();
     let Some(resources) = tree::object_or_insert(&mut container, "resources") else { return container };

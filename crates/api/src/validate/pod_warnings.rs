@@ -29,8 +29,8 @@ const DEPRECATED_ANNOTATIONS: &DeprecatedKeys = &[
     ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
-/// Deprecated volume types. The warnings are those of Kubernetes, extended to name the CSI driver that replaces a
-/// removed type.
+/// Deprecated volume types. The warnings are Kubernetes' own, extended to name the CSI driver that replaces a removed
+/// type.
 const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),

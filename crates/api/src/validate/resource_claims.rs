@@ -49,7 +49,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
         request.valid_if_set(names::label, out);
         let request = request.text();
         let requests = seen.entry(name).or_default();
-        // An item without a request refers to the whole claim, so it overlaps with every request of that claim.
+        // An item without a `request` field refers to the whole claim, so it overlaps with every request in that claim.
         if requests.contains("") || requests.contains(request) || (request.is_empty() && !requests.is_empty()) {
             let key = if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") };
             claim.with_value(&key.into()).duplicate(out);

@@ -226,8 +226,8 @@ fn validate_label_keys(parent: &Field<'_, '_>, out: &mut Causes) {
     let mut selector_keys: HashSet<&str> = labels.entries().map(|(key, _)| key).collect();
     for expression in selector.field("matchExpressions").items() {
         let key = expression.field("key");
-        // The server has already added each of the `matchLabelKeys` to a new pod's selector, so only a second
-        // occurrence is an error.
+        // The server has already added each of the `matchLabelKeys` to a new pod's selector, so a key is only an error
+        // if it occurs there a second time.
         let repeated = !selector_keys.insert(key.text());
         if let Some(index) = key_indexes.get(key.text()).filter(|_| repeated) {
             // Kubernetes appends the key's index to the parent's path, omitting `matchLabelKeys`.

@@ -31,8 +31,7 @@ fn validate_expression(expression: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates the selector of a workload. It is required, must not be empty, and must match the labels of the
-/// template.
+/// Validates a workload's selector, which is required, must not be empty, and must match the template's labels.
 pub fn workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     let selector = spec.field("selector");
     if !selector.is_present() {
@@ -45,7 +44,7 @@ pub fn workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
 pub fn optional_workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Causes) {
     let selector = spec.field("selector");
     validate_label_selector(&selector, out);
-    // A missing selector matches nothing, so it causes an error for the template too.
+    // A missing selector matches nothing, so it is reported as a mismatch with the template's labels.
     match Selector::from_object(Some(selector.value)) {
         Ok(s) if s.is_everything() => selector.invalid(&format!("empty selector is invalid for {kind}"), out),
         Ok(s) => validate_template_labels(spec, &s, out),

@@ -176,7 +176,8 @@ fn validate_file_mode(mode: &Field<'_, '_>, out: &mut Causes) {
     }
 }
 
-/// Validates a downward API file. Kubernetes reports its errors on the volume source, not on the item.
+/// Validates an item in a downward API volume. Kubernetes reports its errors on the volume source, so callers pass
+/// `file` with the source's path.
 fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     file.field("path").require(out);
     validate_local_path(&file.field("path"), out);
@@ -195,7 +196,7 @@ fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
     validate_file_mode(&file.field("mode"), out);
 }
 
-/// Validates a volume that combines several sources. Their files must have different paths.
+/// Validates a projected volume, which combines several sources. No two files may have the same path.
 fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
     validate_file_mode(&source.field("defaultMode"), out);
     let (projections, mut paths) = (source.field("sources"), HashSet::new());

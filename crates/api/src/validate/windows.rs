@@ -136,7 +136,7 @@ fn validate_user_name(text: &str) -> Result<(), &'static str> {
     }
 }
 
-/// Returns true for a NetBIOS name: up to 15 characters, the first of which is not a period.
+/// Returns true for a NetBIOS name: 1 to 15 characters, with no leading period and no reserved characters.
 fn is_netbios_name(domain: &str) -> bool {
     !domain.starts_with('.') && (1..=15).contains(&domain.len()) && !domain.contains(|c| r#"\/:*?"<>|"#.contains(c))
 }

@@ -13,15 +13,15 @@ pub fn immutable_selector(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut C
     }
 }
 
-/// Rejects negative values in the status fields `count_fields`.
+/// Rejects negative values in the status fields that are listed in `count_fields`.
 pub fn non_negative_counts(status: &Field<'_, '_>, count_fields: &[&str], out: &mut Causes) {
     for name in count_fields {
         status.field(name).not_negative(out);
     }
 }
 
-/// Rejects values in the status fields `count_fields` that exceed the status field `limit_field`. Error messages refer
-/// to that field as `limit_name`.
+/// Rejects any status field in `count_fields` whose value exceeds that of the status field named by `limit_field`.
+/// Error messages refer to the latter as `limit_name`.
 pub fn reject_counts_above(
     status: &Field<'_, '_>,
     count_fields: &[&str],

@@ -19,8 +19,7 @@ impl<'a> ExternalCalls<'a> {
         self.access
     }
 
-    /// Runs an authorization check as part of the larger decision. If the result is pending, queues the external call
-    /// that resolves it.
+    /// Runs one authorization check. If the result is pending, queues the external call that resolves it.
     pub(crate) fn decision(&self, attributes: &Attributes) -> Decision {
         let decision = self.access.authorizer.authorize(attributes, self.access.storage.kinds.as_ref());
         if decision == Decision::Pending {

@@ -35,8 +35,8 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Returns the attributes that the CEL variable `authorizer.requestResource` checks access to: those of the
-    /// request's own resource, for the object called `name`.
+    /// Returns the attributes for the CEL variable `authorizer.requestResource`. They identify the request's resource
+    /// and the object called `name`.
     pub(super) fn request_resource(&self, name: &str) -> authorizer::AccessAttributes {
         authorizer::AccessAttributes {
             group: self.def.group.to_string(),

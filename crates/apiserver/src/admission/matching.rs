@@ -9,8 +9,8 @@ use kybern_extensions::webhook::{EXEMPT_RESOURCES, GROUP, MatchAttributes, Match
 use serde_json::Value;
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for requests on webhook configurations and admission policies. They are exempt from webhooks, so
-    /// that a broken one can always be deleted.
+    /// Returns true for requests to webhook configurations and admission policies. These requests are exempt from
+    /// webhooks, so that a broken webhook or policy can always be deleted.
     pub(super) fn is_exempt_from_webhooks(&self) -> bool {
         self.def.group == GROUP && EXEMPT_RESOURCES.contains(&self.def.plural.as_str())
     }
@@ -33,7 +33,7 @@ impl AdmissionPipeline<'_> {
         self.matches_selectors(criteria, request, obj).then_some(matched)
     }
 
-    /// Returns the attributes that rules are matched against, for the request as if it were made to `resource`.
+    /// Returns the attributes that rules are matched against, as if the request had been made to `resource`.
     pub(super) fn match_attributes<'r>(&'r self, resource: &'r Resource, request: &Request<'r>) -> MatchAttributes<'r> {
         MatchAttributes {
             operation: review::operation(request.operation),

@@ -72,7 +72,7 @@ impl AdmissionPipeline<'_> {
         self.decode_patched(matched, tree, FieldValidation::Ignore)
     }
 
-    /// Decodes a patched object, which is in the version `matched`, and sets defaults.
+    /// Decodes a patched object and sets defaults. `matched` is the version of the resource that the object is in.
     pub(super) fn decode_patched(
         &self,
         matched: &Resource,
@@ -86,7 +86,7 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Replaces `obj` with `patched`, after converting that back from the version `matched`. Returns false if the
+    /// Converts `patched` back from the version in `matched`, and replaces `obj` with the result. Returns false if the
     /// object has not changed.
     ///
     /// # Errors
@@ -139,8 +139,8 @@ impl AdmissionPipeline<'_> {
     }
 }
 
-/// Decodes a patched object for a subresource that has its own kind. An object without a schema, such as
-/// PodExecOptions, only loses its `apiVersion` and `kind`.
+/// Decodes a patched object for a subresource that has its own kind. If the kind has no schema, as with PodExecOptions,
+/// only removes `apiVersion` and `kind`.
 fn decode_subresource_object(sub: &Subresource, mut tree: Value, validation: FieldValidation) -> Result<Value, Status> {
     let definition = definition_of(&sub.group, &sub.version, &sub.kind);
     if schema::node(&definition).is_none() {

@@ -6,7 +6,7 @@ use crate::state::ServerState;
 use kybern_api::kind::KindDef;
 use serde_json::Value;
 
-/// The admission pipeline of one request.
+/// The admission pipeline for one request.
 #[derive(Clone, Copy)]
 pub struct AdmissionPipeline<'a> {
     /// The server.

@@ -26,7 +26,8 @@ impl MutationRounds {
     }
 }
 
-/// Tracks which webhooks or policies must be called again in the second round. `K` identifies a webhook or a policy.
+/// Tracks which webhooks or policies must be called again in the second round. `K` identifies a webhook or a policy. In
+/// the methods below, "webhook" stands for either.
 pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
     rounds_started: usize,

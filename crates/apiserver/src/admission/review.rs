@@ -101,13 +101,13 @@ impl ReviewRequest {
     }
 }
 
-/// Caches the review requests during validating admission, when the object no longer changes. There is one for each API
-/// version in which the object is reviewed.
+/// Caches the review requests during validating admission, which does not change the object. Holds one request for each
+/// API version in which the object is reviewed.
 #[derive(Default)]
 pub(crate) struct ReviewCache(Vec<(Resource, Arc<ReviewRequest>)>);
 
 impl ReviewCache {
-    /// Returns the request for `matched`, which is created on first use.
+    /// Returns the review request for the version in `matched`, creating it on first use.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted to that version.

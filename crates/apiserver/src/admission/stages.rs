@@ -26,8 +26,8 @@ use serde_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Maximum number of plugin runs while waiting for an object that a controller is about to create. The total wait
-/// matches how long Kubernetes waits for the service account of a new namespace.
+/// Maximum number of times to run the built-in plugins while waiting for an object that a controller is about to
+/// create. The total wait matches how long Kubernetes waits for the service account of a new namespace.
 const AWAIT_OBJECT_ATTEMPTS: usize = 10;
 /// Pause between two of these attempts.
 const AWAIT_OBJECT_DELAY: Duration = Duration::from_millis(150);
@@ -47,7 +47,7 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Runs mutating admission, and repeats it once if a policy or a webhook has changed the object. Returns true in
-    /// that case, so that the caller can reset fields that they were not supposed to change.
+    /// that case, so that the caller can reset any fields that policies and webhooks are not allowed to change.
     pub async fn mutate(
         &self,
         operation: Operation,

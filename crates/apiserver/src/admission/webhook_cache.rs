@@ -1,4 +1,4 @@
-//! Caches the webhooks of all configurations and recompiles them when a configuration changes.
+//! Caches the webhooks from all webhook configurations, and recompiles them when a configuration changes.
 
 use crate::registry::kinds::Kinds;
 use crate::webhook_client::connections::WebhookConnections;
@@ -21,7 +21,8 @@ type WebhooksAtRevision = (u64, Arc<[Webhook]>);
 pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, WebhooksAtRevision>>);
 
 impl WebhookCache {
-    /// Returns the webhooks of all configurations of one kind, sorted by configuration name.
+    /// Returns the webhooks from all configurations of one kind, sorted by configuration name. `configurations` is that
+    /// kind's plural name.
     pub(super) fn load(&self, kinds: &Kinds, configurations: &'static str) -> Arc<[Webhook]> {
         let revision = kinds.last_revision(GROUP, configurations);
         let mut cache = self.0.lock();

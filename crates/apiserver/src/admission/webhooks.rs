@@ -29,7 +29,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Returns the key of an audit annotation about this call.
+    /// Returns the key for an audit annotation about this call.
     fn annotation_key(&self, topic: &str) -> String {
         format!("{topic}.webhook.admission.k8s.io/round_{}_index_{}", self.round, self.index)
     }

@@ -23,8 +23,8 @@ const CERTIFICATE_END: &str = "-----END CERTIFICATE-----\n";
 /// Delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Maintains the ConfigMap. Does nothing if this server has no front proxy identity, with which it authenticates to
-/// extension API servers.
+/// Maintains the ConfigMap. Does nothing if this server has no front proxy identity (the client certificate that it
+/// presents to extension API servers).
 pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term: u64) {
     let Some(front_proxy) = &server.config.front_proxy else { return };
     let mut authorities = front_proxy.authorities.clone();

@@ -75,7 +75,8 @@ pub(super) struct ExtensionServer {
 struct Connection {
     sender: SendRequest<Body>,
     last_used: Instant,
-    /// The CAs for client certificates at the time the connection was opened. It is not reused once they have changed.
+    /// The CAs for client certificates at the time the connection was opened. The connection is not reused once the CAs
+    /// have changed.
     authorities: Option<Arc<ClientAuthorities>>,
 }
 
@@ -101,7 +102,7 @@ impl ExtensionServer {
         })
     }
 
-    /// Returns true if both have the same address and TLS settings, so that they can share connections.
+    /// Returns true if `other` has the same address and TLS settings, so that the two can share connections.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let settings = |s: &Self| (s.namespace.clone(), s.service.clone(), s.port, s.skips_verification);
         settings(self) == settings(other) && self.ca_bundle == other.ca_bundle

@@ -13,15 +13,15 @@ use http::{HeaderName, HeaderValue, Request, Response, StatusCode, Version, head
 use std::time::Duration;
 
 /// The error message for redirects. They are rejected because a client that follows one would send its credentials to a
-/// host that the extension API server chooses.
+/// host chosen by the extension API server.
 const REDIRECT_REJECTED: &str = "the backend attempted to redirect this request, which is not permitted";
 /// Timeout for discovery requests. It is short because clients wait for discovery before they send anything else.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// Forwards a request to an extension API server. If that server does not respond, the client receives 503 with the
-/// reason as text, as in Kubernetes.
+/// Forwards a request to an extension API server. If that server does not respond, the client receives a 503 with the
+/// reason as plain text, as in Kubernetes.
 pub(crate) async fn forward(
     server: &ServerState,
     api: &RemoteApi,

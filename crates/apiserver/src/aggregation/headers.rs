@@ -31,7 +31,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'|')
     .remove(b'~');
 
-/// Removes the client's credentials, and headers that would identify another user.
+/// Removes the client's credentials, and any headers that could claim another identity.
 pub(super) fn remove_credentials(headers: &mut HeaderMap) {
     let is_removed = |name: &&HeaderName| REMOVED_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix));
     let names: Vec<HeaderName> = headers.keys().filter(is_removed).cloned().collect();

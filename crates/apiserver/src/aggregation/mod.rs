@@ -1,9 +1,9 @@
 //! Aggregated APIs (`apiregistration.k8s.io`): group versions that are served by extension API servers.
 //!
 //! `services` caches the APIServices, and `client` manages the connections to extension API servers. `forward` proxies
-//! client requests to these servers, and `requests` sends them the requests of in-process components. `documents`
-//! fetches their discovery and OpenAPI documents, which `discovery` and `openapi` merge with this server's documents.
-//! `aggregator` holds all of this state.
+//! client requests to these servers, and `requests` does the same for in-process components such as controllers.
+//! `documents` fetches the servers' discovery and OpenAPI documents, which `discovery` and `openapi` merge with this
+//! server's documents. `aggregator` holds all of this state.
 //!
 //! `tasks` starts the background tasks. The Raft leader checks whether the extension API servers are available
 //! (`availability`), registers the group versions of custom resources (`registration`) and publishes the CAs that

@@ -32,7 +32,7 @@ const BUILT_IN_GROUP_PRIORITIES: [(&str, i32); 21] = [
 
 /// The priority of a custom resource's group.
 const CUSTOM_GROUP_PRIORITY: i32 = 1_000;
-/// The priority of the metrics API's group, as the metrics server registers it.
+/// The priority of the metrics API group. It matches the priority that metrics-server registers.
 const METRICS_GROUP_PRIORITY: i32 = 100;
 /// The priority of every version of a group that is not built in.
 const CUSTOM_VERSION_PRIORITY: i32 = 100;

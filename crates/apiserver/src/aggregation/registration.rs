@@ -48,7 +48,7 @@ pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport,
     }
 }
 
-/// Keeps the APIServices of custom resources in sync.
+/// Keeps the APIServices for custom resources in sync with their CRDs.
 pub(super) async fn run(storage: &Storage, client: &dyn Transport, informer: &Informer, term: u64) {
     let (mut kinds, mut changes) = (storage.custom_kinds.kinds.subscribe(), informer.subscribe());
     let registration = Registration { storage, client, informer, label: ALWAYS, term };

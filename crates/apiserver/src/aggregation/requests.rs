@@ -1,4 +1,4 @@
-//! Sends the requests of in-process components (controllers, autoscaling) to extension API servers.
+//! Sends requests from in-process components (controllers, autoscaling) to extension API servers.
 
 use super::aggregator::Aggregator;
 use super::client::Connector;
@@ -155,7 +155,7 @@ fn is_not_found_or_unsupported(status: &Status) -> bool {
     matches!(status.reason, Reason::NotFound | Reason::MethodNotAllowed)
 }
 
-/// Returns the Status in an error response. If the body is not a Status, it becomes the message of a new one.
+/// Returns the Status in an error response. If the body is not a Status, creates one with the body as its message.
 fn error_status(status: StatusCode, body: &[u8]) -> Status {
     let code = status.as_u16();
     Status::from_json(code, body).unwrap_or_else(|| {

@@ -17,7 +17,7 @@ pub(super) const AVAILABLE: &str = "Available";
 pub(crate) struct RemoteApi {
     pub(super) group: String,
     pub(super) version: String,
-    /// True if the condition `Available` is true.
+    /// True if the APIService's `Available` condition is true.
     pub(super) is_available: bool,
     pub(super) server: Arc<ExtensionServer>,
 }

@@ -19,7 +19,7 @@ pub(crate) struct RemoteSpec {
 }
 
 impl RemoteSpec {
-    /// Reads the paths below `/apis/GROUP/VERSION/` and the definitions that they use.
+    /// Reads the paths below `path`, which is `/apis/GROUP/VERSION`, and the definitions that they use.
     ///
     /// # Errors
     /// If the document is not a JSON object.
@@ -84,7 +84,7 @@ impl RemoteSpec {
         }
     }
 
-    /// Converts the document to version 3.
+    /// Converts the document to OpenAPI v3.
     pub(crate) fn to_v3(&self) -> Value {
         let convert = |value: &Value| {
             let mut value = value.clone();
@@ -144,7 +144,7 @@ fn media_types(types: Option<Value>) -> Vec<String> {
     if types.is_empty() { vec!["*/*".into()] } else { types }
 }
 
-/// Converts a parameter to version 3, where the keys that describe its value are nested under `schema`.
+/// Converts a parameter to OpenAPI v3, where the keys that describe its value are nested under `schema`.
 fn convert_parameter(parameter: &mut Value) {
     let Some(parameter) = parameter.as_object_mut() else { return };
     let is_parameter_key =

@@ -6,7 +6,7 @@ use kybern_client::informer::Informer;
 use kybern_client::transport::{Resource, Selection, Transport};
 use std::sync::Arc;
 
-/// Runs the tasks until the server stops. They write through `client`.
+/// Runs the background tasks until the server stops. They use `client` for their writes.
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     while let Err(error) = server.storage.recovery.wait().await {
         tracing::debug!(%error, "cannot start the aggregated APIs yet: the server has not recovered");

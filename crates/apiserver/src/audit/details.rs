@@ -1,4 +1,5 @@
-//! The annotations and the object identity that are added to a request's audit events while it is handled.
+//! The details that are added to a request's audit events while the request is handled: annotations and the object's
+//! identity.
 
 use super::policy::Level;
 use parking_lot::Mutex;

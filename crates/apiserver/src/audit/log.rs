@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Maximum total size of the queued events. If the disk blocks for longer than it takes to fill the queue, events are
-/// lost, but requests continue.
+/// Maximum total size of the queued events, in bytes. If the disk stalls for longer than it takes to fill the queue,
+/// events are lost, but requests are not blocked.
 const QUEUE_BYTES: usize = 8 << 20;
 /// Capacity in bytes that the write buffer retains between writes.
 const RETAINED_BYTES: usize = 256 << 10;

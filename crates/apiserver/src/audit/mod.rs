@@ -50,8 +50,8 @@ impl std::fmt::Debug for Audit {
     }
 }
 
-/// Objects in this API group contain credentials. A subresource in another group can use such an object too: the body
-/// of `serviceaccounts/token` is a TokenRequest.
+/// Objects in this API group contain credentials. They can also be the body of a subresource in another group:
+/// `serviceaccounts/token` takes a TokenRequest.
 const CREDENTIALS_GROUP: &str = "authentication.k8s.io";
 /// Status code that is logged if the client disconnected before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -73,7 +73,7 @@ pub(crate) struct RequestMetadata {
     pub(crate) id: String,
     /// Path and query as sent. If empty, the URI is derived from the request's attributes.
     pub(crate) uri: String,
-    /// The addresses of the client and its proxies, nearest last.
+    /// The addresses of the client and any proxies, ending with the one that connected to this server.
     pub(crate) source_ips: Vec<IpAddr>,
     /// The User-Agent header.
     pub(crate) user_agent: String,
@@ -230,8 +230,8 @@ impl AuditRecord {
     }
 }
 
-/// Holds the record of a request whose connection is upgraded to another protocol. The final event is emitted when the
-/// last clone is dropped.
+/// Holds the record for a request whose connection is upgraded to another protocol. The final event is emitted when the
+/// last clone of this slot is dropped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecordSlot(Arc<Mutex<Option<AuditRecord>>>);
 

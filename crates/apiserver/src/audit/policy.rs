@@ -32,7 +32,7 @@ impl Level {
     }
 }
 
-/// The stage of a request for which an event is emitted.
+/// The stage of request handling at which an event is emitted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stage {
     /// The user is authenticated, and the request has not been handled yet.
@@ -312,7 +312,8 @@ mod tests {
     use super::*;
     use kybern_api::attributes::UserInfo;
 
-    /// A policy, and requests in the form `user[,group]* verb path-or-group/resource[/sub] [namespace] [name]`.
+    /// A test case: a policy, and requests with their expected settings. Each request has the form `user[,group]* verb
+    /// path-or-group/resource[/sub] [namespace] [name]`.
     #[derive(Deserialize)]
     struct Case {
         name: String,

@@ -1,4 +1,4 @@
-//! The files of the audit log: the current file and the rotated ones.
+//! Writes the audit log to a file, rotates that file, and deletes old rotated files.
 
 use super::log::LogSettings;
 use jiff::{SignedDuration, Timestamp};

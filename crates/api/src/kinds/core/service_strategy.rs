@@ -196,8 +196,8 @@ fn set_port_defaults(port: &mut Value) {
     }
 }
 
-/// Returns a node port allocation request for each port. If `allocate_all` is false, ports without an explicit node
-/// port are skipped.
+/// Returns a node port allocation request for each service port. If `allocate_all` is false, service ports without an
+/// explicit `nodePort` are skipped.
 fn node_port_requests(spec: &Value, allocate_all: bool) -> impl Iterator<Item = AllocationRequest> {
     tree::list(spec, "ports").iter().enumerate().filter_map(move |(i, port)| {
         let number = tree::int(port, "nodePort").filter(|n| *n != 0);

@@ -283,7 +283,7 @@ pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes)
     }
 }
 
-/// Group and kind of the objects to which the older field `dataSource` may refer.
+/// The groups and kinds that the older `dataSource` field may refer to.
 const DATA_SOURCE_KINDS: [(&str, &str); 2] =
     [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
 

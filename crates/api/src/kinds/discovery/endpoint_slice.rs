@@ -103,7 +103,8 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
     }
 }
 
-/// Validates the zones or nodes for which an endpoint is intended: at most eight, without duplicates.
+/// Validates an endpoint's topology hints, which name the zones or nodes that should use it: at most eight, without
+/// duplicates.
 fn validate_hints(hints: &Field<'_, '_>, check: fn(&str) -> Vec<String>, out: &mut Causes) {
     if hints.len() > HINTS_MAX {
         return hints.too_many(HINTS_MAX, out);

@@ -1,4 +1,4 @@
-//! Kinds of the discovery group.
+//! Kinds in the `discovery.k8s.io` API group.
 
 mod endpoint_slice;
 

@@ -124,7 +124,7 @@ fn validate_queuing(queuing: &Field<'_, '_>, out: &mut Causes) {
         (Some(queue_count), Some(size)) if size > queue_count => {
             hand_size.invalid(&format!("should not be greater than queues ({queue_count})"), out)
         }
-        // Shuffle sharding picks `handSize` queues for each flow, and has only 60 bits of a hash to choose them with.
+        // Shuffle sharding picks `handSize` queues for each flow based on a hash, of which only 60 bits are usable.
         (Some(queue_count), Some(size))
             if queue_count > 0 && size > 0 && required_entropy_bits(queue_count, size) > 60.0 =>
         {

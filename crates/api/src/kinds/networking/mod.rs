@@ -1,4 +1,4 @@
-//! Kinds of the networking group.
+//! Kinds in the `networking.k8s.io` API group.
 
 mod ingress;
 mod ingress_class;

@@ -1,4 +1,4 @@
-//! Kinds of the node group.
+//! Kinds in the `node.k8s.io` API group.
 
 mod runtime_class;
 

@@ -1,4 +1,4 @@
-//! Columns, defaults and validation of RoleBindings and ClusterRoleBindings.
+//! Columns, defaults and validation for RoleBindings and ClusterRoleBindings.
 
 use crate::kind::{Causes, CellInput, Column};
 use crate::kinds::builder::{age, computed, name};
@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::{Field, GoStruct, GoType};
 use serde_json::Value;
 
-/// Returns the columns for a binding. `kind_name` is what the column descriptions call the binding's kind.
+/// Returns the columns for a binding. `kind_name`, such as `roleBinding`, is used in the column descriptions.
 pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     [
         name(),
@@ -38,7 +38,7 @@ fn subject_names(input: &CellInput<'_>, kind: &str) -> Value {
 /// The `apiGroup` in references to roles, users and groups.
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// Sets the defaults of a RoleBinding or ClusterRoleBinding.
+/// Sets the defaults for a RoleBinding or ClusterRoleBinding.
 pub(super) fn set_defaults(obj: &mut Value) {
     if let Some(role) = obj.get_mut("roleRef") {
         tree::set_default(role, "apiGroup", GROUP);

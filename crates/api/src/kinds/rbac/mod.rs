@@ -1,4 +1,4 @@
-//! Kinds of the rbac group.
+//! Kinds in the `rbac.authorization.k8s.io` API group.
 
 mod bindings;
 mod cluster_role;

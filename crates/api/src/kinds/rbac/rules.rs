@@ -1,4 +1,4 @@
-//! Defaults and validation of the rules in Roles and ClusterRoles.
+//! Defaults and validation for the rules in Roles and ClusterRoles.
 
 use crate::kind::Causes;
 use crate::validate::Field;

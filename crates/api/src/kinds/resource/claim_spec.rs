@@ -1,4 +1,4 @@
-//! Defaults and validation of a ResourceClaim's spec: device requests, constraints and configuration.
+//! Defaults and validation for a ResourceClaim's spec: device requests, constraints and configuration.
 
 use super::check_max_items;
 use super::configuration::{CONFIGURATIONS_MAX, validate_driver_configuration, validate_tolerations};
@@ -21,7 +21,7 @@ const EXACTLY_ONE_MESSAGE: &str = "exactly one of `exactly` or `firstAvailable` 
 const UNKNOWN_REQUEST_MESSAGE: &str =
     "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
-/// Sets the defaults of a claim's spec.
+/// Sets the defaults for a claim's spec.
 pub(super) fn set_defaults(spec: &mut Value) {
     tree::for_each(spec, "devices.requests", |request| {
         if let Some(exactly) = request.get_mut("exactly") {
@@ -39,7 +39,7 @@ fn set_request_defaults(request: &mut Value) {
     tree::for_each(request, "tolerations", |toleration| tree::set_default(toleration, "operator", "Equal"));
 }
 
-/// The names of the requests, each with the names of its subrequests.
+/// Maps the name of each device request in a claim to the names of its subrequests.
 pub(super) struct RequestNames<'v>(HashMap<&'v str, HashSet<&'v str>>);
 
 impl<'v> RequestNames<'v> {

@@ -1,4 +1,5 @@
-//! Validation of driver configurations, tolerations and binding conditions, which several kinds in this group share.
+//! Validation of driver configurations, tolerations and binding conditions, which several kinds in the
+//! `resource.k8s.io` API group share.
 
 use super::check_max_items;
 use crate::kind::Causes;

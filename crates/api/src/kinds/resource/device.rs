@@ -156,7 +156,8 @@ pub(super) fn require_exactly_one_node_field(
 fn check_node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     node_selector(selector, out);
     let terms = selector.field("nodeSelectorTerms");
-    // The selectors of a claim's devices are merged into one, which requires each to have a single term.
+    // Allocation merges the node selectors of a claim's devices into one, which only works if each selector has a
+    // single term.
     if terms.len() != 1 {
         terms.invalid("must have exactly one node selector term", out);
     }

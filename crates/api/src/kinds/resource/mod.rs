@@ -1,4 +1,4 @@
-//! Kinds of the resource group.
+//! Kinds in the `resource.k8s.io` API group (dynamic resource allocation).
 
 mod claim_spec;
 mod claim_status;

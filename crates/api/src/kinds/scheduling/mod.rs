@@ -1,4 +1,4 @@
-//! Kinds of the scheduling group.
+//! Kinds in the `scheduling.k8s.io` API group.
 
 mod priority_class;
 

@@ -1,4 +1,4 @@
-//! Field selectors. Parsing checks each field against the fields that a kind allows selecting by.
+//! Field selectors. The parser checks that each field is selectable for the given kind.
 
 use crate::kind::KindDef;
 use crate::object::ObjectMeta;
@@ -38,8 +38,8 @@ impl FieldSelector {
         let to_term = |(field, equal, value)| Ok(Term { source: resolve_field(def, field)?, equal, value });
         Ok(Self { terms: Self::terms(text)?.into_iter().map(to_term).collect::<Result<_, String>>()? })
     }
-    /// Parses a field selector without checking its fields against a kind. Each term is `(field, requires equality,
-    /// value)`.
+    /// Parses a field selector without checking its fields against a kind. Each term is `(field, equal, value)`, where
+    /// `equal` is false for `!=`.
     ///
     /// # Errors
     /// The message for a 400 response.
@@ -63,11 +63,13 @@ impl FieldSelector {
         }
         text
     }
-    /// Returns the name that the selector text requires (`metadata.name=x`); None if it requires no name or is invalid.
+    /// Returns the name that the selector in `text` requires (`metadata.name=x`), or `None` if the selector requires no
+    /// name or is invalid.
     pub fn required_name(text: &str) -> Option<SmolStr> {
         Self::required_value(text, NAME_FIELD)
     }
-    /// Returns the value that the selector text requires for `field`; None if it requires no value or is invalid.
+    /// Returns the value that the selector in `text` requires for `field`, or `None` if the selector requires no value
+    /// or is invalid.
     pub fn required_value(text: &str, field: &str) -> Option<SmolStr> {
         let terms = Self::terms(text).ok()?;
         terms.into_iter().find(|(name, equal, _)| *equal && *name == field).map(|(_, _, value)| value)
@@ -76,11 +78,12 @@ impl FieldSelector {
     pub fn matches(&self, meta: &ObjectMeta) -> bool {
         self.terms.iter().all(|t| (field_value(meta, t.source) == t.value) == t.equal)
     }
-    /// True when everything matches.
+    /// True when the selector matches every object.
     pub fn is_everything(&self) -> bool {
         self.terms.is_empty()
     }
-    /// Returns the only name that can match (`metadata.name=x`). A list with such a selector can be served like a get.
+    /// Returns the only name that can match (`metadata.name=x`). A list request with such a selector can be served like
+    /// a get request.
     pub fn name(&self) -> Option<&str> {
         self.required(Source::Name)
     }
@@ -142,7 +145,7 @@ fn split_terms(text: &str) -> Vec<&str> {
     out
 }
 
-/// Splits a term at its first operator into `(field, requires equality, value)`.
+/// Splits a term at its first operator into `(field, equal, value)`, where `equal` is false for `!=`.
 fn split_at_operator(term: &str) -> Option<(&str, bool, &str)> {
     let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
     let (field, rest) = term.split_at(at);

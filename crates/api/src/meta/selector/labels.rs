@@ -96,7 +96,7 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// Returns a selector for every object.
+    /// Returns a selector that matches every object.
     pub fn everything() -> Self {
         Self::All(Vec::new())
     }
@@ -114,7 +114,7 @@ impl Selector {
             map.into_iter().filter_map(Value::as_object).flatten().filter_map(equality_requirement).collect();
         if requirements.is_empty() { Self::Nothing } else { Self::sorted(requirements) }
     }
-    /// Parses a LabelSelector object: absent selects nothing, `{}` everything.
+    /// Parses a LabelSelector object. An absent selector matches nothing, and `{}` matches everything.
     ///
     /// # Errors
     /// When an expression's operator is unknown.
@@ -232,11 +232,7 @@ mod tests {
         for (text, want) in cases {
             let selector = Selector::parse(text).expect(text);
             assert_eq!(selector.matches(&labels), want, "{text}");
-            assert_eq!(
-                Selector::parse(&selector.to_string()).as_ref(),
-                Ok(&selector),
-                "{text} must survive printing and parsing"
-            );
+            assert_eq!(Selector::parse(&selector.to_string()).as_ref(), Ok(&selector), "{text} must round-trip");
         }
     }
 

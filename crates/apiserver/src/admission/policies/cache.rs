@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 /// The trait that ValidatingAdmissionPolicies and MutatingAdmissionPolicies implement, so that they can share code.
 pub(crate) trait AdmissionPolicy {
-    /// The resource name of the policies.
+    /// The plural name of the policy resource.
     const POLICIES: &'static str;
-    /// The resource name of their bindings.
+    /// The plural name of the binding resource.
     const BINDINGS: &'static str;
     /// Compiles a policy.
     fn parse(policy: &Value) -> Self;

@@ -45,8 +45,8 @@ struct ConfigurationError<'p> {
 }
 
 impl AdmissionPipeline<'_> {
-    /// Returns true for requests that no policy applies to: requests on policies and bindings, so that those can always
-    /// be deleted, and requests on resources that are never stored.
+    /// Returns true for requests that no policy applies to: requests to policies and bindings, so that those can always
+    /// be deleted, and requests to resources that are never stored.
     fn is_exempt_from_policies(&self) -> bool {
         let is_policy = self.is_exempt_from_webhooks() && !self.def.plural.ends_with("webhookconfigurations");
         is_policy || UNSTORED_RESOURCES.contains(&(self.def.group.as_str(), self.def.plural.as_str()))

@@ -64,7 +64,7 @@ struct PolicyRound<'r> {
     calls: &'r mut Reinvocation<PolicyCall>,
     /// The Namespace object for the request.
     namespace: Value,
-    /// The message and reason of each denial so far.
+    /// The message and reason for each denial so far.
     denials: Vec<(String, Reason)>,
     /// True after any mutation, even one that changed nothing.
     has_mutated: bool,
@@ -118,7 +118,7 @@ impl AdmissionPipeline<'_> {
         for invocation in &invocations {
             self.apply_mutating_policy(invocation, request, obj, &mut round).await?;
         }
-        // Kubernetes repeats all reinvocable policies after any mutation, even one that changed nothing.
+        // Kubernetes reruns all reinvocable policies after any mutation, even one that changed nothing.
         if round.has_mutated {
             round.calls.schedule_reinvocation();
         }
