@@ -203,13 +203,13 @@ impl OpenApi {
         Some(self.cached(path, "application/json", || {
             let (mut paths, mut custom) = (Paths::new(SpecVersion::V3), Map::new());
             match subject {
-                Subject::Version(group, version) => {
+                DocumentSubject::Version(group, version) => {
                     paths.add_version(&kinds, group, version);
                     let custom_defs = kinds.iter().filter(|def| def.is_custom() && def.group == group);
                     let custom_defs = custom_defs.filter(|def| def.version(version).is_some());
                     custom.extend(custom_defs.flat_map(|def| definitions::custom_resource(def, SpecVersion::V3)));
                 }
-                Subject::Discovery(discovery_path, operation) => {
+                DocumentSubject::Discovery(discovery_path, operation) => {
                     paths.add(discovery_path, std::slice::from_ref(&*operation))
                 }
             }
@@ -289,7 +289,7 @@ fn quoted(hash: &str) -> String {
 }
 
 /// What a v3 document describes.
-enum Subject<'a> {
+enum DocumentSubject<'a> {
     /// A group version.
     Version(&'a str, &'a str),
     /// A discovery path outside any group version, such as `/apis/` or `/version/`, with its operation.
@@ -297,14 +297,17 @@ enum Subject<'a> {
 }
 
 /// Returns the paths of all v3 documents.
-fn v3_paths<'a>(kinds: &[&'a KindDef]) -> Vec<(String, Subject<'a>)> {
+fn v3_paths<'a>(kinds: &[&'a KindDef]) -> Vec<(String, DocumentSubject<'a>)> {
     let versions = group_versions(kinds).into_iter();
     let versions =
-        versions.map(|(group, version)| (group_version_path(group, version), Subject::Version(group, version)));
+        versions.map(|(group, version)| (group_version_path(group, version), DocumentSubject::Version(group, version)));
     let discovery = operations::discovery(&groups(kinds)).into_iter();
     versions
         .chain(discovery.map(|(discovery_path, operation)| {
-            (discovery_path.trim_matches('/').to_owned(), Subject::Discovery(discovery_path, Box::new(operation)))
+            (
+                discovery_path.trim_matches('/').to_owned(),
+                DocumentSubject::Discovery(discovery_path, Box::new(operation)),
+            )
         }))
         .collect()
 }

@@ -168,11 +168,11 @@ mod tests {
     use serde_json::{Value, json};
 
     /// Records the number of events in each batch. Fails the first `failures` requests, and panics once if
-    /// `must_panic` is set.
+    /// `should_panic` is set.
     #[derive(Default)]
     struct FakeEndpoint {
         failures: Mutex<u32>,
-        must_panic: Mutex<bool>,
+        should_panic: Mutex<bool>,
         batches: Mutex<Vec<usize>>,
     }
 
@@ -181,7 +181,7 @@ mod tests {
             unreachable!("a webhook receives POST requests")
         }
         fn post<'a>(&'a self, _: &'a str, body: Vec<u8>) -> HttpFuture<'a> {
-            assert!(!std::mem::take(&mut *self.must_panic.lock()), "the test has requested a panic");
+            assert!(!std::mem::take(&mut *self.should_panic.lock()), "the test has requested a panic");
             let mut failures = self.failures.lock();
             if *failures > 0 {
                 *failures -= 1;
@@ -236,7 +236,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn later_batches_are_sent_after_a_panic() {
         let (endpoint, webhook, cancel, task) = start(0);
-        *endpoint.must_panic.lock() = true;
+        *endpoint.should_panic.lock() = true;
         (0..=BATCH_MAX_EVENTS).for_each(|_| webhook.push(Event::default()));
         cancel.cancel();
         task.await.expect("ended");

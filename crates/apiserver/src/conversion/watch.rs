@@ -70,7 +70,7 @@ impl WatchConversion {
         for event in events.iter() {
             match event {
                 WatcherEvent::Initial(object) => stored.push(object.clone()),
-                WatcherEvent::Change(_, change) => stored.extend(changed_objects(change).cloned()),
+                WatcherEvent::Change(_, change) => stored.extend(current_and_previous(change).cloned()),
                 WatcherEvent::Bookmark(..) => {}
             }
         }
@@ -89,7 +89,7 @@ impl WatchConversion {
         let Some(name) = self.selector.name() else { return true };
         match event {
             WatcherEvent::Initial(object) => object.metadata.name == name,
-            WatcherEvent::Change(_, change) => changed_objects(change).any(|object| object.metadata.name == name),
+            WatcherEvent::Change(_, change) => current_and_previous(change).any(|object| object.metadata.name == name),
             WatcherEvent::Bookmark(..) => true,
         }
     }
@@ -104,7 +104,7 @@ impl WatchConversion {
             WatcherEvent::Change(_, change) => {
                 let current = change.current.as_ref().and_then(|_| converted.next());
                 let previous = change.previous.as_ref().and_then(|_| converted.next());
-                let is_unchanged = changed_objects(&change)
+                let is_unchanged = current_and_previous(&change)
                     .zip(current.iter().chain(&previous))
                     .all(|(stored, object)| Arc::ptr_eq(&stored.metadata, &object.metadata));
                 // An event that conversion did not change can share its encoded frames with other watches.
@@ -120,6 +120,6 @@ impl WatchConversion {
 }
 
 /// Returns the object's current and previous state, in that order.
-fn changed_objects(change: &Change) -> impl Iterator<Item = &Object> {
+fn current_and_previous(change: &Change) -> impl Iterator<Item = &Object> {
     change.current.iter().chain(&change.previous)
 }

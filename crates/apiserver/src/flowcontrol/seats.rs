@@ -303,11 +303,11 @@ mod tests {
         seats.configure_levels(&[level("a", 2, 1, 0), level("b", 2, 1, 0)]);
         let borrowed: Vec<Seat> = (0..3).map(|_| expect_seat(seats.request_seat("a", ("s", "")))).collect();
         assert!(matches!(seats.request_seat("a", ("s", "")), SeatDecision::Reject("concurrency-limit")));
-        let seat_of_b = expect_seat(seats.request_seat("b", ("s", "")));
+        let seat_in_level_b = expect_seat(seats.request_seat("b", ("s", "")));
         assert!(matches!(seats.request_seat("b", ("s", "")), SeatDecision::Reject(_)));
         drop(borrowed);
         drop(expect_seat(seats.request_seat("b", ("s", ""))));
-        drop(seat_of_b);
+        drop(seat_in_level_b);
         assert!(seats.counts().iter().all(|c| c.2 == 0));
     }
 
@@ -319,7 +319,7 @@ mod tests {
         let (mut waiting_a, mut waiting_b) =
             (expect_queued(seats.request_seat("a", ("s", "x"))), expect_queued(seats.request_seat("b", ("s", "y"))));
         taken.pop();
-        let _seat_of_b = waiting_b.try_recv().expect("b is below its share");
+        let _seat_in_level_b = waiting_b.try_recv().expect("b is below its share");
         assert!(waiting_a.try_recv().is_err());
         taken.pop();
         assert!(waiting_a.try_recv().is_ok());

@@ -350,8 +350,8 @@ mod tests {
     fn only_well_formed_fields_v1_is_accepted() {
         let sets = [json!({}), json!({".": {}, "f:a": {"k:{}": {}, "v:1": {}}, "i:0": {}})];
         assert!(sets.iter().all(|value| FieldSet::read(value).is_some_and(|set| set.to_value() == *value)));
-        let self_with_children = json!({".": {"f:a": {}}});
-        for other in [json!(null), json!("{}"), json!([]), json!({"a": {}}), json!({"f:a": 1}), self_with_children] {
+        let dot_with_children = json!({".": {"f:a": {}}});
+        for other in [json!(null), json!("{}"), json!([]), json!({"a": {}}), json!({"f:a": 1}), dot_with_children] {
             assert_eq!(FieldSet::read(&other), None, "{other}");
         }
     }

@@ -98,7 +98,7 @@ impl Part {
 
 /// Joins the parts into the gzip-compressed document.
 pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
-    let head = json!({
+    let top_level_fields = json!({
         "swagger": "2.0",
         "info": info(),
         "security": [{"BearerToken": []}],
@@ -110,14 +110,14 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
     match format {
         Format::Json => {
             let comma = Piece::new(b",");
-            stream.add(format!("{{{},\"paths\":{{", strip_braces(&head.to_string())).as_bytes());
+            stream.add(format!("{{{},\"paths\":{{", strip_braces(&top_level_fields.to_string())).as_bytes());
             stream.join(&paths, Some(&comma));
             stream.add(b"},\"definitions\":{");
             stream.join(&definitions, Some(&comma));
             stream.add(b"}}");
         }
         Format::Protobuf => {
-            stream.add(&protobuf::document(&head));
+            stream.add(&protobuf::document(&top_level_fields));
             for (field, pieces) in [("paths", paths), ("definitions", definitions)] {
                 stream.add(&protobuf::map_header(field, pieces.iter().map(|piece| piece.len()).sum()));
                 stream.join(&pieces, None);

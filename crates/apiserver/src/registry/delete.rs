@@ -100,15 +100,15 @@ impl ObjectWriter<'_> {
         }
         let deleting = metadata::is_deleting(stored);
         let current_grace = metadata::number(stored, "deletionGracePeriodSeconds").unwrap_or(0);
-        let is_marked = deleting && grace >= current_grace;
-        if is_marked && finalizers.is_none() {
+        let is_already_marked = deleting && grace >= current_grace;
+        if is_already_marked && finalizers.is_none() {
             return Ok(DeletionPlan::Unchanged);
         }
         let mut obj = stored.clone();
         if let Some(finalizers) = finalizers {
             metadata::set_finalizers(&mut obj, finalizers);
         }
-        if is_marked {
+        if is_already_marked {
             return Ok(DeletionPlan::MarkDeleting(obj));
         }
         let bump_generation = strategy.tracks_generation(self.resource.def()) && !deleting;

@@ -45,11 +45,11 @@ impl Encryptor for IdentityEncryptor {
 }
 
 impl Encryptor for kybern_authn::seal::KeyRing {
-    fn encrypt(&self, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        Self::seal(self, plain, key).map_err(|e| e.to_string())
+    fn encrypt(&self, storage_key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        Self::seal(self, plain, storage_key).map_err(|e| e.to_string())
     }
-    fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String> {
-        Self::open(self, encrypted, key).map_err(|e| e.to_string())
+    fn decrypt(&self, storage_key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String> {
+        Self::open(self, encrypted, storage_key).map_err(|e| e.to_string())
     }
     fn is_stale(&self, encrypted: &[u8]) -> bool {
         !self.is_current(encrypted)
@@ -108,9 +108,9 @@ impl ObjectDecoder {
     }
 
     /// Encrypts a value if the kind is encrypted at rest; otherwise returns `plain`.
-    pub fn encrypt(&self, key: &[u8], plain: Bytes) -> Result<Bytes, String> {
+    pub fn encrypt(&self, storage_key: &[u8], plain: Bytes) -> Result<Bytes, String> {
         if self.metadata_reader.def().encrypted {
-            self.encryptor.encrypt(key, &plain).map(Bytes::from)
+            self.encryptor.encrypt(storage_key, &plain).map(Bytes::from)
         } else {
             Ok(plain)
         }

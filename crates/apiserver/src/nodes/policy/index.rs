@@ -37,7 +37,7 @@ struct Port {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct PodView {
+struct PodFields {
     spec: Spec,
     status: Status,
 }
@@ -75,7 +75,7 @@ struct Ip {
 impl Pod {
     /// Returns `None` for host-network pods, to which policies do not apply.
     fn read(object: &Object) -> Result<Option<Self>, serde_json::Error> {
-        let PodView { spec, status } = object.deserialize()?;
+        let PodFields { spec, status } = object.deserialize()?;
         if spec.host_network {
             return Ok(None);
         }
@@ -87,7 +87,7 @@ impl Pod {
         Ok(Some(Self { metadata: object.metadata.clone(), node: spec.node_name, addresses, ports }))
     }
 
-    fn equals(&self, other: &Self) -> bool {
+    fn is_same_for_policies(&self, other: &Self) -> bool {
         self.node == other.node
             && self.addresses == other.addresses
             && self.ports == other.ports
@@ -141,7 +141,7 @@ impl PolicyIndex {
         let mut nodes = NodeNames::new();
         match (&old, &new) {
             (None, None) => return (nodes, result),
-            (Some(old), Some(new)) if old.equals(new) => return (nodes, result),
+            (Some(old), Some(new)) if old.is_same_for_policies(new) => return (nodes, result),
             _ => {}
         }
         if let Some(pod) = &old {
