@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Limits and identities of one server.
+/// The addresses, limits and credentials of one server.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The address at which other servers and pods reach this server's API.
     pub advertise_address: SocketAddr,
     /// This server's member id in the store. Agents and peers identify the server by it.
     pub member_id: u64,
-    /// Ranges of service addresses and node ports.
+    /// The ranges from which Service IPs and node ports are allocated.
     pub ranges: ServiceRanges,
     /// Maximum size of a request body, in bytes. Default 3 MiB.
     pub max_body: usize,
@@ -35,9 +35,10 @@ pub struct Config {
     /// Objects that are recreated whenever they are deleted, in addition to the built-in objects that every cluster
     /// has.
     pub system_objects: Vec<serde_json::Value>,
-    /// The server's identity for requests to extension API servers. If None, it presents no client certificate.
+    /// The server's identity for requests to extension API servers. If `None`, the server presents no client
+    /// certificate.
     pub front_proxy: Option<FrontProxy>,
-    /// The web page at `/console`. If None, it is turned off.
+    /// The web page at `/console`. If `None`, the console is turned off.
     pub console: Option<Console>,
 }
 

@@ -14,7 +14,7 @@ use kybern_wire::node::Server;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The connections to other machines, and what they have reported.
+/// The connections to other machines, and the data that those machines have reported.
 pub(crate) struct Connections {
     /// The nodes whose agents this server can reach.
     pub(crate) nodes: Arc<Nodes>,

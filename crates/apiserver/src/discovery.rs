@@ -45,7 +45,7 @@ pub fn group_list(kinds: &[&KindDef]) -> Value {
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
-/// Returns the document at `/api/v1` or `/apis/GROUP/VERSION`; None when it is not served.
+/// Returns the document at `/api/v1` or `/apis/GROUP/VERSION`, or `None` if that group version is not served.
 pub fn resource_list(kinds: &[&KindDef], group: &str, version: &str) -> Option<Value> {
     let mut resources = Vec::new();
     for (def, served) in kinds_in_version(kinds, group, version) {

@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         return Some(Ok(conditional_response(body.to_string(), AGGREGATED_CONTENT_TYPE, parts)));
     }
     let body = discovery_body(&kinds, &services, server.config.advertise_address, path)?;
-    // The root document has only one format.
+    // The document at `/` is always pretty-printed JSON.
     let negotiated = match path {
         "" => Ok(Negotiated { pretty: true, ..Negotiated::default() }),
         _ => negotiate(&parts.headers, query, Offer::Document),
@@ -220,7 +220,7 @@ fn etag_matches(parts: &Parts, etag: &str) -> bool {
         .any(|candidate| matches!(candidate.trim(), "*") || candidate.trim() == etag)
 }
 
-/// Returns all values of a header, joined.
+/// Returns all values of a header, joined with commas.
 fn header_text(parts: &Parts, name: header::HeaderName) -> String {
     parts.headers.get_all(name).iter().filter_map(|v| v.to_str().ok()).collect::<Vec<_>>().join(",")
 }

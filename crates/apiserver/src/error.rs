@@ -1,4 +1,4 @@
-//! Converts failures of lower layers into API errors, and defines this crate's errors.
+//! Converts failures in lower layers into API errors, and defines this crate's errors.
 
 use crate::request::info::Verb;
 use kybern_api::error::{Cause, Details, Reason, Status, group_resource};
@@ -30,8 +30,8 @@ pub fn from_store_error(error: StoreError) -> Status {
     match error {
         // The write was never proposed to Raft, so the client may retry immediately, here or on another server.
         StoreError::NoLeader(_) | StoreError::Stopped | StoreError::Lagged => retry_later(),
-        // The write may have been applied: the client must read before it retries. The server never proposes it
-        // again.
+        // The write may have been applied, so the client must read the object before it retries. The server never
+        // proposes the write again.
         StoreError::Unknown(_) => Status::new(
             Reason::Timeout,
             "Timeout: the outcome of the request is unknown: it may or may not have been carried out",

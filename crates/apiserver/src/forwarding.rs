@@ -60,7 +60,7 @@ pub(crate) fn switch_protocols(mut response: Response<Incoming>, client: OnUpgra
     response.map(|_| Body::empty())
 }
 
-/// Copies data in both directions between two upgraded connections, until they close or the server drains.
+/// Copies data in both directions between two upgraded connections, until they close or the server begins to shut down.
 async fn copy_between(client: OnUpgrade, backend: OnUpgrade, drain: CancellationToken) {
     let copy = async {
         let (client, backend) = tokio::try_join!(client, backend)?;

@@ -1,4 +1,4 @@
-//! Serves /healthz, /livez and /readyz, as a whole and per check.
+//! Serves `/healthz`, `/livez` and `/readyz`, and their subpaths for individual checks, such as `/readyz/etcd`.
 
 use crate::request::query::Query;
 use crate::response::body::Body;
@@ -30,7 +30,7 @@ const BUILT_IN_CHECKS: [(Check, &str); 4] =
     [(Check::Ping, "ping"), (Check::Store, "etcd"), (Check::Caches, "informer-sync"), (Check::Shutdown, "shutdown")];
 
 /// Returns the checks that an endpoint (`healthz`, `livez` or `readyz`) runs. Liveness does not require a quorum,
-/// because restarting the server would not restore it.
+/// because restarting the server would not bring the quorum back.
 fn checks<'s>(
     endpoint: &str,
     external: &'s [(&'static str, HealthStatus)],

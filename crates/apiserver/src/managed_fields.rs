@@ -38,7 +38,7 @@ pub struct Writer<'a> {
     pub manager: &'a str,
     /// The subresource being written, or empty.
     pub subresource: &'a str,
-    /// The version of the request, such as `v1` or `apps/v1`.
+    /// The request's API version, such as `v1` or `apps/v1`.
     pub api_version: &'a str,
     /// Time of the request.
     pub now: Timestamp,
@@ -92,8 +92,8 @@ impl ManagedFieldsEntry {
             && (operation == Operation::Apply || self.api_version == writer.api_version)
     }
 
-    /// Creates an entry from its field set and its string members, which `string_member` looks up by name. Returns None
-    /// if any of them is invalid.
+    /// Creates an entry from its field set and its other JSON members, such as `manager`, which `string_member` looks
+    /// up by name. Returns `None` if the field set is missing or a member is invalid.
     fn from_fields(string_member: impl Fn(&str) -> String, fields: Option<FieldSet>) -> Option<Self> {
         let operation = match string_member("operation").as_str() {
             "Apply" => Operation::Apply,
@@ -157,8 +157,8 @@ fn push_string_member(out: &mut String, key: &str, text: &str) {
     }
 }
 
-/// The top-level fields that a write may own. Only a write to the status subresource can own `status`, and it can own
-/// nothing else except metadata.
+/// The top-level fields that a write may take ownership of. If a kind has a status subresource, only a write to that
+/// subresource can own `status`, and such a write can own nothing else except metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnershipScope {
     /// The whole object.
@@ -264,7 +264,7 @@ fn requests_tracking_reset(tree: &Value) -> bool {
     matches!(entries.map(Vec::as_slice), Some([Value::Object(entry)]) if entry.is_empty())
 }
 
-/// Assigns the touched fields to the writer and removes touched and removed fields from all other entries.
+/// Assigns the added and modified fields to the writer alone, and drops the removed fields from every entry.
 fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
     let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {

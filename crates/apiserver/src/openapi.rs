@@ -96,14 +96,15 @@ impl ServedKind {
     }
 }
 
-/// Caches documents and their parts until they are outdated.
+/// Caches documents, and the parts from which the v2 document is assembled, until they are outdated.
 #[derive(Debug, Default)]
 pub struct DocumentCache {
     /// Keyed by path (v3) or format (v2). Each ETag is the hash of the document's inputs.
     documents: Mutex<HashMap<String, Arc<Document>>>,
-    /// Keyed by the identity of the kind. The part that holds all built-in kinds has an empty identity.
+    /// Keyed by `ServedKind::identity` and format. The part that holds all built-in kinds has an empty identity.
     parts: Mutex<HashMap<(String, Format), Arc<Part>>>,
-    /// Held while a document is built, because many clients request the same document after the kinds change.
+    /// Held while a document is built, so that it is built only once when many clients request it after the kinds
+    /// change.
     building: Mutex<()>,
 }
 

@@ -40,8 +40,8 @@ impl PatchType {
     /// Parses a content type, ignoring parameters after `;`.
     ///
     /// # Errors
-    /// 415 for a type that is not a patch, or for a strategic merge patch of a custom resource (`is_built_in` is
-    /// false).
+    /// 415 for a content type that is not a patch format, or for a strategic merge patch to a custom resource
+    /// (`is_built_in` is false).
     pub fn from_content_type(content_type: &str, is_built_in: bool) -> Result<Self, Status> {
         let media = content_type.split(';').next().unwrap_or_default().trim();
         let allowed = || CONTENT_TYPES.iter().filter(|(_, t)| is_built_in || *t != Self::Strategic);
@@ -55,7 +55,8 @@ impl PatchType {
         })
     }
 
-    /// Returns false if the patch can safely be applied to an object whose managed fields have been left out.
+    /// Returns true if the patch may read or modify the existing managed fields. If not, it can safely be applied to an
+    /// object whose managed fields have been left out.
     pub fn may_need_managed_fields(self, patch: &[u8]) -> bool {
         let Ok(patch) = std::str::from_utf8(patch) else { return true };
         // A field name could be hidden behind JSON escapes.
@@ -64,7 +65,8 @@ impl PatchType {
             // A merge patch can only replace the whole list.
             Self::Merge => false,
             Self::Strategic => is_mentioned(),
-            // A JSON patch may also refer to the whole metadata or object.
+            // A JSON patch may also refer to the whole metadata (path `/metadata`) or the whole object (the empty
+            // path).
             Self::Json => is_mentioned() || patch.contains("/metadata\"") || patch.contains("\"\""),
             Self::Apply => true,
         }
@@ -74,14 +76,14 @@ impl PatchType {
 /// A patched object.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Patched {
-    /// The object, in the version of the request; it still has to be decoded.
+    /// The object, in the request's API version. It still has to be decoded.
     pub tree: Value,
     /// Errors that strict field validation has found in the patch itself, such as duplicate fields.
     pub strict_errors: Vec<String>,
 }
 
-/// Applies a JSON, merge or strategic merge patch to `current`, a complete object of the request's
-/// version ([`kybern_api::codec::served_tree`]); `node` is that version's schema.
+/// Applies a JSON, merge or strategic merge patch to `current`, a complete object in the request's API version
+/// ([`kybern_api::codec::served_tree`]); `node` is that version's schema.
 ///
 /// # Errors
 /// 400 for a malformed patch, 413 if it is too large, 422 if it does not fit the object.
@@ -101,7 +103,8 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
         PatchType::Strategic => {
             let Parsed { value, duplicates } = parsed()?;
             let mut patch = into_object(value).map_err(Status::bad_request)?;
-            // The URL determines the kind. Clients may patch `scale` with the kind of the scaled object.
+            // Ignore the patch's `kind` and `apiVersion`, because the URL determines them. For example, clients may
+            // send the kind of the scaled object when they patch `scale`.
             patch.retain(|key, value| !matches!(key.as_str(), "kind" | "apiVersion") || !value.is_string());
             Ok(Patched { tree: strategic::patch(current, patch, node)?, strict_errors: duplicates })
         }

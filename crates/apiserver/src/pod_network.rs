@@ -42,7 +42,7 @@ pub(crate) struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// Creates a client for the pods on `nodes`. Services are looked up in `kinds`.
+    /// Creates a client for the pods on `nodes`. Services are looked up in the watch caches in `kinds`.
     pub(crate) fn new(kinds: Arc<Kinds>, nodes: Arc<Nodes>, tasks: Tasks) -> Self {
         Self { kinds, nodes, tasks }
     }
@@ -81,8 +81,8 @@ impl PodNetwork {
         self.connect(&self.pick_endpoint(&service, &port.to_string(), false)?).await
     }
 
-    /// Returns the address of a randomly chosen ready endpoint of a Service. `port` is the number or the name of a port
-    /// of the Service.
+    /// Returns the address of one of a Service's ready endpoints, chosen at random. `port` is the number or name of one
+    /// of the Service's ports.
     ///
     /// # Errors
     /// 503 if the Service has no ready endpoint.

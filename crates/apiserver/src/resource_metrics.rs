@@ -1,5 +1,5 @@
-//! The metrics API: the current resource usage of nodes and pods. It is requested over the streams that the nodes keep
-//! open to the servers.
+//! The metrics API: the current resource usage of nodes and pods. The server fetches the usage over the streams that
+//! the nodes keep open to it.
 //!
 //! Nothing is collected in advance: a request queries the nodes, and their responses are cached for a few seconds.
 //! Nodes that do not respond are left out, as in metrics-server.
@@ -135,7 +135,7 @@ fn node_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Value {
     json!({ "metadata": metadata(meta, now), "timestamp": now, "window": WINDOW, "usage": usage_quantities(&summary.node) })
 }
 
-/// Returns a pod's usage, or None if none of its containers is running.
+/// Returns a pod's usage, or `None` if the node's summary does not list the pod.
 fn pod_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
     let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid)?;
     let containers: Vec<Value> =

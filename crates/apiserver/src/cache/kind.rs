@@ -128,7 +128,7 @@ impl KindCache {
         self.changed.store(revision, Ordering::Release);
     }
 
-    /// Applies the changes of one revision. `now` is the current time in seconds.
+    /// Applies the changes that were made in one revision. `now` is the current time in seconds.
     pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, Option<Object>)>, revision: u64, now: i64) {
         let mut state = self.state.write();
         if revision <= state.filled_at {
@@ -161,8 +161,8 @@ impl KindCache {
         self.state.read().objects.get(suffix).cloned()
     }
 
-    /// Returns the current state. `applied` is the revision that all caches have reached, and must be read *before*
-    /// this call: the state contains every change up to it, and possibly later changes of this kind.
+    /// Returns the current state. `applied` is the revision that all caches have reached. It must be read *before* this
+    /// call, so that the state contains every change up to it, and possibly later changes to this kind.
     pub fn snapshot(&self, applied: u64) -> Snapshot {
         let state = self.state.read();
         Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }

@@ -151,8 +151,8 @@ impl Caches {
     }
 
     /// Fills all caches from a view of the store and returns the view's revision. After the reflector has fallen
-    /// behind, pass the current view, not the oldest: under load, the next commit would drop the oldest revision, and
-    /// clients have already been served newer state.
+    /// behind, pass the current view, not the oldest, for two reasons: under load, the next commit would drop the
+    /// oldest revision, and clients have already been served newer state.
     fn fill(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
         for entry in self.table.load().values() {
@@ -165,8 +165,8 @@ impl Caches {
     async fn follow(&self, store: &dyn Store, start_revision: u64) -> Error {
         let mut watch = match store.watch(Bytes::from_static(ROOT), start_revision + 1) {
             Ok(w) => w,
-            // There was no write after `start_revision`, so watch from the next write. If a write has happened in the
-            // meantime, the watch would miss it, so the caches must be reloaded.
+            // There was no write after `start_revision`, so watch from the next write (which revision 0 requests). If a
+            // write has happened in the meantime, the watch would miss it, so the caches must be reloaded.
             Err(Error::Future(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
                 Ok(_) if store.view().revision() > start_revision => return Error::Lagged,
                 Ok(w) => w,
@@ -174,7 +174,8 @@ impl Caches {
             },
             Err(e) => return e,
         };
-        // The store can release its history: the caches contain the earlier changes, and each keeps its own window.
+        // The store no longer needs to keep old changes for replay, because each cache keeps its own window of recent
+        // changes.
         store.shrink_replay_window();
         let mut last_pruned = self.clock.now().as_second();
         let mut past_revisions = PastRevisions::default();

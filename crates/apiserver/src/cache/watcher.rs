@@ -216,7 +216,7 @@ impl Watcher {
     }
 
     /// Delivers the pending changes, or, if there are none, a bookmark with the revision that all caches have reached.
-    /// Changes make the bookmark unnecessary because they carry a revision too.
+    /// A bookmark is unnecessary after a change, which carries a revision too.
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         let applied = self.caches.applied();
         self.take_changes(out)?;

@@ -79,8 +79,8 @@ impl Default for Bounds {
     }
 }
 
-/// Number of newest changes that keep their encoded frames. Watchers that keep up share these frames, and slow watchers
-/// encode the changes again. This avoids holding five minutes of changes in memory twice.
+/// How many of the newest changes keep their encoded frames. Watchers that keep up share these frames, and slow
+/// watchers encode the changes again. This avoids holding five minutes of changes in memory twice.
 const MAX_CHANGES_WITH_FRAMES: usize = 256;
 
 /// The changes after the revision `base`, oldest first. Each change has an index, and indexes are never reused.

@@ -38,7 +38,7 @@ pub(crate) fn conversion_error(message: String) -> Status {
     Status::new(Reason::Unknown, message)
 }
 
-/// Converts objects, and caches them.
+/// Converts objects between API versions, and caches the results.
 pub(crate) struct Converter {
     client: WebhookClient,
     ids: Arc<dyn IdGenerator>,

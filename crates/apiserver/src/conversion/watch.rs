@@ -33,7 +33,7 @@ impl ResourceWatcher {
     /// ended.
     ///
     /// # Errors
-    /// The errors of [`Watcher::next`]; 500 if an object cannot be converted.
+    /// The same errors as [`Watcher::next`], and 500 if an object cannot be converted.
     pub async fn next(&mut self, out: &mut Vec<WatcherEvent>) -> Result<bool, Status> {
         while self.watcher.next(out).await? {
             let Some(conversion) = &self.conversion else { return Ok(true) };

@@ -3,8 +3,8 @@
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use serde_json::{Value, json};
 
-/// The default priority levels of type Limited: name, shares, lendable percentage, queues and hand size. A level with
-/// no queues rejects requests instead of queuing them.
+/// The default priority levels of type Limited, as (name, shares, lendable percentage, number of queues, hand size). A
+/// level with no queues rejects requests instead of queuing them.
 const LIMITED_LEVELS: [(&str, u32, u32, u32, u32); 7] = [
     ("system", 30, 33, 64, 6),
     ("node-high", 40, 25, 64, 6),

@@ -32,7 +32,7 @@ pub(super) struct Queuing {
     pub(super) queue_length_limit: usize,
 }
 
-/// Converts an object's UID into a header value. Built-in objects have no UID before they are stored.
+/// Converts an object's UID into a header value. The default levels and schemas have no UID until they are stored.
 pub(super) fn uid_header(uid: Option<&str>) -> Option<HeaderValue> {
     HeaderValue::from_str(uid?).ok().filter(|value| !value.is_empty())
 }

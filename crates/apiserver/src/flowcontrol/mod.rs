@@ -47,8 +47,8 @@ impl Rules {
     fn read(lister: &dyn Lister, revisions: (u64, u64), capacity: usize) -> Self {
         let mut configurations: Vec<PriorityLevelConfiguration> = list_all(lister, LEVELS);
         let mut schemas: Vec<FlowSchema> = list_all(lister, SCHEMAS);
-        // Use the built-in defaults until they have been stored. The mandatory objects apply even if they have been
-        // deleted.
+        // Use the built-in defaults until the server has written them to the store. The mandatory objects (`exempt` and
+        // `catch-all`) apply even if they have been deleted.
         let is_uninitialized = configurations.is_empty() || schemas.is_empty();
         let (default_levels, default_schemas) = defaults::built_in();
         let needs_default =
@@ -71,7 +71,7 @@ impl Rules {
         Self { revisions, schemas, levels }
     }
 
-    fn find(&self, user: &UserInfo, request: &Attributes) -> Option<(&Schema, &PriorityLevel)> {
+    fn classify(&self, user: &UserInfo, request: &Attributes) -> Option<(&Schema, &PriorityLevel)> {
         let schema = self.schemas.iter().find(|s| s.matches(user, request))?;
         Some((schema, self.levels.iter().find(|l| l.name == schema.level)?))
     }
@@ -154,7 +154,7 @@ impl FlowController {
     ) -> Result<Option<Seat>, Rejected> {
         let rules = self.rules(lister);
         // The mandatory catch-all schema matches every request, so there is always a match.
-        let Some((schema, level)) = rules.find(user, request) else { return Ok(None) };
+        let Some((schema, level)) = rules.classify(user, request) else { return Ok(None) };
         classification.flow_schema_uid.clone_from(&schema.uid);
         classification.priority_level_uid.clone_from(&level.uid);
         if level.exempt {

@@ -49,7 +49,7 @@ struct State {
     levels: HashMap<String, QueueSet>,
 }
 
-/// A priority level with its requests.
+/// A priority level, its queues, and the number of its requests that are running or waiting.
 #[derive(Debug, Default)]
 struct QueueSet {
     level: PriorityLevel,
@@ -196,7 +196,7 @@ impl Seats {
         let Some(queuing) = queue_set.level.queuing else { return SeatDecision::Reject("concurrency-limit") };
         let queued = state.levels.get_mut(level).and_then(|queue_set| queue_set.enqueue(queuing, hash(flow)));
         drop(state);
-        // A seat may be free for a level that just started to queue.
+        // The requests that were ahead of this one may all have been cancelled, in which case a seat may be free.
         self.dispatch();
         queued.map_or(SeatDecision::Reject("queue-full"), SeatDecision::Wait)
     }
@@ -384,7 +384,7 @@ mod tests {
         seats.configure_levels(&[level("b", 1, 1, 9)]);
         assert!(matches!(seats.request_seat("c", ("s", "x")), SeatDecision::Reject(_)));
         drop(one);
-        let last = waiting.try_recv().expect("requests of a removed level stay queued");
+        let last = waiting.try_recv().expect("a request stays queued when its level is removed");
         let levels = || seats.counts().into_iter().map(|counts| counts.0).collect::<BTreeSet<_>>();
         assert!(levels().iter().eq(["a", "b"]));
         drop(last);

@@ -61,7 +61,7 @@ pub(super) fn run(
     (ReceiverStream::new(events), task)
 }
 
-/// The error for an event that cannot be sent because the node has disconnected.
+/// The error that is returned when an event cannot be sent because the node has disconnected.
 struct Disconnected;
 
 enum WatchEnd {

@@ -29,9 +29,9 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Streaming};
 use tower_service::Service;
 
-/// Maximum size of a message from an agent. It must fit a status update, which carries a whole object.
+/// Maximum size of a message from an agent. It must be large enough for a status update, which carries a whole object.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Maximum size of a response to an agent. It must fit a page of objects.
+/// Maximum size of a response to an agent. It must be large enough for a page of objects.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// The User-Agent for requests from node agents, which is also the field manager for their writes.
 const NODE_USER_AGENT: &str = "kybern-agent";
@@ -199,8 +199,8 @@ impl Node for NodeService {
         Ok(Response::new(lists.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
     }
 
-    /// Streams an image blob from the node that has it to any other node. Any node may ask, because a node can only
-    /// have learned the digest from a registry that granted it access.
+    /// Streams an image blob from the node that has it to the calling node. Any node may request any blob, because a
+    /// node can only have learned the digest from a registry that granted it access.
     async fn blob(&self, request: Request<BlobRequest>) -> Result<Response<Self::BlobStream>, tonic::Status> {
         let user = self.authenticate(&request, "/kybern.node.v1.Node/Blob").await?;
         user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?;

@@ -40,7 +40,7 @@ const SERVER_USER_AGENT: &str = "kybern-apiserver";
 /// The response to a request.
 struct Response {
     output: VerbOutput,
-    /// The requested resource. None if an extension API server has served the request.
+    /// The requested resource, or `None` if an extension API server served the request.
     resource: Option<ServedResource>,
     /// The audit record. Dropping it emits the ResponseComplete event.
     record: Option<AuditRecord>,
@@ -144,8 +144,8 @@ impl Transport for LocalTransport {
         if let Some(record) = &mut record {
             record.start_response(200);
         }
-        // Keep the resource only if the events must be converted. Holding on to it keeps a custom resource's schema in
-        // memory even after the CRD has been updated.
+        // Keep the resource only if the events must be converted, because holding on to the resource keeps a custom
+        // resource's schema in memory even after the CRD has been updated.
         let resource = resource.filter(|resource| !resource.is_stored_form());
         Ok(event_stream(*watcher, resource, record))
     }
@@ -197,7 +197,7 @@ struct EventStreamState {
 }
 
 impl EventStreamState {
-    /// Returns the next event. None means that the watch has ended.
+    /// Returns the next event, or `None` if the watch has ended.
     async fn next(&mut self) -> Option<Result<WatchEvent, Status>> {
         loop {
             while let Some(item) = self.ready.pop_front() {

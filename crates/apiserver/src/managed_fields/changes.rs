@@ -41,7 +41,7 @@ impl Changes {
     }
 }
 
-/// Compares two objects. `old` is None for a create, which is compared with an empty object.
+/// Compares two objects. For a create, `old` is `None`, and `new` is compared with an empty object.
 pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: OwnershipScope) -> Changes {
     let mut empty_object = Value::Object(Map::new());
     if old.is_none() {
@@ -289,9 +289,9 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
     }
 }
 
-/// Returns the paths below an applied value that its manager owns. The manager owns list items and map entries
-/// themselves, but for a struct field, only what it contains. Returns None if nothing is owned, as for an empty list
-/// whose items are owned individually.
+/// Returns the paths that a manager owns below a value that it has applied. The manager owns each list item and map
+/// entry itself. For a struct field, it owns only the contents, not the field. Returns `None` if nothing is owned, for
+/// example for an empty list that is not atomic.
 fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>> {
     if node.is_atomic_for(value) {
         return Some(Map::new());

@@ -211,7 +211,7 @@ fn push_name(out: &mut String, child: &Member<'_>) {
     out.push_str(&child.text[..child.text.len() - child.value.len()]);
 }
 
-/// Appends `prefix` and `text` as one JSON string. The prefix needs no escapes.
+/// Appends `prefix` and `text` as one JSON string. `prefix` must not contain characters that need escaping.
 pub(super) fn push_string(out: &mut String, prefix: &str, text: &str) {
     // Most strings need no escapes. This loop has no branches, so the compiler can compare many bytes at once.
     let needs_escaping =

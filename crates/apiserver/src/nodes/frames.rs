@@ -1,4 +1,4 @@
-//! Converts between channel frames and the messages of the node protocol.
+//! Converts between the frames on a channel (one request to a node, such as an exec) and node protocol messages.
 
 use kybern_api::error::Status;
 use kybern_stream::mux::{Data, FrameBody, FrameSink};

@@ -31,7 +31,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A channel that the node has accepted.
 #[derive(Debug)]
 pub struct NodeChannel {
-    /// The node's response.
+    /// The node's response to the request to open the channel.
     pub opened: Opened,
     /// The channel's data streams.
     pub channel: Channel,
@@ -41,7 +41,7 @@ impl NodeChannel {
     /// Returns the bytes that arrive on a channel with a single data stream. The returned stream ends after the first
     /// error.
     pub(crate) fn bytes(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
-        // The state holds the whole channel, because dropping its sender would close it.
+        // Keep the whole channel, not just its receiver, because dropping its sender would close the channel.
         futures::stream::unfold(Some(self.channel), |channel| async move {
             let mut channel = channel?;
             loop {
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Nodes {
     }
 }
 
-/// One node's reverse stream.
+/// One node's reverse stream, over which this server opens channels to the node.
 #[derive(Debug)]
 pub struct NodeLink {
     link: Arc<Link>,
@@ -84,7 +84,8 @@ impl Nodes {
     pub fn new() -> Arc<Self> {
         Arc::new(Self::default())
     }
-    /// Sets the servers through which other nodes can be reached. Only the first call has an effect.
+    /// Sets the other servers, through which this server reaches nodes that are not connected to it. Only the first
+    /// call has an effect.
     pub fn set_peers(&self, peers: Arc<dyn Peers>) {
         self.peers.set(peers).ok();
     }
@@ -119,7 +120,7 @@ impl Nodes {
     /// Opens a channel to a node, directly or through another server.
     ///
     /// # Errors
-    /// 503 with the node's name if no server has a stream to it; otherwise the error that the node returned.
+    /// 503 with the node's name if no server has a stream to the node; otherwise the error that the node returned.
     pub async fn open(&self, node: &str, target: open::StreamTarget) -> Result<NodeChannel, Status> {
         if let Some(channel) = self.open_local(node, target.clone()).await? {
             return Ok(channel);
@@ -131,8 +132,8 @@ impl Nodes {
         }
         Err(Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" is not connected to any server")))
     }
-    /// Opens a channel to a node that is connected to this server. Returns `None` if it is not connected or was
-    /// disconnected meanwhile.
+    /// Opens a channel to a node that is connected to this server. Returns `None` if the node is not connected, or
+    /// disconnects before it responds.
     ///
     /// # Errors
     /// The node's error.

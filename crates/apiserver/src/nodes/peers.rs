@@ -1,4 +1,4 @@
-//! Opens channels to nodes through other servers.
+//! Opens channels to nodes through other servers. A channel carries one request, such as an exec or a log read.
 
 use super::{NodeChannel, NodeLink, OpenError};
 use kybern_api::error::{Reason, Status};

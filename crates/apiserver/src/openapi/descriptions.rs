@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
 use std::sync::LazyLock;
 
-/// Descriptions by definition and field. They are decompressed for each use and dropped afterwards.
+/// Descriptions by definition and field. They are decompressed each time they are needed, and dropped afterwards to
+/// save memory.
 pub(super) struct Descriptions {
     text: String,
 }
@@ -24,8 +25,8 @@ impl Descriptions {
         Self { text }
     }
 
-    /// Returns the field descriptions of each definition. The description of the definition itself has an empty field
-    /// name.
+    /// Returns the field descriptions for each definition. The description of the definition itself is stored under the
+    /// empty field name.
     pub(super) fn by_definition(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
         let mut all: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
         let mut current = "";

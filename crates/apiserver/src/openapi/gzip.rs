@@ -5,7 +5,7 @@ use flate2::{Compress, Compression, Crc, FlushCompress};
 
 /// A gzip header without a timestamp or a file name (RFC 1952).
 const HEADER: &[u8] = &[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// Minimum free space in the output buffer, in bytes. With less, the encoder would write the marker that ends a flush
+/// Minimum free space in the output buffer, in bytes. With less space, the encoder would write its end-of-flush marker
 /// more than once.
 const MIN_FREE_SPACE: usize = 1024;
 /// An empty deflate block that marks the end of the compressed data.
@@ -35,7 +35,7 @@ impl Piece {
         }
         let mut checksum = Crc::new();
         checksum.update(text);
-        // Pieces are long-lived, and a vector would keep its spare capacity.
+        // Pieces are long-lived, so convert to a boxed slice to release the vector's spare capacity.
         Self { deflated: deflated.into_boxed_slice().into(), checksum }
     }
 

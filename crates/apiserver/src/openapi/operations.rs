@@ -49,7 +49,7 @@ pub(super) struct Paths {
     spec_version: SpecVersion,
     /// The Path Item object for each path, which holds its operations.
     pub(super) items: Map<String, Value>,
-    /// The definitions that the paths refer to.
+    /// The names of the definitions that the paths refer to directly.
     pub(super) roots: Vec<String>,
 }
 
@@ -148,7 +148,8 @@ impl KindVersion<'_> {
         actions.iter().filter(|action| self.allows(action.verb)).map(|action| self.operation(action)).collect()
     }
 
-    /// Returns the word for the kind's scope in operation IDs.
+    /// Returns the word that marks the kind's scope in operation IDs: `Namespaced`, or nothing for a cluster-scoped
+    /// kind.
     fn scope(&self) -> &'static str {
         if self.def.namespaced() { "Namespaced" } else { "" }
     }
@@ -267,7 +268,7 @@ fn tag(group: &str, version: &str) -> String {
     format!("{}_{version}", camel_case_group(group))
 }
 
-/// Returns the name of this kind's definition.
+/// Returns the name of the definition that has this group, version and kind.
 fn definition_of(group: &str, version: &str, kind: &str) -> Option<String> {
     let has_gvk = |d: &&schema::Definition| {
         d.gvk.as_ref().is_some_and(|g| g.group == group && g.version == version && g.kind == kind)

@@ -12,7 +12,7 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub(super) struct Operation {
     /// The HTTP method in lower case.
     pub(super) method: &'static str,
-    /// The value of `x-kubernetes-action`; None for operations without a kind.
+    /// The value of `x-kubernetes-action`, or `None` for discovery operations, which have no kind.
     pub(super) action: Option<&'static str>,
     /// The value of `operationId`.
     pub(super) id: String,
@@ -24,7 +24,7 @@ pub(super) struct Operation {
     pub(super) success_codes: &'static [&'static str],
     /// The name of the definition that describes the request's body.
     pub(super) body: Option<String>,
-    /// The name of the definition that describes the response. None means that the response is plain text.
+    /// The name of the definition that describes the response. If `None`, the response is described as a plain string.
     pub(super) response: Option<String>,
     /// Group, version and kind.
     pub(super) kind: [String; 3],

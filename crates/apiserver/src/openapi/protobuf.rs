@@ -38,7 +38,7 @@ enum FieldType {
 
 struct Message {
     fields: &'static [(&'static str, u32, FieldType)],
-    /// Field number of the vendor extensions; 0 for none.
+    /// The field number for vendor extensions, or 0 if the message has none.
     extensions: u32,
 }
 
@@ -151,7 +151,7 @@ pub(super) fn document(tree: &Value) -> Vec<u8> {
     encode_message(&DOCUMENT, tree)
 }
 
-/// Encodes the entries in `map`, which are some of the entries in the document's top-level map `field`.
+/// Encodes the entries in `map` as one portion of the document's top-level map called `field`, such as `paths`.
 pub(super) fn encode_map_entries(field: &str, map: &Value) -> Vec<u8> {
     match DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {
         Some((_, _, FieldType::Entries(descriptor))) => encode_entries(1, descriptor, map),
@@ -160,8 +160,8 @@ pub(super) fn encode_map_entries(field: &str, map: &Value) -> Vec<u8> {
     }
 }
 
-/// Encodes the field number and length that precede the document's top-level map `field`. `length` is the total size of
-/// its entries, in bytes.
+/// Encodes the field number and length that precede the document's top-level map called `field`. `length` is the total
+/// size of the map's entries, in bytes.
 pub(super) fn map_header(field: &str, length: usize) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some((_, number, _)) = DOCUMENT.fields.iter().find(|(name, ..)| *name == field) {

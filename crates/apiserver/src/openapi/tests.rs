@@ -29,7 +29,7 @@ fn json_of(document: &Document) -> Value {
     serde_json::from_slice(&document.plain()).unwrap()
 }
 
-/// Checks that every `$ref` of a document resolves.
+/// Checks that every `$ref` in `value` points to something in `document`.
 fn check_references(document: &Value, value: &Value) {
     match value {
         Value::Object(map) => {
@@ -109,7 +109,7 @@ fn fields_have_descriptions_defaults_and_enums() {
     assert_eq!((&v2_protocol["enum"][1], v2_protocol.get("default")), (&json!("TCP"), None));
 }
 
-/// Checks that the schemas have every field that is named in `values.txt`.
+/// Checks that every field named in `values.txt` exists in the schemas.
 #[test]
 fn values_file_lists_only_existing_fields() {
     let mut fields: Vec<String> = Vec::new();

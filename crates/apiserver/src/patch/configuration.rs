@@ -1,5 +1,5 @@
-//! Applies the configuration of a MutatingAdmissionPolicy. It is merged as in server-side apply, but without field
-//! ownership.
+//! Merges the ApplyConfiguration from a MutatingAdmissionPolicy into an object. It is merged as in server-side apply,
+//! but without field ownership.
 
 use super::apply::merge;
 use kybern_api::schema::{SchemaNode, Type};

@@ -46,7 +46,7 @@ impl DepthEstimate {
             return true;
         }
         self.0 = depth(tree);
-        // The measured depth must be within half of the limit. Otherwise, a tree just below the limit would be measured
+        // The measured depth must be at most half the limit. Otherwise, a tree just below the limit would be measured
         // again after every operation.
         self.0 <= MAX_PATCHED_DEPTH / 2
     }

@@ -14,7 +14,8 @@ use serde_json::Value;
 
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Returns true for kubectl's default manager. Any other manager name opts out of the migration.
+/// Returns true if the writer is kubectl's default field manager. Any other manager name opts out of the migration to
+/// server-side apply.
 pub(super) fn is_kubectl_apply(writer: &Writer<'_>) -> bool {
     writer.manager == "kubectl" && writer.subresource.is_empty()
 }

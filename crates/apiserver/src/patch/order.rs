@@ -28,7 +28,8 @@ pub(super) fn order_for_apply<T>(items: Vec<(String, T)>, stored_len: usize, des
         if !ranked {
             order.push(index);
         } else if index < stored_len {
-            // The position of a stored item: fill it with the queued items up to and including the next stored one.
+            // A stored item was at this position. Fill the position with the queued items, up to and including the next
+            // stored one.
             while let Some(next) = queue.pop_front() {
                 order.push(next);
                 if next < stored_len {

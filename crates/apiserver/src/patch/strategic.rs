@@ -121,7 +121,7 @@ fn merge_value(
     })
 }
 
-/// Merges a list and orders it by `$setElementOrder`, or like the patch if there is no such directive.
+/// Merges a list and orders it by `$setElementOrder`. Without that directive, the order of the patch's items is used.
 fn merge_list(
     old: Vec<Value>,
     patch: Vec<Value>,

@@ -24,7 +24,8 @@ impl Address {
 
 /// Parses an IP address, and rejects those that a proxy must not connect to, such as loopback.
 pub(crate) fn proxyable_address(ip: &str) -> Result<IpAddr, Status> {
-    // An IPv4 address may be written as an IPv6 address to bypass the check (CVE-2020-8562 and similar).
+    // Convert to canonical form, because an attacker could write an IPv4 address as an IPv6 address to bypass checks
+    // (CVE-2020-8562 and similar).
     let ip = ip.parse::<IpAddr>().ok().filter(is_valid_endpoint_ip).map(|ip| ip.to_canonical());
     ip.ok_or_else(|| Status::bad_request("address not allowed"))
 }

@@ -22,7 +22,7 @@ struct ServiceSpec {
     ports: Vec<Port>,
 }
 
-/// Returns a randomly chosen ready endpoint. `port` is the number or the name of a port of the Service.
+/// Returns a randomly chosen ready endpoint. `port` is the number or name of one of the Service's ports.
 ///
 /// # Errors
 /// 503 if the Service has no ready endpoint.

@@ -1,8 +1,9 @@
-//! Allocates values from shared ranges (service addresses, node ports) in the object's own transaction.
+//! Allocates values from shared ranges (Service IPs, node ports) in the same transaction that writes the object.
 //!
-//! Each allocated value is a key in the store. A guard in the transaction requires that key to be absent, which
-//! prevents double allocation across any number of servers. Values are chosen from this server's view of the store,
-//! which may be outdated; if the guard fails, another value is chosen. An address uses the key of its IPAddress object.
+//! Each allocated value is a key in the store. A guard (precondition) in the transaction requires that key to be
+//! absent, which prevents double allocation across any number of servers. Values are chosen from this server's view of
+//! the store, which may be outdated; if the guard fails, another value is chosen. For an IP address, the key is that of
+//! its IPAddress object.
 
 use crate::registry::keys::Keys;
 use crate::registry::metadata;
@@ -174,7 +175,7 @@ impl<'a> Allocations<'a> {
         Self { owner, allocate, release }
     }
 
-    /// Returns true if no value has to be chosen, so the object stays unchanged.
+    /// Returns true if the write allocates no value, so `assign_values` would leave the object unchanged.
     pub fn allocates_nothing(&self) -> bool {
         self.allocate.is_empty()
     }
@@ -194,7 +195,7 @@ impl<'a> Allocations<'a> {
         if let Ok(allocation) = self.choose_values(server, obj) {
             return Ok(allocation);
         }
-        // Another server may just have released a value.
+        // Another server may have just released a value, so catch up with the cluster and try again.
         server.storage.read_barrier().await?;
         self.choose_values(server, obj)
     }
@@ -202,11 +203,11 @@ impl<'a> Allocations<'a> {
     /// For a dry run: fills in the object with the values that a real write would allocate, but allocates nothing.
     ///
     /// # Errors
-    /// The errors of [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
+    /// The same errors as [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
     pub async fn preview(&self, server: &ServerState, obj: &mut Value) -> Result<(), Status> {
         let (guards, _) = self.assign_values(server, obj).await?;
         if self.check_not_allocated(server, &guards, obj).is_err() {
-            // Another server may just have released a value.
+            // Another server may have just released the value, so catch up with the cluster and check again.
             server.storage.read_barrier().await?;
             self.check_not_allocated(server, &guards, obj)?;
         }
@@ -283,8 +284,8 @@ impl<'a> Allocations<'a> {
         Err(self.invalid(request, value, obj, &reason))
     }
 
-    /// Returns a free value. Each range is searched from a random position in its dynamic part, and then in the part
-    /// that is reserved for explicitly requested values.
+    /// Returns a free value. In each range, the search starts at a random position in the part for dynamic allocation,
+    /// and then moves on to the part that is reserved for explicitly requested values.
     fn find_free(
         &self,
         server: &ServerState,

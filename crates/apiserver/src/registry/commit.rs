@@ -1,5 +1,5 @@
-//! Commits writes, and is the only module that calls `Store::txn`. An object's new state is guarded by the revision
-//! that was read.
+//! Commits writes, and is the only module that calls `Store::txn`. A write to an object succeeds only if the object
+//! still has the revision that was read.
 
 use crate::error::from_store_error;
 use crate::registry::kinds::Resource;
@@ -42,7 +42,7 @@ pub struct Proposal {
     pub guards: Vec<Guard>,
     /// Additional operations, which allocate or release addresses and ports, and update quota counters.
     pub ops: Vec<Op>,
-    /// The leader term in which the write must commit, or 0 for any term.
+    /// The Raft term in which the write must commit, or 0 for any term.
     pub term: u64,
 }
 
@@ -51,7 +51,7 @@ pub struct Proposal {
 pub enum CommitOutcome {
     /// The proposal was applied.
     Applied {
-        /// The object as stored; None after a deletion.
+        /// The object as stored, or `None` after a deletion.
         entry: Option<KeyValue>,
         /// The transaction's revision.
         revision: u64,
@@ -73,7 +73,8 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
     let object_op = match change {
         Mutation::Delete => Op::Delete(key.clone()),
         Mutation::Put(encoded) => {
-            // An encrypted value gets its revision when it is decrypted.
+            // The store cannot write the revision into an encrypted value, so the revision is added after decryption
+            // instead.
             let revision_offset = (!def.encrypted).then_some(encoded.revision_offset);
             let value = resource.kind.decoder.encrypt(&key, encoded.bytes).map_err(Status::internal)?;
             Op::Put { key: key.clone(), value, revision_offset, lease: 0, ttl: def.ttl }
@@ -103,7 +104,8 @@ pub const SERVER_LEASES: &[u8] = b"/servers/";
 pub async fn update_lease(server: &ServerState, ttl: u64) -> Result<(), StoreError> {
     let value = Bytes::from(server.config.member_id.to_string());
     let put = Op::Put { key: lease_key(server), value, revision_offset: None, lease: 0, ttl: Some(ttl) };
-    // When the disks are full, the store still accepts an update of an existing key, but not a new key.
+    // Try a guarded update first: when the disks are full, the store still accepts an update to an existing key, but
+    // not a new key.
     let renewal = Txn { guards: vec![Guard::Present(lease_key(server))], ops: vec![put.clone()], term: 0 };
     match server.storage.store.txn(renewal).await? {
         TxnOutcome::Applied { .. } => Ok(()),

@@ -11,8 +11,8 @@ pub(super) fn may_be_caused_by_lag(error: &Status) -> bool {
 }
 
 impl ObjectWriter<'_> {
-    /// Returns the stored object. If it is not found, it is read again after a read barrier before it is reported as
-    /// absent.
+    /// Returns the stored object. If it is not found, this server catches up with the cluster (a read barrier) and
+    /// reads it again before reporting it as absent.
     pub async fn read(&self, name: &str) -> Result<Option<StoredObject>, Status> {
         let key = self.key(name);
         let mut entry = self.server.storage.store.get(&key);

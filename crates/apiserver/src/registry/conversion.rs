@@ -1,8 +1,9 @@
-//! Writes custom resources that only a webhook can convert.
+//! Handles writes to custom resources whose versions can only be converted by a webhook.
 //!
-//! A write is processed in the version of its request, and the object is stored in the storage version. An object's
-//! JSON tree normally has no `apiVersion`. If it has one, it has not been converted and is still in that version.
-//! Deletions use such unconverted trees: they only change metadata, so they work even while the webhook is unavailable.
+//! A write is processed in the request's API version, and the object is stored in the storage version. An object's JSON
+//! tree normally has no `apiVersion`. A tree that does have one has not been converted, and is still in that version.
+//! Deletions use such unconverted trees: a deletion only changes metadata, so it works even while the webhook is
+//! unavailable.
 
 use crate::conversion::conversion_error;
 use crate::conversion::webhook::Conversion;
@@ -62,8 +63,8 @@ impl ObjectWriter<'_> {
         Box::pin(self.server.converter.convert_trees(conversion, api_version, trees)).await
     }
 
-    /// Serialises a fallback response to a write, in case the stored object cannot be converted afterwards. Returns
-    /// `None` for kinds without a conversion webhook.
+    /// Serialises the response to use for a write if the stored object cannot be converted back to the request's
+    /// version. Returns `None` for kinds without a conversion webhook.
     pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<Encoded> {
         self.resource.kind.conversion.as_ref()?;
         // If the object is still in another version, only its metadata is also valid in the version of the request.

@@ -26,8 +26,9 @@ struct ServedDefinition {
     uid: SmolStr,
     generation: i64,
     deleting: bool,
-    /// One version of the kind, without its schema. The components that receive it keep it until kinds are added or
-    /// removed. They need no schema, and would otherwise keep an outdated one in memory.
+    /// The kind's storage version, without its schema. It is published to other components, which keep it until kinds
+    /// are added or removed. Those components do not need the schema, and including it would keep outdated schemas in
+    /// memory.
     schemaless_def: Arc<KindDef>,
 }
 

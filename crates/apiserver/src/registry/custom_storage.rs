@@ -13,12 +13,12 @@ use serde_json::Value;
 /// the version in which they were stored.
 pub(crate) struct CustomStorage {
     format: StorageFormat,
-    /// Objects that were written up to this revision may follow an older schema.
+    /// Objects that were written at or before this revision may conform to an older schema.
     pub(super) old_schema_until: u64,
 }
 
 impl CustomStorage {
-    /// Creates the storage of a custom resource whose schema changed at `revision`.
+    /// Creates the storage for a custom resource whose schema changed at `revision`.
     pub(super) fn new(format: StorageFormat, revision: u64) -> Self {
         Self { format, old_schema_until: revision }
     }

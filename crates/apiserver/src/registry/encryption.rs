@@ -1,5 +1,5 @@
-//! Encryption at rest. Objects of encrypted kinds are encrypted before they are sent to the store, and decrypted once
-//! for each change event.
+//! Encryption at rest. Objects of the kinds that require it are encrypted before they are sent to the store, and
+//! decrypted once for each change event.
 
 use crate::cache::reflector::Decoder;
 use crate::registry::custom_storage::CustomStorage;
@@ -11,19 +11,19 @@ use kybern_extensions::kind::StorageFormat;
 use kybern_raftstore::model::KeyValue;
 use std::sync::Arc;
 
-/// Encrypts stored values. `key` is the storage key of the entry, not an encryption key. A ciphertext is bound to its
-/// storage key, so that it cannot be moved to another object.
+/// Encrypts stored values. A ciphertext is bound to `storage_key`, the entry's key in the store, so that it cannot be
+/// moved to another object.
 pub trait Encryptor: Send + Sync + 'static {
     /// Encrypts a value.
     ///
     /// # Errors
     /// A message for the log if no encryption key is available.
-    fn encrypt(&self, key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
+    fn encrypt(&self, storage_key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String>;
     /// Decrypts a value.
     ///
     /// # Errors
     /// A message for the log if the value is not authentic or its encryption key is unknown.
-    fn decrypt(&self, key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String>;
+    fn decrypt(&self, storage_key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String>;
     /// Returns true if the value was not encrypted with the current encryption key. In that case even a no-op write
     /// stores it again.
     fn is_stale(&self, _encrypted: &[u8]) -> bool {
@@ -36,10 +36,10 @@ pub trait Encryptor: Send + Sync + 'static {
 pub struct IdentityEncryptor;
 
 impl Encryptor for IdentityEncryptor {
-    fn encrypt(&self, _key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+    fn encrypt(&self, _storage_key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
         Ok(plain.to_vec())
     }
-    fn decrypt(&self, _key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String> {
+    fn decrypt(&self, _storage_key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String> {
         Ok(encrypted.to_vec())
     }
 }

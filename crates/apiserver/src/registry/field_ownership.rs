@@ -1,4 +1,4 @@
-//! Field ownership of stored objects, and the detection of writes that change nothing.
+//! Tracks field ownership in stored objects, and detects writes that change nothing.
 
 use crate::managed_fields::{self, Writer};
 use crate::registry::kinds::Resource;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
-/// Makes the manager of a write the owner of the fields that it changed. Not used for server-side apply.
+/// Makes a write's field manager the owner of the fields that the write changed. Not used for server-side apply.
 ///
 /// # Errors
 /// 500 for a kind without a schema.

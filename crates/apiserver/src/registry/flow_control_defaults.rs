@@ -19,7 +19,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 /// If this annotation is true, the server keeps the object's spec equal to its default.
 const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
-/// The name of the exempt priority level. Users may change its nominal concurrency and its lendable share.
+/// The name of the exempt priority level. Users may change its `nominalConcurrencyShares` and `lendablePercent`.
 const EXEMPT: &str = "exempt";
 
 /// Restores modified default objects, and deletes obsolete defaults that an earlier version of the server created.

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-/// The prefix of all objects.
+/// The key prefix that all objects share.
 pub const ROOT: &[u8] = b"/registry/";
 
 /// Builds the keys of one resource's objects.
@@ -23,7 +23,7 @@ impl Keys {
         Self { prefix: Bytes::from(format!("/registry/{group}/{plural}/")), namespaced }
     }
 
-    /// Returns the prefix of the resource's objects.
+    /// Returns the key prefix that all of the resource's objects share.
     pub fn prefix(&self) -> &Bytes {
         &self.prefix
     }
@@ -62,8 +62,8 @@ pub fn resource_prefix(key: &[u8]) -> Option<&[u8]> {
     Some(&key[..ROOT.len() + end + 1])
 }
 
-/// Returns the parts of an object's key: API group (empty for core), plural name of the resource, and suffix. `None` for
-/// other keys.
+/// Splits an object's key into the API group (empty for core), the resource's plural name, and the suffix. Returns
+/// `None` for a key that does not belong to an object.
 pub fn parse_object_key(key: &[u8]) -> Option<(&str, &str, &str)> {
     let (group, rest) = std::str::from_utf8(key.strip_prefix(ROOT)?).ok()?.split_once('/')?;
     let (plural, suffix) = rest.split_once('/')?;

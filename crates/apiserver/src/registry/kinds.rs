@@ -124,7 +124,7 @@ impl Kinds {
     /// Creates the set of kinds, leaving out those that are marked `NotServed`.
     pub fn new(defs: Vec<Arc<KindDef>>, caches: Arc<Caches>, encryptor: Arc<dyn Encryptor>, bounds: Bounds) -> Self {
         let kinds = Self { table: ArcSwap::default(), caches, encryptor, bounds, next_number: AtomicU32::new(0) };
-        // Kinds with their own storage come first, because the others refer to them.
+        // Kinds with their own storage are added first, because the kinds that share storage reuse their caches.
         let (with_own_storage, with_shared_storage): (Vec<_>, Vec<_>) =
             defs.into_iter().partition(|def| def.storage_resource.is_none());
         for def in with_own_storage.into_iter().chain(with_shared_storage).filter(|d| d.support != Support::NotServed) {
@@ -174,7 +174,7 @@ impl Kinds {
         let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, previous_conversion)));
         let (cache, decoder) = match reusable {
             Some(previous) => {
-                // The old decoder would keep the old schema in memory.
+                // Replace the decoder anyway, because the old one would keep the old schema in memory.
                 let decoder = Arc::new(previous.decoder.with_format(storage));
                 self.caches.add(previous.cache.clone(), decoder.clone());
                 (previous.cache.clone(), decoder)

@@ -40,7 +40,8 @@ const REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// Delay before a retry after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Maintains the system objects, the Service and this server's lease until the server starts to shut down.
+/// Maintains the objects that every cluster has, the Service and this server's lease, until the server starts to shut
+/// down.
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let drain = server.tasks.drain.clone();
     let renew_lease = async {
@@ -74,7 +75,7 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
 
 /// Maintains the system objects, and writes the endpoints of the live servers, now and after each change.
 async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), Error> {
-    // Until the server has caught up with the cluster after its start, every object seems to be missing.
+    // After a start, every object seems to be missing until the server has caught up with the cluster.
     let recovered = server.storage.recovery.wait().await;
     recovered.map_err(|source| Error::Bootstrap { object_name: "the system's objects".to_owned(), source })?;
     let store = &server.storage.store;
@@ -224,8 +225,8 @@ fn endpoints(addresses: &[SocketAddr]) -> Value {
     })
 }
 
-/// Returns the Service's EndpointSlice. The Service is IPv4 only, and all endpoints of a slice share their port, so the
-/// slice lists the IPv4 servers that use the most common port.
+/// Returns the Service's EndpointSlice. The Service is IPv4 only, and all endpoints in a slice must use the same port,
+/// so the slice lists the IPv4 servers that use the most common port.
 fn endpoint_slice(addresses: &[SocketAddr]) -> Value {
     let mut by_port: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
     for address in addresses.iter().filter(|address| address.is_ipv4()) {

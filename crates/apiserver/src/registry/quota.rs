@@ -1,4 +1,4 @@
-//! Quota usage, charged in the object's own transaction.
+//! Charges quota usage in the same transaction that writes the object.
 //!
 //! Each limit in a quota has a counter in the store. A write adds the object's new usage to the counters and subtracts
 //! its former usage. The store's state machine checks the limit when it applies the transaction, so writers on any
@@ -6,8 +6,8 @@
 //!
 //! The counter for a new quota or a new limit starts at zero, even if objects already exist. So every write to a quota
 //! corrects its counters: it adds the difference between the actual usage and the counters, both read from one
-//! snapshot. Concurrent charges change usage and counters alike, and the guard on the quota's revision prevents two
-//! simultaneous corrections.
+//! snapshot. Concurrent charges do no harm, because they change the usage and the counters by the same amount. Two
+//! corrections cannot both apply, because each requires the quota's revision to be unchanged.
 
 use crate::registry::kinds::Kind;
 use crate::registry::quota_cache::decode_tree;
@@ -55,7 +55,7 @@ pub struct QuotaDelta {
 }
 
 impl QuotaDelta {
-    /// Returns the charges for a change from `old` to `new`; either may be None.
+    /// Returns the charges for a change from `old` to `new`. `old` is `None` for a create, and `new` for a deletion.
     ///
     /// # Errors
     /// When a stored quota cannot be read.

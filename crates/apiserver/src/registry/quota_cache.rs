@@ -1,4 +1,4 @@
-//! A cache of parsed quotas. Every write in a namespace is charged to the same few quotas.
+//! A cache of parsed quotas. It pays off because every write in a namespace is charged to the same few quotas.
 
 use crate::cache::reflector::Decoder;
 use crate::registry::kinds::Kind;

@@ -16,7 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// The configured ranges.
 #[derive(Debug, Clone, Copy)]
 pub struct ServiceRanges {
-    /// Service addresses: the ranges of the ServiceCIDR `kubernetes`.
+    /// The ranges for Service IPs, which are those in the ServiceCIDR called `kubernetes`.
     pub services: ClusterCidrs,
     /// First and last node port.
     pub node_ports: (u16, u16),

@@ -1,9 +1,9 @@
-//! Repairs the allocations of services: addresses (IPAddress objects) and node ports.
+//! Repairs the records of which addresses (IPAddress objects) and node ports are allocated to Services.
 //!
-//! Both are allocated and released in the Service's own transaction, so normal operation leaks nothing. But users can
-//! delete and write IPAddresses, and a store may be restored from a backup. The leader checks all allocations when its
-//! term begins, and afterwards checks each IPAddress that changes. Every repair is guarded by the revisions that it is
-//! based on.
+//! Addresses and ports are allocated and released in the transaction that writes the Service, so normal operation leaks
+//! nothing. But users can delete and write IPAddresses, and a store may be restored from a backup. The leader checks
+//! all allocations when its term begins, and afterwards checks each IPAddress that changes. A repair commits only if
+//! the entries that it is based on have not changed.
 
 use crate::error::{from_store_error, retry_later};
 use crate::registry::allocator::{NODE_PORTS_PREFIX, Owner};
@@ -202,7 +202,7 @@ impl Repair<'_> {
     }
 }
 
-/// The problem with an address or port of a Service.
+/// A problem with one of a Service's addresses or ports.
 #[derive(Debug, Clone, Copy)]
 enum AllocationError {
     /// The Service uses the value, but no allocation was recorded, so another Service could have taken it.

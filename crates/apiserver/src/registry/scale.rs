@@ -1,4 +1,4 @@
-//! Builds the Scale of an object and applies changes to it, in the same way for all scalable kinds.
+//! Builds an object's Scale subresource and copies changes back to the object, in the same way for all scalable kinds.
 
 use crate::registry::metadata;
 use kybern_api::error::{Cause, Status};
@@ -66,7 +66,7 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
     }))
 }
 
-/// Copies the replica count from a Scale that has passed admission to the object.
+/// Sets the object's replica count from a Scale that has passed admission.
 pub(crate) fn set_replicas(def: &KindDef, obj: &mut Value, scale: &Value) -> Result<(), Status> {
     let replicas = tree::int(scale, "spec.replicas").unwrap_or(0);
     validate_replicas(metadata::text(scale, "name"), replicas)?;

@@ -1,5 +1,5 @@
-//! Recreates the objects that every cluster must have as soon as they are deleted, for example after a namespace was
-//! emptied. Every server watches them, and the first server to create an object wins.
+//! Recreates the objects that every cluster must have (system objects) as soon as they are deleted, for example after a
+//! namespace was emptied. Every server watches these objects, and the first server to create one wins.
 
 use crate::error::Error;
 use crate::registry::bootstrap::create_if_missing;

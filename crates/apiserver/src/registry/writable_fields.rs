@@ -1,4 +1,4 @@
-//! Restricts a write through a subresource to the fields that it may change.
+//! Restricts a write to the fields that it may change, which depend on the subresource.
 
 use kybern_api::kind::KindDef;
 use kybern_api::tree;

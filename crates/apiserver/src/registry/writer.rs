@@ -74,7 +74,7 @@ pub struct ObjectWriter<'a> {
     pub server: &'a ServerState,
     /// The authorised request.
     pub auth: &'a AuthorizedRequest,
-    /// The resource of the object.
+    /// The resource that the object belongs to.
     pub resource: &'a Resource,
     /// The request's subresource, or empty.
     pub subresource: &'a str,
@@ -90,7 +90,7 @@ pub struct ObjectWriter<'a> {
 }
 
 impl ObjectWriter<'_> {
-    /// Creates an object from its tree in the stored version.
+    /// Creates an object from its JSON tree, which is in the stored API version.
     pub async fn create(&self, mut obj: Value) -> Result<WrittenObject, Status> {
         let def = self.resource.def();
         if def.terminating {
@@ -169,9 +169,9 @@ impl ObjectWriter<'_> {
             let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
             let meta = std::mem::take(&mut encoded.metadata);
-            // A tree is much cheaper to free now than after the commit, when it has left the CPU cache. If the commit
-            // fails, the tree is rebuilt from its bytes. A custom resource cannot be rebuilt this way, because its
-            // bytes may be in another version.
+            // The JSON tree is much cheaper to free now than after the commit, by which time it is no longer in the CPU
+            // cache. If the commit fails, the tree is rebuilt from its bytes. A custom resource cannot be rebuilt this
+            // way, because its bytes may be in another version.
             let can_drop_tree = allocations.allocates_nothing() && !self.resource.def().is_custom();
             let tree_bytes = can_drop_tree.then(|| encoded.bytes.clone());
             if can_drop_tree {
@@ -309,7 +309,7 @@ impl ObjectWriter<'_> {
             && !self.resource.def().strategy.blocks_deletion(obj)
     }
 
-    /// Proposes a new state of a stored object. `has_revision_precondition` means that the client specified a resource
+    /// Proposes a new state for a stored object. `has_revision_precondition` means that the client specified a resource
     /// version, so a conflict is returned to the client instead of being retried.
     ///
     /// JSON trees are dropped as early as possible: a tree takes ten times as much memory as its text, and many writes
@@ -542,7 +542,8 @@ impl ObjectWriter<'_> {
     }
 
     /// Serialises an object for the store. If it would be too large, its managed fields are dropped, since they can be
-    /// as large as the rest of the object. An apply needs them, so an oversized apply fails instead, as in Kubernetes.
+    /// as large as the rest of the object. Server-side apply needs the managed fields, so an oversized apply fails
+    /// instead, as in Kubernetes.
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
         let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.applied;

@@ -23,7 +23,8 @@ pub struct Caller {
     pub user: UserInfo,
     /// User-Agent, or the component's name.
     pub user_agent: String,
-    /// The leader term in which the caller writes. Writes are rejected once that term has ended. 0 disables the check.
+    /// The Raft term in which the caller is the leader. Writes are rejected once that term has ended. 0 disables the
+    /// check.
     pub term: u64,
     /// See [`AuthorizedRequest::in_process`].
     pub in_process: bool,
@@ -44,13 +45,13 @@ pub struct AuthorizedRequest {
     pub subpath: String,
     /// User-Agent, or the component's name.
     pub user_agent: String,
-    /// The leader term in which the caller writes, or 0 if its writes are not tied to a term.
+    /// The Raft term in which the caller is the leader, or 0 if its writes are not tied to a term.
     pub term: u64,
-    /// The time of the authorisation, used for all writes of the request.
+    /// The time at which the request was authorised. All of the request's writes use it as the current time.
     pub now: jiff::Timestamp,
-    /// True for an in-process request, and for a node agent's watch. This has two effects. A watch is notified of every
-    /// change immediately. And custom resources that only a webhook can convert are returned as stored: components only
-    /// read their metadata, and so keep working while a webhook is down.
+    /// True for an in-process request, and for a node agent's watch. This has two effects. First, a watch is notified
+    /// of every change immediately. Second, custom resources that only a webhook can convert are returned as stored, so
+    /// that components, which only read their metadata, keep working while the webhook is down.
     pub in_process: bool,
     is_namespace_object: bool,
     feedback: Feedback,

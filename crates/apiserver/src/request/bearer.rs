@@ -1,5 +1,5 @@
-//! Reads bearer tokens from the `Authorization` header, or from the subprotocols of a WebSocket. Browsers cannot set
-//! other headers on a WebSocket request.
+//! Reads bearer tokens from the `Authorization` header, or from a WebSocket's subprotocols. Browsers use the latter
+//! because they cannot set other headers on a WebSocket request.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -36,8 +36,8 @@ fn is_cross_site(request: &Parts) -> bool {
             && header("sec-fetch-dest") == Some("document");
         return !matches!(site, "same-origin" | "none") && !is_link;
     }
-    // Browsers use HTTP/2 with this server, except for WebSockets. So this is not a browser, but possibly a simple
-    // proxy that forwards `Origin`.
+    // Browsers use HTTP/2 with this server, except for WebSockets. So a plain HTTP/1 request does not come from a
+    // browser, though it may come from a simple proxy that forwards `Origin`.
     if request.version < Version::HTTP_2 && !request.headers.contains_key(header::UPGRADE) {
         return false;
     }

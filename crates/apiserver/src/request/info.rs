@@ -77,7 +77,7 @@ pub struct RequestInfo {
     pub attributes: Attributes,
     /// The query parameters.
     pub query: Query,
-    /// The path after a subresource, with its leading slash, or empty. Only a proxy forwards it.
+    /// The path after a subresource, with its leading slash, or empty. Only the `proxy` subresource uses it.
     pub subpath: String,
 }
 

@@ -1,4 +1,4 @@
-//! The request pipeline, from the listener to the verb.
+//! The request pipeline, which takes a request from the listener to the handler for its verb.
 
 pub mod authorized;
 pub(crate) mod bearer;

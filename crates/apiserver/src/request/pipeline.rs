@@ -110,8 +110,8 @@ pub(crate) async fn run_http(
     }
 }
 
-/// Passes a request from a component in this process through the pipeline. Returns the output and the resource, which
-/// is None if an extension API server has served the request.
+/// Passes a request from a component in this process through the pipeline. Returns the output and the requested
+/// resource. The resource is `None` if an extension API server served the request.
 ///
 /// # Errors
 /// The Status to return to the client.
@@ -143,7 +143,7 @@ async fn serve_resource(
     auth: AuthorizedRequest,
     context: &mut RequestContext,
 ) -> Result<Response<Body>, Status> {
-    // Only a proxy accepts HEAD. Resources are read with GET.
+    // Only the `proxy` subresource accepts HEAD. Everything else must be read with GET.
     if parts.method == Method::HEAD && auth.attributes.subresource != "proxy" {
         return Err(not_allowed(&resource.def().group, &resource.def().plural, Verb::Other));
     }

@@ -41,7 +41,7 @@ impl Query {
         self.0.iter().any(|(k, _)| k == key)
     }
 
-    /// Returns a boolean: true when present and neither `0` nor `false`, as in Kubernetes.
+    /// Reads a parameter as a boolean: true if it is present and is neither `0` nor `false`, as in Kubernetes.
     pub fn flag(&self, key: &str) -> bool {
         self.first(key).is_some_and(|v| v != "0" && !v.eq_ignore_ascii_case("false"))
     }
@@ -56,7 +56,7 @@ impl Query {
         self.contains(key).then(|| self.flag(key))
     }
 
-    /// Returns an integer.
+    /// Reads a parameter as an integer. Returns `None` if it is absent.
     ///
     /// # Errors
     /// 400 if the value is empty or not an integer.

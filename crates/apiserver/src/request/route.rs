@@ -63,7 +63,7 @@ fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> 
     }
     let verbs = match attributes.subresource.as_str() {
         "" => &def.verbs,
-        // Authorization ignores the path after the subresource, so only a proxy may use it.
+        // Authorization ignores the path after the subresource, so only the `proxy` subresource may have such a path.
         sub if sub != "proxy" && !auth.subpath.trim_matches('/').is_empty() => return Err(no_such_path()),
         sub => &def.subresource(sub).ok_or_else(no_such_path)?.verbs,
     };

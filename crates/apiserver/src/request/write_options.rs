@@ -10,7 +10,7 @@ use serde_json::Value;
 pub struct WriteOptions {
     /// True for a dry run, which responds as usual but stores nothing.
     pub dry_run: bool,
-    /// The handling of unknown and duplicate fields.
+    /// How to handle unknown and duplicate fields.
     pub field_validation: FieldValidation,
     /// The manager that owns the written fields.
     pub field_manager: String,
@@ -89,7 +89,7 @@ fn parse_dry_run<'a>(values: impl Iterator<Item = &'a str>, kind: &str) -> Resul
 /// The options for a deletion.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
-    /// Grace period in seconds; None means the object's default.
+    /// The grace period in seconds. If `None`, the object's default is used.
     pub grace_period_seconds: Option<i64>,
     /// `Background`, `Foreground` or `Orphan`.
     pub propagation_policy: Option<String>,

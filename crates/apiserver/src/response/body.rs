@@ -14,7 +14,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Approximate size of a list's chunks, in bytes. Fewer, larger writes halve the cost of sending a list over HTTP/2.
+/// Approximate size of a list's chunks, in bytes. Large chunks mean fewer writes, which halves the cost of sending a
+/// list over HTTP/2.
 pub const CHUNK_SIZE: usize = 192 << 10;
 /// Minimum size of compressed chunks.
 const MIN_GZIP_CHUNK: usize = 16 << 10;
@@ -100,8 +101,9 @@ impl Body {
     pub(crate) fn with_audit_record(self, record: AuditRecord) -> Self {
         Self { _record: Some(Box::new(record)), ..self }
     }
-    /// Attaches the request's flow control seat. For a long response, sending is most of the work, so the request keeps
-    /// its seat until the body has been sent. It keeps it no longer than `timeout`, since a client may stop reading.
+    /// Attaches the request's flow control seat (concurrency slot). For a long response, sending is most of the work,
+    /// so the request keeps its seat until the body has been sent. The seat is released after `timeout` at the latest,
+    /// since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
             BodyKind::Items(items) => items.is_long(),

@@ -1,4 +1,4 @@
-//! Encodes collections.
+//! Encodes list responses as JSON or protobuf.
 
 use crate::registry::kinds::Resource;
 use crate::response::body::ListBody;

@@ -48,6 +48,6 @@ pub struct ListPage {
     pub items: Vec<Object>,
     /// The token with which the client requests the next page.
     pub continue_token: Option<String>,
-    /// The number of objects after this page, where it is known.
+    /// The number of objects after this page, if known.
     pub remaining_item_count: Option<u64>,
 }

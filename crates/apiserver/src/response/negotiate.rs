@@ -43,9 +43,9 @@ pub enum IncludeObjectPolicy {
 pub enum Representation {
     /// The object itself.
     Object,
-    /// A table row.
+    /// A table row that describes the object.
     Table(IncludeObjectPolicy),
-    /// Its metadata.
+    /// Only the object's metadata.
     PartialObjectMetadata,
 }
 
@@ -102,7 +102,7 @@ pub struct Negotiated {
     pub pretty: bool,
     /// True when the client accepts gzip.
     pub gzip: bool,
-    /// True when a stream is sent over a WebSocket, each event as a message.
+    /// True if a watch is sent over a WebSocket, with one message per event.
     pub websocket: bool,
 }
 

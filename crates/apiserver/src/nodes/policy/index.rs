@@ -73,7 +73,7 @@ struct Ip {
 }
 
 impl Pod {
-    /// Returns `None` for host-network pods, to which policies do not apply.
+    /// Decodes a pod. Returns `None` for host-network pods, to which policies do not apply.
     fn read(object: &Object) -> Result<Option<Self>, serde_json::Error> {
         let PodFields { spec, status } = object.deserialize()?;
         if spec.host_network {

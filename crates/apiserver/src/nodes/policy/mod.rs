@@ -73,7 +73,7 @@ impl PolicyDispatcher {
             informer.wait_for_sync().await;
         }
         let [mut pods, mut namespaces, mut policies] = informers.map(|i| i.subscribe());
-        // Policies are applied before the pods that they select.
+        // Index the policies first, so that no pod is ever indexed without the policies that select it.
         while let Ok(delta) = namespaces.try_recv() {
             self.handle_namespace(&delta);
         }

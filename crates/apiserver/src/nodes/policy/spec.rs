@@ -1,4 +1,4 @@
-//! Converts NetworkPolicies to rules with address sets.
+//! Converts NetworkPolicies to rules in which each pod selector is replaced by a reference to a set of pod addresses.
 
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::Object;

@@ -1,5 +1,6 @@
-//! Runs the cases in `cases/network-policy.yaml`. Each case has initial objects and the view that node `n1` should get,
-//! followed by changes and their expected effects. A node that applies the updates must end up with the same view.
+//! Runs the cases in `cases/network-policy.yaml`. Each case has initial objects and the view (the policies and address
+//! sets) that node `n1` should get, followed by changes and their expected effects. A node that applies the incremental
+//! updates must end up with the expected view.
 
 use super::index::PolicyIndex;
 use super::view::NodePolicies;

@@ -170,8 +170,8 @@ pub(super) async fn read_payload(
     Ok(RequestBody { content_type: media, bytes: read_body(body, server.config.max_body).await? })
 }
 
-/// Chooses the format of the response. Clients on the same machine get it uncompressed, which is faster over a local
-/// connection.
+/// Chooses the format of the response. Responses to clients on the same machine are not compressed, because compression
+/// only slows down a local connection.
 pub(super) fn negotiate_response(parts: &Parts, query: &Query, protobuf: bool) -> Result<Negotiated, Status> {
     let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf })?;
     let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
