@@ -620,7 +620,7 @@ async fn subscribe_to_policies(
 }
 
 #[tokio::test]
-async fn node_receives_only_the_policies_of_its_own_pods() {
+async fn node_receives_only_the_policies_for_its_own_pods() {
     let api_server = serve().await;
     let error = subscribe_to_policies(&api_server, "").await.expect_err("only nodes may subscribe");
     assert_eq!(error.code(), tonic::Code::PermissionDenied);

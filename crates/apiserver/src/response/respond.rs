@@ -89,7 +89,7 @@ fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Respons
 
 /// Maximum total size of a list's items, in bytes, for the list to be included in the audit log. Larger lists are not
 /// rendered a second time.
-const MAX_AUDITED_LIST: usize = 256 << 10;
+const MAX_AUDITED_LIST_BYTES: usize = 256 << 10;
 
 /// Returns a verb's output as JSON for the audit log, regardless of the client's format. Returns None for streams and
 /// large lists.
@@ -101,7 +101,7 @@ pub fn audit_object(output: &VerbOutput, resource: &Resource) -> Result<Option<B
     match output {
         VerbOutput::Object(object, _) => codec::render(def, served, object).map(Some),
         VerbOutput::Tree(tree, _) => Ok(Some(tree.to_string().into())),
-        VerbOutput::List(page) if page.items.iter().map(|o| o.bytes.len()).sum::<usize>() <= MAX_AUDITED_LIST => {
+        VerbOutput::List(page) if page.items.iter().map(|o| o.bytes.len()).sum::<usize>() <= MAX_AUDITED_LIST_BYTES => {
             let mut text = codec::list_header(
                 def,
                 served,
@@ -124,18 +124,18 @@ pub fn audit_object(output: &VerbOutput, resource: &Resource) -> Result<Option<B
 }
 
 fn render_object(
-    o: &Object,
+    object: &Object,
     resource: &Resource,
     negotiated: &Negotiated,
     clock: &Arc<dyn Clock>,
 ) -> Result<Bytes, Status> {
     match negotiated.representation {
-        Representation::Object => codec::render(resource.def(), resource.served(), o),
-        Representation::PartialObjectMetadata => partial::render(o, negotiated.meta),
+        Representation::Object => codec::render(resource.def(), resource.served(), object),
+        Representation::PartialObjectMetadata => partial::render(object, negotiated.meta),
         Representation::Table(include) => {
             let table_writer =
                 table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: negotiated.meta };
-            Ok(table_writer.table(o, true)?.into())
+            Ok(table_writer.table(object, true)?.into())
         }
     }
 }

@@ -88,8 +88,8 @@ fn requested_streams(query: &Query) -> Result<StreamOptions, Status> {
 /// Relays the streams until the command exits or the client disconnects. If the command was interrupted, reports that
 /// to the client.
 async fn relay_streams(session: Session, channel: NodeChannel) {
-    let plain = session.sender.uses_plain_text_status();
-    let encode_status = move |status: Bytes| if plain { plain_text(&status) } else { status };
+    let uses_plain_text = session.sender.uses_plain_text_status();
+    let encode_status = move |status: Bytes| if uses_plain_text { plain_text(&status) } else { status };
     let (mut session, failure) = relay::remote_command(session, channel.channel, encode_status).await;
     if let Some(error) = failure {
         let status = Status::from_json(500, error.to_string().as_bytes())

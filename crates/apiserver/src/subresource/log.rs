@@ -16,7 +16,7 @@ use kybern_stream::negotiate;
 use kybern_wire::node as pb;
 use kybern_wire::node::open::StreamTarget;
 
-const KIND: &str = "PodLogOptions";
+const OPTIONS_KIND: &str = "PodLogOptions";
 
 /// Streams a container's log as text, or over WebSocket when the client requests it.
 pub(crate) async fn run(
@@ -93,7 +93,7 @@ fn parse_options(query: &Query, pod: &TargetPod) -> Result<pb::Logs, Status> {
         causes.push(cause("FieldValueNotSupported", "stream", text));
     }
     if !causes.is_empty() {
-        return Err(Status::invalid("", KIND, &pod.name, causes));
+        return Err(Status::invalid("", OPTIONS_KIND, &pod.name, causes));
     }
     Ok(pb::Logs {
         namespace: pod.namespace.clone(),

@@ -89,7 +89,7 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let server_audiences = access.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
-    let requested = strings(&obj["spec"]["audiences"]);
+    let requested = string_list(&obj["spec"]["audiences"]);
     if requested.len() > MAX_AUDIENCES {
         return Err(Status::bad_request(format!("spec.audiences: Too many: must have at most {MAX_AUDIENCES} items")));
     }
@@ -140,7 +140,7 @@ fn review_self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &
     Ok(access.authorizer.rules_for(&auth.attributes.user, namespace, access.storage.kinds.as_ref()))
 }
 
-fn strings(list: &Value) -> Vec<String> {
+fn string_list(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(|g| g.as_str().map(str::to_owned)).collect()
 }
 
@@ -151,8 +151,8 @@ fn reviewed_user(obj: &Value) -> UserInfo {
     UserInfo {
         name: tree::text(&spec, "user").to_owned(),
         uid: tree::text(&spec, "uid").to_owned(),
-        groups: strings(&spec["groups"]),
-        extra: tree::entries(&spec, "extra").map(|(k, v)| (k.clone(), strings(v))).collect(),
+        groups: string_list(&spec["groups"]),
+        extra: tree::entries(&spec, "extra").map(|(k, v)| (k.clone(), string_list(v))).collect(),
     }
 }
 

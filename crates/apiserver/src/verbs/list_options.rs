@@ -9,7 +9,7 @@ use kybern_api::validate::Field;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-const KIND: &str = "ListOptions";
+const OPTIONS_KIND: &str = "ListOptions";
 const MATCH_PARAM: &str = "resourceVersionMatch";
 
 /// The revision at which a list is served.
@@ -76,7 +76,7 @@ fn decode_continue(text: &str, prefix: &str) -> Result<ContinueToken, Status> {
 
 /// Returns 422 with all causes, if there are any.
 fn fail_if_any(causes: Causes) -> Result<(), Status> {
-    if causes.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", KIND, "", causes)) }
+    if causes.is_empty() { Ok(()) } else { Err(Status::invalid("meta.k8s.io", OPTIONS_KIND, "", causes)) }
 }
 
 impl ListOptions {
@@ -172,7 +172,12 @@ impl WatchOptions {
         check_watch(query)?;
         let revision = |n: &str| {
             parse_revision(n).map_err(|s| {
-                invalid_option(KIND, "resourceVersion", "FieldValueInvalid", format!("Invalid value: \"{n}\": {s}"))
+                invalid_option(
+                    OPTIONS_KIND,
+                    "resourceVersion",
+                    "FieldValueInvalid",
+                    format!("Invalid value: \"{n}\": {s}"),
+                )
             })
         };
         let version_match = match (rv, send_initial_param) {

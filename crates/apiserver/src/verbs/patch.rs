@@ -20,7 +20,7 @@ use kybern_api::codec::{self, FieldValidation};
 use kybern_api::error::{Cause, Status};
 use serde_json::Value;
 
-const KIND: &str = "PatchOptions";
+const OPTIONS_KIND: &str = "PatchOptions";
 
 /// Applies the patch to the latest object, and retries after a conflict with another write.
 pub async fn run(
@@ -59,14 +59,15 @@ fn clear_unchanged_resource_version(mut tree: Value, stored: Option<&StoredObjec
 /// 422 if an option is missing or not allowed for this type of patch.
 pub(crate) fn options(patch_type: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
     let is_apply = patch_type == PatchType::Apply;
-    let options = WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, KIND)? };
+    let options =
+        WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, OPTIONS_KIND)? };
     if is_apply && !options.has_explicit_manager {
         let text = "Required value: is required for apply patch".to_owned();
-        return Err(invalid_option(KIND, "fieldManager", "FieldValueRequired", text));
+        return Err(invalid_option(OPTIONS_KIND, "fieldManager", "FieldValueRequired", text));
     }
     if !is_apply && options.force.is_some() {
         let text = "Forbidden: may not be specified for non-apply patch".to_owned();
-        return Err(invalid_option(KIND, "force", "FieldValueForbidden", text));
+        return Err(invalid_option(OPTIONS_KIND, "force", "FieldValueForbidden", text));
     }
     Ok(options)
 }

@@ -77,7 +77,7 @@ async fn allocated_and_out_of_range_values_are_rejected_as_in_kubernetes() {
 }
 
 #[tokio::test]
-async fn new_service_cidr_is_usable_immediately_and_deleted_one_is_not() {
+async fn new_service_cidr_is_usable_immediately_and_a_deleted_one_is_not() {
     let server = TestServer::start().await;
     let response = server.call("POST", SERVICES, &service("early", "10.99.0.5")).await;
     assert_eq!(code_and_reason(&response), "422 Invalid");

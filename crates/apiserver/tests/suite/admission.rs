@@ -39,7 +39,7 @@ async fn server_with_two_nodes() -> TestServer {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_the_service_account_of_a_new_namespace() {
+async fn pod_creation_waits_for_the_service_account_in_a_new_namespace() {
     let server = Builder::default().admission(|options| options.disable.clear()).start().await;
     create(&server, "/api/v1/namespaces", &json!({"metadata": {"name": "new"}})).await;
     let account = json!({"metadata": {"name": "default"}});

@@ -113,7 +113,7 @@ async fn scale_request_is_reviewed_as_a_scale_object() {
     assert_eq!(negative.code, 422, "{}", negative.text());
 }
 
-async fn server_with_tokens() -> TestServer {
+async fn server_with_token_issuer() -> TestServer {
     let config = TokenConfig::for_domain("cluster.local");
     let issuer = Issuer::new(&config.issuer, &config.audiences, &[new_key_pem().expect("a key")]).expect("an issuer");
     let server = Builder::default().issuer(Arc::new(issuer)).start().await;
@@ -125,7 +125,7 @@ async fn server_with_tokens() -> TestServer {
 
 #[tokio::test]
 async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() {
-    let server = server_with_tokens().await;
+    let server = server_with_token_issuer().await;
     let reviewer = Reviewer::start(|path, _| match path {
         "/change" => Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"seen": "yes"}}])),
         _ => Reply::Allow,

@@ -69,7 +69,7 @@ fn request(method: &str, path: &str) -> http::request::Builder {
 }
 
 #[tokio::test]
-async fn requests_arrive_with_their_user_and_without_credentials() {
+async fn requests_are_forwarded_with_the_user_identity_and_without_credentials() {
     let (extension, listener) = start().await;
     let forged_request = request("GET", &format!("{THINGS}?labelSelector=a%3Db"))
         .header("x-remote-user", "admin")

@@ -450,7 +450,7 @@ async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
 }
 
 #[tokio::test]
-async fn requests_without_conversion_work_while_the_webhook_is_down() {
+async fn requests_that_need_no_conversion_work_while_the_webhook_is_down() {
     let fixture = Fixture::start("v1").await;
     for name in ["a", "b", "c"] {
         fixture.create(V1, &v1(name, "h:1")).await;

@@ -118,7 +118,7 @@ async fn level_without_queues_rejects_excess_requests_with_flow_control_headers(
 }
 
 #[tokio::test]
-async fn a_deleted_level_has_no_metrics() {
+async fn deleted_priority_level_has_no_metrics() {
     let server = TestServer::start().await;
     create_level_for_jane(&server, json!({"type": "Reject"})).await;
     let wait_for_metrics = async |count: usize| {
@@ -157,7 +157,7 @@ async fn excess_requests_are_queued_unless_the_queue_is_full() {
 }
 
 #[tokio::test]
-async fn levels_and_schemas_are_validated() {
+async fn priority_levels_and_flow_schemas_are_validated() {
     let server = TestServer::start().await;
     let limited = |limited: Value| json!({"metadata": {"name": "x"}, "spec": {"type": "Limited", "limited": limited}});
     let queuing = json!({"type": "Queue", "queuing": {"queues": 2, "handSize": 3}});

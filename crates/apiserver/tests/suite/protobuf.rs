@@ -150,9 +150,9 @@ const TYPED_COMMANDS: &[&str] = &[
 ];
 
 /// Authenticates every request as the administrator, since kubectl sends no token over plain HTTP.
-struct Administrator;
+struct AdminAuthenticator;
 
-impl Authenticator for Administrator {
+impl Authenticator for AdminAuthenticator {
     fn authenticate(&self, _: &Credentials<'_>, _: &dyn Lister) -> AuthOutcome {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
         AuthOutcome::Authenticated(UserInfo { name: "admin".into(), groups, ..UserInfo::default() })
@@ -163,7 +163,7 @@ impl Authenticator for Administrator {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kubectl on the machine"]
 async fn kubectl_commands_that_send_protobuf_succeed() {
-    let server = Builder::default().authenticator(Arc::new(Administrator)).start().await;
+    let server = Builder::default().authenticator(Arc::new(AdminAuthenticator)).start().await;
     let listener = crate::sockets::serve(&server).await;
     for command in TYPED_COMMANDS {
         let mut kubectl = tokio::process::Command::new("kubectl");

@@ -51,7 +51,7 @@ async fn amounts_are_summed_and_the_error_lists_every_exceeded_resource() {
 }
 
 #[tokio::test]
-async fn quota_error_names_the_generate_name_prefix() {
+async fn quota_error_uses_generate_name_as_the_object_name() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "0"}})).await;
     let mut pod = objects::pod("");

@@ -107,7 +107,7 @@ async fn list_at_a_future_revision_times_out() {
 }
 
 #[tokio::test]
-async fn list_items_have_no_kind() {
+async fn list_items_have_no_kind_field() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let list = server.call("GET", CONFIG_MAPS, &no_body()).await.json();

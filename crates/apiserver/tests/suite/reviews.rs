@@ -7,7 +7,7 @@ use kybern_testkit::{Builder, START, TestServer};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-async fn server_with_tokens() -> TestServer {
+async fn server_with_token_issuer() -> TestServer {
     let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
     let authentication =
         Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
@@ -44,7 +44,7 @@ async fn review(client: &Arc<dyn Transport>, token: &str, audiences: &Value) -> 
 
 #[tokio::test]
 async fn token_is_reviewed_for_the_requested_audiences() {
-    let server = server_with_tokens().await;
+    let server = server_with_token_issuer().await;
     let admin = server.admin();
     let resource = Resource::new("", "v1", "serviceaccounts");
     post(&admin, resource, ("default", "", ""), &json!({"metadata": {"name": "web"}})).await;

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_links_of_a_page_are_rewritten() {
+    fn only_the_links_in_a_page_are_rewritten() {
         let page = "<!doctype html><!-- <a href=\"/no\"> --><A class=x HREF='/a'>/b</A><img src=/c><script>\
                     if (a < b) '<a href=\"/no\">'</script><form action = \"/d\" disabled><a href=e>";
         let expected = page

@@ -68,7 +68,7 @@ fn client_libraries_find_custom_resources() {
 }
 
 #[test]
-fn the_preferred_version_is_a_version_of_the_group() {
+fn preferred_version_is_one_of_the_listed_versions() {
     run(async |cluster| {
         let groups = cluster.get("/apis").await.json;
         for group in groups["groups"].as_array().expect("groups") {
