@@ -40,11 +40,11 @@ const WINDOW_SIZE: u32 = 1 << 20;
 /// Idle time before a keepalive probe. Without probes, the connection of a client that has lost power or network would
 /// stay open forever.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// Time for a client to answer a keepalive probe.
+/// How long a client has to answer a keepalive probe.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time after which a connection without requests is closed, as in Kubernetes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The gRPC status code `UNAUTHENTICATED`.
+/// The gRPC status code `UNAUTHENTICATED`, as it appears in the `grpc-status` header.
 const UNAUTHENTICATED: &str = "16";
 
 /// Accepts connections until `shutdown`. Without `tls` it serves plain HTTP, for tests on loopback.
@@ -99,8 +99,8 @@ async fn serve_connection(
     let Some((config, handshakes)) = tls else {
         return serve_http(stream, ConnectionState::new(server, PeerCertificates::default(), address)).await;
     };
-    // The handshake and the TLS stream are large. Boxed, they don't take space in this future, which lives as long as
-    // the connection.
+    // The handshake future and the TLS stream are large. Boxing them keeps them out of this function's future, which
+    // lives as long as the connection.
     let handshake = async { handshakes.accept(stream, config, server.config.handshake_timeout).await.map(Box::new) };
     match Box::pin(handshake).await {
         Ok(tls) => {
@@ -217,19 +217,20 @@ where
 }
 
 /// The events on a connection that determine how long it stays open. Each token is cancelled when its event happens.
-/// They keep an unauthenticated client from holding a connection open by staying silent or by never closing its end.
+/// Tracking these events keeps an unauthenticated client from holding a connection open by staying silent or by never
+/// closing its end.
 #[derive(Default)]
 struct ClientState {
     /// The client has sent a request.
     has_requested: AtomicBool,
     /// One of its requests was authenticated.
     authenticated: AtomicBool,
-    /// The client is not authenticated, and has sent the only request that it is allowed.
+    /// The client is not authenticated, and has sent the one HTTP/2 request that it is allowed per connection.
     limit_reached: CancellationToken,
     /// A gRPC call from a node was rejected as unauthenticated. The connection stays open for a short time, because a
     /// joining node retries in case the cluster has just started.
     grpc_rejected: CancellationToken,
-    /// The client has requested a file of the web console. A browser requests several of them before its user logs in.
+    /// The client has requested one of the web console's files. A browser requests several before its user logs in.
     console_requested: CancellationToken,
 }
 

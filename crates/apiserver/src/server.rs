@@ -189,7 +189,7 @@ impl ApiServer {
         LocalTransport::for_server(self.0.clone())
     }
 
-    /// Creates the system's namespaces and priority classes unless they exist.
+    /// Creates the system namespaces and priority classes, unless they already exist.
     ///
     /// # Errors
     /// When the store cannot be written.
@@ -197,8 +197,8 @@ impl ApiServer {
         Box::pin(async move { create_system_objects(&self.own_transport()).await })
     }
 
-    /// Returns a receiver for the served custom resources. It lists one version of each: the storage version if it is
-    /// served, otherwise the preferred one.
+    /// Returns a receiver for the list of served custom resources. The list has one version of each resource: the
+    /// storage version if it is served, otherwise the preferred version.
     pub fn custom_kinds(&self) -> watch::Receiver<Arc<[Arc<KindDef>]>> {
         self.0.storage.custom_kinds.kinds.subscribe()
     }

@@ -36,9 +36,9 @@ pub(crate) struct Storage {
     pub(crate) store: Arc<dyn Store>,
     /// The served kinds.
     pub(crate) kinds: Arc<Kinds>,
-    /// The objects of all kinds in memory.
+    /// The in-memory copies of the objects of all kinds.
     pub(crate) caches: Arc<Caches>,
-    /// The custom resources among the kinds.
+    /// The subset of the served kinds that are custom resources.
     pub(crate) custom_kinds: CustomKinds,
     /// The configured ranges of service addresses and node ports.
     pub(crate) ranges: ServiceRanges,
@@ -94,7 +94,7 @@ impl Storage {
     /// Waits until this server's copy of the store contains everything that was committed before the call.
     ///
     /// # Errors
-    /// 500 ServerTimeout without a quorum.
+    /// 500 ServerTimeout if there is no quorum.
     pub(crate) async fn read_barrier(&self) -> Result<u64, Status> {
         match tokio::time::timeout(BARRIER_TIMEOUT, self.store.read_barrier()).await {
             Ok(r) => r.map_err(from_store_error),
@@ -106,7 +106,7 @@ impl Storage {
     /// call.
     ///
     /// # Errors
-    /// 500 ServerTimeout without a quorum.
+    /// 500 ServerTimeout if there is no quorum.
     pub(crate) async fn cache_barrier(&self) -> Result<u64, Status> {
         let revision = self.read_barrier().await?;
         if !self.caches.wait_applied(revision, BARRIER_TIMEOUT).await {

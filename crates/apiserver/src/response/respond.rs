@@ -1,4 +1,4 @@
-//! Converts the output of verbs into HTTP responses.
+//! Converts the output of the verb handlers (get, list, create and so on) into HTTP responses.
 
 use crate::registry::kinds::Resource;
 use crate::response::body::{Body, ListBody};

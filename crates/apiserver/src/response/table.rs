@@ -22,7 +22,7 @@ pub struct TableWriter {
     pub include: IncludeObjectPolicy,
     /// The current time, for cells that show an age.
     pub now: jiff::Timestamp,
-    /// The table's version.
+    /// The version of the `meta.k8s.io` API that the table is rendered in.
     pub version: MetaVersion,
 }
 
@@ -53,7 +53,7 @@ impl TableWriter {
     /// 500 when the stored object is not valid JSON.
     pub fn write(&self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
         let (def, computed) = (self.resource.def(), OnceCell::new());
-        // An object caches its row for one version only. Other versions may have other columns.
+        // An object caches its row for one API version only. Other API versions may have different columns.
         let row = if def.is_custom() && def.storage_resource.is_some() {
             let row = self.row(object)?;
             computed.get_or_init(|| row)

@@ -1,5 +1,5 @@
-//! Watch streams: one JSON line or protobuf frame per event. Each is encoded once and shared by all watches that use
-//! the same format.
+//! Watch streams: one JSON line or protobuf frame per event. Each event is encoded once and shared by all watches that
+//! use the same format.
 
 use crate::cache::window::FrameKey;
 use crate::cache::{Change, WatcherEvent};
@@ -165,7 +165,7 @@ struct StreamState {
     ended: bool,
 }
 
-/// Returns the stream of a watch. All frames that are ready are sent as one chunk.
+/// Returns the response stream for a watch. All frames that are ready are sent as one chunk.
 pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
     futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
         let bytes = match state.next_items().await? {
@@ -206,7 +206,8 @@ impl StreamState {
                     self.ended = true;
                     return Some(Err(self.encoder.encode_error(&status)));
                 }
-                // It is possible that no object in a batch of initial objects matched the selector.
+                // The batch is empty if none of the initial objects in it matched the selector. Wait for the next
+                // batch.
                 Ok(true) if self.items.is_empty() => {}
                 Ok(true) => return Some(Ok(())),
             }

@@ -12,7 +12,7 @@ use kybern_stream::Error;
 use kybern_stream::websocket::output::{self, Format};
 use std::time::Duration;
 
-/// Time that a stopping server waits for a client's close message.
+/// How long a server that is shutting down waits for a client's close message.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the 101 response to `request`. Once the connection is a WebSocket, each frame of `body` becomes a

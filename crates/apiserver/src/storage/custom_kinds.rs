@@ -1,4 +1,4 @@
-//! Publishes the custom resources that this server serves to the components that watch them.
+//! Tells other components which custom resources this server currently serves.
 
 use kybern_api::kind::KindDef;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval after a failed check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Time to wait for a quorum. A leader election takes less.
+/// How long to wait for a quorum. This is longer than a leader election takes.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ends the open streams when the quorum is lost, and rejects new streams until it is restored.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// Minimum interval between the starts of two shared barriers.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The start time and the result of the last barrier.
+/// Holds the start time and the result of the most recent barrier, so that waiting requests can share it.
 #[derive(Debug, Default)]
 pub struct SharedBarrier(Mutex<Option<(Instant, Result<(), Status>)>>);
 

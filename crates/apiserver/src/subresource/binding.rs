@@ -1,4 +1,4 @@
-//! `pods/binding`: assigns a pod to a node, once.
+//! `pods/binding`: assigns a pod to a node. A pod can be assigned only once.
 
 use super::body::{self, decode};
 use crate::admission::pipeline::AdmissionPipeline;

@@ -22,7 +22,7 @@ use kybern_api::object::Object;
 use kybern_api::tree;
 use serde_json::Value;
 
-/// Group, version and resource of the budgets.
+/// The group, version and resource name for PodDisruptionBudgets.
 const BUDGETS: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
 
 /// Maximum number of evictions that a budget may record before the disruption controller has processed them. Further
@@ -74,8 +74,8 @@ pub(crate) async fn run(
 /// The reason why a pod was not evicted.
 enum EvictionError {
     Status(Status),
-    /// The pod changed after the check. If it was to be evicted as an unhealthy pod, holds the name of the budget that
-    /// allowed this.
+    /// The pod changed after its budgets were checked. If the pod was going to be evicted because it was unhealthy,
+    /// this variant holds the name of the budget that allowed the eviction.
     Changed(Option<String>),
 }
 
@@ -128,7 +128,8 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
             }
         }
     };
-    // The client's revision precondition has already been checked, and adding the condition changed the revision.
+    // The client's revision precondition has already been checked. Adding the condition changed the pod's revision, so
+    // the precondition is moved to the new revision.
     options.revision = options.revision.map(|_| marked_revision.to_string());
     if let BudgetDecision::AllowedIfUnchanged(_) = decision {
         options.revision = Some(marked_revision.to_string());
@@ -275,7 +276,7 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
     Ok(updated)
 }
 
-/// Returns the error for a budget whose latest generation its controller has not processed yet.
+/// Returns the error for a budget whose latest generation has not been processed by the disruption controller yet.
 fn budget_pending(budget: &str) -> Status {
     let message = format!("The disruption budget {budget} is still being processed by the server.");
     with_cause(Status::too_many_requests(BUDGET_VIOLATED_MESSAGE, 10), message)

@@ -60,7 +60,7 @@ pub(crate) async fn run(
     if !causes.is_empty() {
         return Err(Status::invalid(&def.group, &def.kind, "", causes));
     }
-    // The token under review may need an external authenticator.
+    // In a TokenReview, the token may have to be checked by an external authenticator, so run the authenticators first.
     let bearer = Some(tree::text(&obj, "spec.token")).filter(|b| !b.is_empty());
     if bearer.is_some() {
         let credentials = Credentials { bearer, now: auth.now.as_second(), ..Credentials::default() };

@@ -40,7 +40,7 @@ pub(crate) fn decode(
     Ok(decoded.tree)
 }
 
-/// Warns the client if no controller acts on the kind that it is writing.
+/// Warns the client if it is writing a kind that no controller acts on.
 pub(crate) fn warn_if_stored_only(resource: &Resource, auth: &AuthorizedRequest) {
     let def = resource.def();
     if def.support == Support::StoredOnly {

@@ -13,7 +13,7 @@ use kybern_api::error::Status;
 use kybern_extensions::definition::{GROUP, PLURAL};
 use serde_json::{Value, json};
 
-/// The user name of the controller that deletes the custom resources when their CustomResourceDefinition is deleted.
+/// The user name of the controller that deletes custom resources when their CustomResourceDefinition is deleted.
 const CRD_FINALIZER_USER: &str = "system:serviceaccount:kube-system:crd-finalizer";
 
 /// Deletes the object, or marks it as being deleted.

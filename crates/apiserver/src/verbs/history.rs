@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A response is cut off once it reaches this size in bytes. Its `continue` field is then the revision of the next
-/// state.
+/// A response is cut off once it reaches this size in bytes. Its `continue` field then holds the revision of the first
+/// state that was left out.
 const MAX_RESPONSE_BYTES: usize = 2 << 20;
 /// Maximum number of attempts to read the replay window. A read fails if the oldest changes are dropped while it runs.
 const MAX_ATTEMPTS: usize = 5;
@@ -81,7 +81,7 @@ pub(crate) async fn run(
     Ok(VerbOutput::Tree(history, 200))
 }
 
-/// Returns the known states, newest first. A deleted object has the revision of its deletion.
+/// Returns the object's known states, newest first. The state for a deletion carries the revision of that deletion.
 fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<Vec<PastState>, Status> {
     let mut attempt = 1;
     let mut events = loop {

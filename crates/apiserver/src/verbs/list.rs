@@ -86,8 +86,8 @@ fn read_page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &L
     let mut last_suffix = None;
     for (suffix, object) in candidates.by_ref() {
         if options.limit > 0 && items.len() == options.limit {
-            // The next page starts right after the last key that was examined, even if its object is deleted in the
-            // meantime.
+            // The next page starts right after the last key that was examined. This works even if that key's object is
+            // deleted in the meantime.
             continue_token = last_suffix.map(|last: &bytes::Bytes| {
                 encode_continue(revision_of(snapshot), &format!("{}\0", String::from_utf8_lossy(last)))
             });

@@ -1,4 +1,4 @@
-//! The parameters of lists and watches, validated as in Kubernetes.
+//! The query parameters for list and watch requests, validated as in Kubernetes.
 
 use crate::request::query::{Query, invalid_option, parse_revision};
 use base64::Engine as _;
@@ -25,7 +25,7 @@ pub enum ResourceVersionMatch {
     Exact(u64),
 }
 
-/// The parameters of a list.
+/// The query parameters for a list request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListOptions {
     /// The required revision.
@@ -144,7 +144,7 @@ fn parse_version_match(
     })
 }
 
-/// The parameters of a watch.
+/// The query parameters for a watch request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchOptions {
     /// The revision at which the watch begins.

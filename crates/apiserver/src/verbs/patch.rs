@@ -53,7 +53,7 @@ fn clear_unchanged_resource_version(mut tree: Value, stored: Option<&StoredObjec
     tree
 }
 
-/// Parses the options of a patch.
+/// Parses the PatchOptions in the request's query.
 ///
 /// # Errors
 /// 422 if an option is missing or not allowed for this type of patch.
@@ -175,7 +175,7 @@ fn take_managed_fields(tree: &mut Value) -> Option<(String, Value)> {
     metadata::fields_mut(tree).remove_entry("managedFields")
 }
 
-/// Checks an applied configuration whose object does not exist yet.
+/// Checks that a server-side apply may create the object, which does not exist yet.
 fn check_create_by_apply(config: &mut Value, resource: &Resource, auth: &AuthorizedRequest) -> Result<(), Status> {
     let def = resource.def();
     if !auth.attributes.subresource.is_empty() {

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of idle connections.
 const MAX_IDLE_CONNECTIONS: usize = 8;
-/// How long an idle connection is kept. Webhooks usually close idle connections after 90 seconds, and a request sent at
-/// that moment would be lost.
+/// How long an idle connection is kept. This is shorter than the 90 seconds after which webhooks usually close idle
+/// connections, because a request sent just as the webhook closes the connection would be lost.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) type Sender = SendRequest<Full<Bytes>>;
@@ -39,7 +39,7 @@ impl WebhookConnections {
         config.clone()
     }
 
-    /// Takes an idle connection that is still open out of the pool.
+    /// Removes an open, idle connection from the pool and returns it.
     pub(super) fn take_idle(&self, now: Instant) -> Option<Sender> {
         let mut idle = self.idle.lock();
         idle.retain(|(sender, since)| !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT);

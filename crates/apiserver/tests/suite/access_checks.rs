@@ -42,7 +42,8 @@ fn access_check_expression(verb: &str) -> String {
     format!("authorizer.requestResource.check('{verb}').allowed()")
 }
 
-/// Creates a policy for config maps and its binding.
+/// Creates an admission policy that matches ConfigMaps, and a binding for that policy. `resource_prefix` is
+/// `mutatingadmission` or `validatingadmission`.
 async fn create_policy(server: &TestServer, resource_prefix: &str, mut spec: Value, binding: Value) {
     spec["matchConstraints"] = json!({"resourceRules": [
         {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]});

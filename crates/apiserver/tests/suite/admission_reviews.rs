@@ -1,4 +1,5 @@
-//! Tests which reviews admission webhooks receive, how often, and the effect of their patches.
+//! Tests which AdmissionReviews are sent to admission webhooks and how often, and what effect the webhooks' patches
+//! have.
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::test_webhook::{Reply, Reviewer, configure};

@@ -9,8 +9,9 @@ use base64::engine::general_purpose::STANDARD;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-/// Starts a webhook that labels objects with the webhook's name, denies objects named `bad`, and warns about objects
-/// named `odd`.
+/// Starts a webhook that denies objects named `bad` and warns about objects named `odd`. On the paths `/mutate` and
+/// `/again`, it also adds a label named after the path. The paths `/garbage`, `/error` and `/silent` fail in different
+/// ways.
 async fn start_webhook() -> HttpsServer {
     let handler = |path: &str, review: Value| {
         let request = &review["request"];
@@ -66,7 +67,7 @@ async fn webhooks_mutate_deny_and_warn() {
     assert!(odd.headers.get_all("warning").iter().any(|w| w == "299 - \"this is odd\""), "{:?}", odd.headers);
     let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}/good"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
-    // The webhooks match neither other kinds nor webhook configurations.
+    // The webhooks are not called for other kinds, or for the webhook configurations themselves.
     let secret = json!({"metadata": {"name": "bad"}});
     assert_eq!(server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
     let path = format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test");
@@ -132,7 +133,7 @@ async fn webhook_is_reinvoked_after_later_changes_if_needed() {
     assert_eq!(created["metadata"]["labels"], json!({"x": "y", "again": "yes", "mutate": "yes"}), "{created}");
 }
 
-/// Creates a ValidatingAdmissionPolicy or a binding.
+/// Creates a ValidatingAdmissionPolicy or a ValidatingAdmissionPolicyBinding, depending on `resource`.
 async fn create_policy(server: &TestServer, resource: &str, name: &str, spec: Value) {
     let path = format!("{CONFIGURATIONS}/{resource}");
     let created = server.call("POST", &path, &json!({"metadata": {"name": name}, "spec": spec})).await;

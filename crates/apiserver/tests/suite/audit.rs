@@ -356,7 +356,8 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     let annotations = sink.take().remove(0)["annotations"].take();
     let text = |key: &str| annotations[key].as_str().unwrap_or_default().to_owned();
     let json_at = |key: &str| serde_json::from_str::<Value>(&text(key)).unwrap_or_default();
-    // The index of a mutating webhook also counts webhooks that do not match; the index of a validating one does not.
+    // For mutating webhooks, the index also counts webhooks that do not match the request. For validating webhooks, it
+    // does not.
     for key_suffix in
         ["mutation.webhook.admission.k8s.io/round_0_index_2", "validating.webhook.admission.k8s.io/round_0_index_1"]
     {

@@ -534,8 +534,7 @@ async fn webhook_call_times_out_after_thirty_seconds() {
     let client_config = json!({"url": url, "caBundle": STANDARD.encode(&webhook.https_server.ca)});
     let fixture = Fixture::with_definition(webhook, &definition(&["v1", "v2"], "v1", &client_config)).await;
     fixture.create(V1, &v1("a", "h:1")).await;
-    // The request is sent in-process, without a socket, so the only wait that the paused clock skips is the one for the
-    // webhook.
+    // The request is sent in-process, without a socket, so the paused clock skips only the wait for the webhook.
     tokio::time::pause();
     let start = tokio::time::Instant::now();
     let failed = fixture.server.call("GET", &format!("{V2}/a"), &no_body()).await;

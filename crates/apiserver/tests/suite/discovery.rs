@@ -6,7 +6,7 @@ use kybern_api::kinds;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 
-/// The reference data, which the tests for the table of built-in kinds also use. Each line has the format
+/// The reference data, which is shared with the tests for the built-in kinds in `kybern-api`. Each line has the format
 /// `group/version plural kind scope verbs | subresources | short names | categories`.
 const REFERENCE_DATA: &str = include_str!("../../../api/tests/data/resources.txt");
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";

@@ -6,7 +6,8 @@ use crate::sockets::serve;
 use bytes::Bytes;
 use kybern_testkit::{TestServer, objects};
 
-/// The method, the suffix for the `CONFIG_MAPS` path, the content type, the body, and the expected code and reason.
+/// A test case: the method, a suffix to append to the `CONFIG_MAPS` path, the content type, the body, and the expected
+/// code and reason.
 type Case = (&'static str, &'static str, &'static str, &'static str, &'static str);
 
 const JSON: &str = "application/json";

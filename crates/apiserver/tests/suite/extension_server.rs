@@ -71,7 +71,7 @@ struct State {
     events: watch::Sender<Vec<String>>,
 }
 
-/// The certificates of a cluster's API servers.
+/// The CAs and certificates that a cluster's API servers use.
 pub struct ClusterCertificates {
     keys: ClusterKeys,
     /// The identity that the API servers present to extension API servers.
@@ -98,7 +98,7 @@ impl ClusterCertificates {
         self.keys.server_ca.certificate_pem()
     }
 
-    /// Issues a client certificate.
+    /// Issues a client certificate for the cluster's administrator.
     pub fn client(&self) -> IssuedCertificate {
         self.keys.admin_certificate(machine_time()).expect("issued")
     }

@@ -21,8 +21,8 @@ async fn create(server: &TestServer, path: &str, object: Value) -> Value {
     response.json()
 }
 
-/// Creates a priority level with one seat, and a FlowSchema that assigns only the user `jane` to it. Requests that find
-/// the seat occupied are queued or rejected, as `limit_response` specifies.
+/// Creates a priority level with one seat (it runs one request at a time), and a FlowSchema that assigns only the user
+/// `jane` to it. Requests that find the seat occupied are queued or rejected, as `limit_response` specifies.
 async fn create_level_for_jane(server: &TestServer, limit_response: Value) -> (Value, Value) {
     let limited = json!({"nominalConcurrencyShares": 1, "borrowingLimitPercent": 0, "limitResponse": limit_response});
     let level = json!({"metadata": {"name": "jane"}, "spec": {"type": "Limited", "limited": limited}});
@@ -36,7 +36,8 @@ async fn create_level_for_jane(server: &TestServer, limit_response: Value) -> (V
     (create(server, PRIORITY_LEVELS, level).await, create(server, FLOW_SCHEMAS, schema).await)
 }
 
-/// Sends a request as `jane`. Its body never ends, so it occupies her seat until the returned task is aborted.
+/// Sends a request as `jane` whose body never ends, so that the request occupies her seat until the returned task is
+/// aborted.
 async fn occupy_seat(test_server: &TestServer) -> tokio::task::JoinHandle<()> {
     let (started_sender, started_receiver) = tokio::sync::oneshot::channel();
     let first_frame = futures::stream::once(async move {

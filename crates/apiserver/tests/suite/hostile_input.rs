@@ -1,5 +1,5 @@
-//! Tests input that is crafted to exhaust a server. The server responds with a Status in bounded time and memory, and
-//! stores none of it.
+//! Tests input that is crafted to exhaust a server's resources. The server must respond with a Status in bounded time
+//! and memory, and store none of the input.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::sockets::{TestListener, send_request, serve};

@@ -60,8 +60,9 @@ async fn names_cannot_reach_objects_of_another_namespace_or_kind() {
     }
 }
 
-/// Permissions on one object gave access to others of its kind: through a watch that named the object only in
-/// its path, and through a selector that contained the name within another term's value.
+/// In this class of vulnerabilities, permissions on one object gave access to other objects of its kind: through a
+/// watch that named the object only in its path, or through a selector that contained the name within another term's
+/// value.
 #[tokio::test(start_paused = true)]
 async fn permission_for_one_object_does_not_expose_others() {
     let verbs = json!(["get", "list", "watch"]);
@@ -113,7 +114,7 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
     assert_eq!(server.call("POST", pods, &pod).await.code, 201);
     let enforce_baseline = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
     assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &enforce_baseline).await.code, 200);
-    // Admission uses the server's caches, which lag behind the store.
+    // Admission reads the namespace from a cache, which lags behind the store, so wait until the label is enforced.
     let mut privileged = objects::pod("q");
     privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
     let until_enforced = async {

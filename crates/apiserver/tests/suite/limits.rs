@@ -103,7 +103,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     let request = format!("GET {CONFIG_MAPS} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer admin\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sent");
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
-    // Waits as long as the server would need to serialise the whole list if it ignored backpressure.
+    // Wait as long as the server would need to serialise the whole list if it ignored backpressure.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(reference_count() > before, "the last object must not have been serialised yet");
     drop(stream);
@@ -135,7 +135,7 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     let mut stalled = Vec::new();
     for i in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(address).await.expect("connected");
-        // Nothing, an incomplete record, or a complete ClientHello without the rest of the handshake.
+        // Send nothing, an incomplete TLS record, or a complete ClientHello without the rest of the handshake.
         let prefix = [&[], &client_hello[..6], &client_hello[..]][i % 3];
         stream.write_all(prefix).await.expect("sent");
         stalled.push(stream);

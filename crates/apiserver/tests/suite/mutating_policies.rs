@@ -16,7 +16,7 @@ async fn post(server: &TestServer, resource: &str, name: &str, spec: Value) -> T
         .await
 }
 
-/// Returns the spec of a policy that matches requests to create or update a resource. The fields of `extra` override
+/// Returns the spec for a policy that matches requests to create or update a resource. The fields in `extra` override
 /// the defaults.
 fn policy((group, resource): (&str, &str), mutations: Value, extra: Value) -> Value {
     let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [group], "apiVersions": ["v1"], "resources": [resource]});

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The issuer's responses, by path.
+/// The issuer's responses (status code and body), keyed by URL path.
 pub type Pages = Arc<Mutex<BTreeMap<String, (u16, String)>>>;
 
 /// An OIDC issuer for tests, with its signing key.

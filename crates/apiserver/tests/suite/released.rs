@@ -11,7 +11,8 @@ const ROUTES: &str = include_str!("../../../kybern/src/released/routes.txt");
 const RESOURCES: &str = include_str!("../../../kybern/src/released/resources.txt");
 const METRICS: &str = include_str!("../../../kybern/src/released/metrics.txt");
 
-/// Returns the entries of `list` that are marked `served`, which means that an API server serves them on its own.
+/// Returns the entries in `list` that are marked `served`, which means that an API server serves them without any other
+/// component.
 fn served_entries(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter_map(|line| line.strip_suffix(" served"))
 }
@@ -47,7 +48,7 @@ async fn released_resources_keep_their_verbs() {
 #[tokio::test]
 async fn released_metrics_are_served() {
     let server = TestServer::start().await;
-    // Metrics with labels appear after the first request for a resource.
+    // Metrics with labels appear only after the first request for a resource, so send one.
     assert_eq!(server.call("GET", "/api/v1/namespaces", &Value::Null).await.code, 200);
     let text = server.call("GET", "/metrics", &Value::Null).await.text();
     let names: Vec<&str> = text.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();

@@ -95,7 +95,7 @@ async fn lists_work_over_http1_and_http2() {
     listener.end().await;
 }
 
-/// Reads the lines of a watch as they arrive.
+/// Reads the lines of a watch response as they arrive. Holds the body and the bytes that have not been returned yet.
 pub struct Lines(hyper::body::Incoming, Vec<u8>);
 
 impl Lines {

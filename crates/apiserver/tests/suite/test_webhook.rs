@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// The API path under which webhook configurations and admission policies are served.
 pub const CONFIGURATIONS: &str = "/apis/admissionregistration.k8s.io/v1";
 
-/// Returns the configuration of a webhook that reviews writes to ConfigMaps. It is called `{name}.example.com` and
-/// served at the path `/{name}`. The fields of `extra` override the defaults.
+/// Returns the configuration for a webhook that reviews writes to ConfigMaps. The webhook is named `{name}.example.com`
+/// and served at the path `/{name}`. The fields in `extra` override the defaults.
 pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
     let mut hook = json!({
         "name": format!("{name}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"],
@@ -98,12 +98,13 @@ impl Reviewer {
         Self { https_server: https_server.await, requests }
     }
 
-    /// Returns the configuration of one webhook.
+    /// Returns the configuration for the webhook that this server serves at `/{name}`. The fields in `extra` override
+    /// the defaults.
     pub fn hook(&self, name: &str, extra: Value) -> Value {
         hook(&self.https_server, name, extra)
     }
 
-    /// Returns the requests that a webhook has received since the last call.
+    /// Returns the requests that the webhook `name` has received since the last call to this method.
     pub fn take(&self, name: &str) -> Vec<Value> {
         let mut all = self.requests.lock();
         let (taken, remaining) = std::mem::take(&mut *all).into_iter().partition(|(path, _)| path == name);

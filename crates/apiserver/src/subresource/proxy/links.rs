@@ -25,8 +25,8 @@ const URL_ATTRIBUTES: [&[u8]; 15] = [
 const RAW_TEXT_ELEMENTS: [&[u8]; 2] = [b"script", b"style"];
 
 /// Rewrites a link so that it goes through the proxy. `base` is the proxy's own path, and `authority` is the host and
-/// port of the proxied target. Returns `None` if the link stays unchanged: it is relative, points to another host, or
-/// already goes through the proxy.
+/// port of the proxied target. Returns `None` if the link needs no rewriting because it is relative, points to another
+/// host, or already goes through the proxy.
 pub(super) fn rewrite_link(link: &str, base: &str, authority: &str) -> Option<String> {
     let path = ["http://", "https://"]
         .iter()

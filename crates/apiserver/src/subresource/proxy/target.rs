@@ -12,7 +12,7 @@ use kybern_api::object::Object;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-/// A request for this port of a node, or for a node without naming a port, is served by the node's agent itself.
+/// The node's agent itself serves requests to a node that name this port or no port at all.
 const KUBELET_PORT: u16 = 10250;
 
 /// The target of a request.

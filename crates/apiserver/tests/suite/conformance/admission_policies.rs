@@ -7,7 +7,7 @@ use crate::three_servers::TestCluster;
 use kybern_testkit::objects;
 use serde_json::{Value, json};
 
-/// Returns the part of a policy that selects the Deployments of one namespace.
+/// Returns a policy's `matchConstraints` that select the Deployments in one namespace.
 fn match_deployments_in(namespace: &str) -> Value {
     json!({
         "resourceRules": [{"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"],

@@ -60,7 +60,7 @@ fn the_status_of_a_definition_is_read_and_written() {
         let path = create_crd(cluster, &definition("status.example.com", &[("v1", any_fields_schema())])).await;
         let status_path = format!("{path}/status");
         let mut stored = cluster.get(&status_path).await.json;
-        // Go clients also send the fields that they leave empty.
+        // The empty fields are deliberate: Go clients send fields even when they leave them empty.
         let condition =
             |message: &str| json!({"type": "", "status": "", "lastTransitionTime": null, "message": message});
         let conditions = stored["status"]["conditions"].as_array_mut().expect("conditions");

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments?fieldValidation=Strict";
 
-/// Tries to create a Deployment with `text` replaced by `replacement` in its JSON, and returns the error message.
+/// Tries to create a Deployment whose JSON has `text` replaced by `replacement`, and returns the error message.
 async fn deployment_error(cluster: &TestCluster, name: &str, text: &str, replacement: &str) -> String {
     let deployment = objects::deployment(name, 1).to_string();
     assert!(deployment.contains(text), "{deployment}");

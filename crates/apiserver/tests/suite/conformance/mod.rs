@@ -25,7 +25,7 @@ use tokio::runtime::{Builder, Runtime};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
-/// The stack size of the cluster's threads in bytes. Unoptimised code needs more than the default.
+/// The stack size for the cluster's threads, in bytes. Unoptimised code needs more than the default.
 const STACK_SIZE: usize = 16 << 20;
 
 /// A cluster and its runtime. The runtime is dropped first, because its tasks use the stores of the cluster's members.

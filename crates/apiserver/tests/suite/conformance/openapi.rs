@@ -40,7 +40,7 @@ async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: 
     .await;
 }
 
-/// Returns the name of the OpenAPI definition for [`thing`]s.
+/// Returns the name of the OpenAPI definition for the test kind `Test-Thing`.
 fn model_name(group: &str, version: &str) -> String {
     let group: Vec<&str> = group.rsplit('.').collect();
     format!("{}.{version}.Test-Thing", group.join("."))

@@ -13,7 +13,7 @@ use kybern_testkit::{Builder, START};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// Number of inputs in a short run.
+/// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
 const SHORT_RUN_INPUTS: u64 = 4_000;
 
 /// The keys, service accounts and authenticators that inputs are checked against.

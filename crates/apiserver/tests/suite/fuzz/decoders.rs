@@ -12,7 +12,7 @@ use kybern_api::validate;
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use serde_json::{Value, json};
 
-/// Number of inputs in a short run.
+/// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
 const SHORT_RUN_INPUTS: u64 = 3_000;
 
 #[test]
@@ -129,7 +129,7 @@ fn check_apply_config(input: &Input) -> String {
     }
 }
 
-/// Fuzzes the parsers of selectors, quantities, timestamps, cron schedules and time zones.
+/// Fuzzes the parsers for selectors, quantities, timestamps, cron schedules and time zones.
 fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     const VALID_TEXTS: &[&str] = &[
         "a=b,c in (d,e),!f",

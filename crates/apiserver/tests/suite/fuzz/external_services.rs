@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of inputs in a short run.
+/// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
 const SHORT_RUN_INPUTS: u64 = 2_000;
 
 /// A fake external service that returns a stored response for each path.

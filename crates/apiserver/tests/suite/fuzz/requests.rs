@@ -1,5 +1,5 @@
-//! Fuzzes whole requests: methods, paths, parameters, media types and bodies, and malformed HTTP. The server
-//! responds in time, every error is a Status, and the server keeps running.
+//! Fuzzes whole requests: methods, paths, parameters, media types and bodies, and malformed HTTP. The server must
+//! respond in time, report every error as a Status, and keep running.
 
 use super::{Input, run};
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Number of requests in a short run.
+/// Number of requests in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
 const SHORT_RUN_REQUESTS: u64 = 1_500;
 /// Number of connections in a short run.
 const SHORT_RUN_CONNECTIONS: u64 = 60;
@@ -149,7 +149,7 @@ fn random_body(input: &Input, other: &Input, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Messages of client errors for which Kubernetes also returns 500.
+/// Messages for errors that the client causes, but for which Kubernetes also returns 500.
 const EXPECTED_500_MESSAGES: [&str; 7] = [
     "resourceVersion should not be set on objects to be created",
     "strconv.ParseUint: parsing",
@@ -239,7 +239,7 @@ async fn malformed_http_ends_only_its_connection() {
         let mut stream = tokio::net::TcpStream::connect(listener.address).await.expect("a connection");
         // The server may refuse the request before it has read everything.
         let _ = stream.write_all(&bytes).await;
-        // No more data will come, so the server has nothing to wait for.
+        // Close the sending side, so that the server does not wait for more data.
         let _ = stream.shutdown().await;
         let mut response = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;

@@ -56,7 +56,8 @@ pub struct Servers {
     pub test_servers: Vec<TestServer>,
     listeners: Vec<TestListener>,
     pub certificates: Arc<ClusterCertificates>,
-    /// The members of the replicated store, if one is used. Dropped last, because the servers use their stores.
+    /// The members of the replicated store, if one is used. This field is dropped last, because the servers use the
+    /// members' stores.
     _members: Option<members::Cluster>,
 }
 

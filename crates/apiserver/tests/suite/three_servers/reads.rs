@@ -4,7 +4,7 @@ use super::{CONFIG_MAPS, TestCluster, names};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Longer than the time for which the watch caches keep past changes.
+/// A duration after which past changes have expired from the watch caches.
 const EXPIRY_TIME: Duration = Duration::from_secs(600);
 
 #[tokio::test]

@@ -51,7 +51,7 @@ fn webhook_denies_pods_and_config_maps() {
             }
         });
         let reviewer = reviewer.await;
-        // This listener never accepts, so the TLS handshake hangs.
+        // This listener never accepts a connection, so the TLS handshake hangs.
         let silent_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let settings = hook_settings(NAME, "", &["pods", "configmaps"]);
         let mut hanging_settings = settings.clone();

@@ -18,8 +18,8 @@ fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {
 }
 
 /// Creates a webhook configuration that is named after the namespace, and waits until every server calls its webhooks.
-/// `kind` is `Mutating` or `Validating`. To detect when the configuration is active, it includes an extra webhook that
-/// denies a ConfigMap named `marker`.
+/// `kind` is `Mutating` or `Validating`. The configuration gets an extra webhook that denies a ConfigMap named
+/// `marker`, so that this function can detect when it is active.
 async fn register(cluster: &TestCluster, kind: &str, namespace: &str, mut hooks: Vec<Value>) {
     let marker = Reviewer::start(|_, _| Reply::Deny("marked")).await;
     let mut settings = hook_settings(namespace, "", &["configmaps"]);

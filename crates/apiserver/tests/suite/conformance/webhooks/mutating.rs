@@ -20,14 +20,14 @@ async fn start_two_stage_webhooks() -> Reviewer {
     reviewer.await
 }
 
-/// Starts the webhooks for both stages, and registers them for one resource in one namespace.
+/// Starts the `stage-1` and `stage-2` webhooks, and registers them for one resource in one namespace.
 async fn register_stages(cluster: &TestCluster, namespace: &str, group: &str, resource: &str) {
     let reviewer = start_two_stage_webhooks().await;
     let hooks = ["first", "second"].map(|name| reviewer.hook(name, hook_settings(namespace, group, &[resource])));
     register(cluster, "Mutating", namespace, hooks.into()).await;
 }
 
-/// Returns the data of an object that went through both stages.
+/// Returns the `data` that an object has after both webhooks have added their keys.
 fn data_after_both_stages() -> Value {
     json!({"start": "yes", "stage-1": "yes", "stage-2": "yes"})
 }
@@ -62,8 +62,8 @@ fn defaults_are_applied_to_mutated_pods() {
     });
 }
 
-/// Creates a namespace and a CRD with the given versions, and registers the webhooks for both stages for the CRD's
-/// objects. Returns the CRD's path.
+/// Creates a namespace and a CRD with the given versions, and registers both webhooks (see `start_two_stage_webhooks`)
+/// for the CRD's objects. Returns the CRD's path.
 async fn create_crd_with_webhooks(cluster: &TestCluster, name: &str, versions: &[(&str, Value)]) -> String {
     let group = format!("{name}.example.com");
     create_namespace(cluster, name).await;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of Update entries in an object's `managedFields`. Older entries are merged.
 const MAX_UPDATE_ENTRIES: usize = 10;
-/// The manager name for entries that result from that merge.
+/// The manager name for the entries into which the oldest Update entries are merged.
 const ANCIENT_CHANGES: &str = "ancient-changes";
 /// Initial capacity in bytes of a list item's key, which is enough for most keys.
 const KEY_CAPACITY: usize = 48;
@@ -400,7 +400,7 @@ fn item_key(list: &SchemaNode, item: &Value) -> String {
     }
 }
 
-/// Appends a JSON value. Most keys are names and need no escapes.
+/// Appends a value as JSON. Most list keys are plain names, which take a fast path because they need no escaping.
 fn push_json(out: &mut String, value: &Value) {
     match value {
         Value::String(text) if !text.bytes().any(|b| b < 0x20 || b == b'"' || b == b'\\') => {
