@@ -169,7 +169,7 @@ async fn node_updates_are_compared_with_the_stored_object() {
 /// CVE-2020-8554: a Service could intercept traffic to any address through `externalIPs`. By default, Services that set
 /// this field are rejected.
 #[tokio::test]
-async fn services_cannot_set_external_ips() {
+async fn services_cannot_take_external_addresses() {
     let server = TestServer::start().await;
     let services = "/api/v1/namespaces/default/services";
     let mut service = objects::service("s");
