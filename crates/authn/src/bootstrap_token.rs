@@ -50,9 +50,12 @@ pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
 /// Returns the ID and the secret of a token, or `None` if the token is malformed.
 pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
-    let is_alphanumeric = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
-    (id.len() == ID_LENGTH && secret.len() == SECRET_LENGTH && is_alphanumeric(id) && is_alphanumeric(secret))
-        .then_some((id, secret))
+    let is_lowercase_alphanumeric = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    (id.len() == ID_LENGTH
+        && secret.len() == SECRET_LENGTH
+        && is_lowercase_alphanumeric(id)
+        && is_lowercase_alphanumeric(secret))
+    .then_some((id, secret))
 }
 
 #[derive(Deserialize)]

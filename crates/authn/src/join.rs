@@ -58,7 +58,11 @@ impl JoinToken {
     /// # Errors
     /// If the random number generator fails.
     pub fn generate(server_ca: &[u8]) -> Result<Self> {
-        Ok(Self { ca_hash: hash(server_ca), id: random_text(ID_LENGTH)?, secret: random_text(SECRET_LENGTH)? })
+        Ok(Self {
+            ca_hash: hash(server_ca),
+            id: random_alphanumeric(ID_LENGTH)?,
+            secret: random_alphanumeric(SECRET_LENGTH)?,
+        })
     }
 
     /// Parses a token for the cluster with this server CA (DER). Accepts a full token or just `ID.SECRET`, because a
@@ -149,7 +153,7 @@ fn hash(server_ca: &[u8]) -> [u8; 32] {
 }
 
 /// Returns random characters from `a-z0-9` with equal probability.
-fn random_text(length: usize) -> Result<String> {
+fn random_alphanumeric(length: usize) -> Result<String> {
     const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut text = String::with_capacity(length);
     let mut bytes = [0u8; 64];

@@ -123,14 +123,14 @@ impl Authenticator for WebhookAuthenticator {
             if self.responses.get(token.as_bytes(), now).is_some() {
                 return;
             }
-            let (user, seconds) = match self.review_token(token).await {
+            let (user, ttl) = match self.review_token(token).await {
                 Ok(user) => (user, self.ttl),
                 Err(error) => {
                     tracing::warn!(url = self.url, error, "the authentication webhook failed");
                     (None, FAILURE_TTL)
                 }
             };
-            self.responses.insert(token.as_bytes(), user, now, seconds);
+            self.responses.insert(token.as_bytes(), user, now, ttl);
         })
     }
 }

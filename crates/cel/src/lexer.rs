@@ -206,7 +206,7 @@ fn find_closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
     None
 }
 
-fn unescape(text: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
+fn unescape(text: &str, is_bytes_literal: bool) -> Result<Vec<u8>, &'static str> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text.chars();
     while let Some(c) = rest.next() {
@@ -225,12 +225,12 @@ fn unescape(text: &str, bytes: bool) -> Result<Vec<u8>, &'static str> {
             'v' => 11,
             '\\' | '\'' | '"' | '`' | '?' => directive as u32,
             'x' | 'X' => read_digits(&mut rest, 2, 16)?,
-            'u' if !bytes => read_digits(&mut rest, 4, 16)?,
-            'U' if !bytes => read_digits(&mut rest, 8, 16)?,
+            'u' if !is_bytes_literal => read_digits(&mut rest, 4, 16)?,
+            'U' if !is_bytes_literal => read_digits(&mut rest, 8, 16)?,
             '0'..='3' => directive.to_digit(8).unwrap_or_default() * 64 + read_digits(&mut rest, 2, 8)?,
             _ => return Err("unable to unescape string"),
         };
-        if bytes {
+        if is_bytes_literal {
             out.push(u8::try_from(code).map_err(|_| "unable to unescape string")?);
         } else {
             let c = char::from_u32(code).ok_or("invalid unicode code point")?;

@@ -57,9 +57,9 @@ fn in_namespace(namespace: &str) -> Selection {
 
 /// Removes `kind` and `apiVersion`, because gRPC watch feeds and in-process responses omit them.
 fn without_type_meta(mut object: Value) -> Value {
-    let members = object.as_object_mut().expect("an object");
-    members.remove("kind");
-    members.remove("apiVersion");
+    let fields = object.as_object_mut().expect("an object");
+    fields.remove("kind");
+    fields.remove("apiVersion");
     object
 }
 
@@ -128,7 +128,7 @@ impl Clients {
         self.grpc.clone().feed(with_admin_token(requests)).await.expect("a feed").into_inner()
     }
 
-    async fn subscribed_objects(&self, resource: &Resource, namespace: &str) -> Vec<Value> {
+    async fn initial_objects_from_feed(&self, resource: &Resource, namespace: &str) -> Vec<Value> {
         let mut feed = self.subscribe(resource, namespace, 0).await;
         let mut found = Vec::new();
         loop {
@@ -162,7 +162,7 @@ async fn in_process_reads_match_http_and_grpc() {
         let objects: Vec<Value> = list.items.iter().map(|object| object.tree().expect("JSON")).collect();
         assert!(objects.iter().any(|object| object["metadata"]["name"] == name), "{objects:?}");
         assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
-        assert_eq!(clients.subscribed_objects(&resource, namespace).await, objects, "{resource:?}");
+        assert_eq!(clients.initial_objects_from_feed(&resource, namespace).await, objects, "{resource:?}");
     }
     clients.listener.end().await;
 }

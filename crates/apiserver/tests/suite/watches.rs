@@ -13,7 +13,7 @@ fn config_maps() -> Resource {
     Resource::new("", "v1", "configmaps")
 }
 
-async fn next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
+async fn describe_next_event(watch: &mut BoxStream<'static, Result<WatchEvent, Status>>) -> String {
     match watch.next().await {
         Some(Ok(WatchEvent::Object(event_type, object))) => {
             let tree = object.tree().expect("JSON");
@@ -41,11 +41,11 @@ async fn a_watch_continues_where_a_list_ended() {
     assert_eq!(list.items.len(), 1);
     create_config_maps(&server, &["b"]).await;
     let mut watch = client.watch(&config_maps(), &selection, list.revision).await.expect("a watch");
-    assert_eq!(next_event(&mut watch).await, "ADDED b");
+    assert_eq!(describe_next_event(&mut watch).await, "ADDED b");
     server.call("PATCH", &format!("{CONFIG_MAPS}/a"), &json!({"data": {"key": "2"}})).await;
     server.call("DELETE", &format!("{CONFIG_MAPS}/b"), &no_body()).await;
-    assert_eq!(next_event(&mut watch).await, "MODIFIED a");
-    assert_eq!(next_event(&mut watch).await, "DELETED b");
+    assert_eq!(describe_next_event(&mut watch).await, "MODIFIED a");
+    assert_eq!(describe_next_event(&mut watch).await, "DELETED b");
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn selector_matches_against_the_old_and_the_new_object() {
     }
     server.call("DELETE", &path, &no_body()).await;
     for expected in ["ADDED a", "MODIFIED a", "DELETED a", "ADDED a", "DELETED a"] {
-        assert_eq!(next_event(&mut watch).await, expected);
+        assert_eq!(describe_next_event(&mut watch).await, expected);
     }
 }
 
@@ -73,11 +73,11 @@ async fn watch_from_a_compacted_revision_is_expired() {
     let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("a watch");
-    assert_eq!(next_event(&mut watch).await, format!("{:?}", Reason::Expired));
-    assert_eq!(next_event(&mut watch).await, "end");
+    assert_eq!(describe_next_event(&mut watch).await, format!("{:?}", Reason::Expired));
+    assert_eq!(describe_next_event(&mut watch).await, "end");
     let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
     create_config_maps(&server, &["e"]).await;
-    assert_eq!(next_event(&mut fresh).await, "ADDED e");
+    assert_eq!(describe_next_event(&mut fresh).await, "ADDED e");
 }
 
 #[tokio::test(start_paused = true)]

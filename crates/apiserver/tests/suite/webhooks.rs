@@ -57,12 +57,12 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     );
 
     get("jane", &format!("{CONFIG_MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
-    let selected = reviews.take().remove(0)["resourceAttributes"].take();
+    let attributes_with_selectors = reviews.take().remove(0)["resourceAttributes"].take();
     let fields = json!([{"key": "metadata.name", "operator": "NotIn", "values": ["a"]}]);
-    assert_eq!(selected["fieldSelector"]["requirements"], fields);
+    assert_eq!(attributes_with_selectors["fieldSelector"]["requirements"], fields);
     let labels =
         json!([{"key": "app", "operator": "In", "values": ["x", "y"]}, {"key": "old", "operator": "DoesNotExist"}]);
-    assert_eq!(selected["labelSelector"]["requirements"], labels);
+    assert_eq!(attributes_with_selectors["labelSelector"]["requirements"], labels);
     assert_eq!(get("jane", "/metrics").await.code, 200);
     assert_eq!(reviews.take()[0]["nonResourceAttributes"], json!({"path": "/metrics", "verb": "get"}));
 
@@ -185,10 +185,10 @@ async fn image_policy_webhook_allows_and_denies_images() {
 async fn failing_image_policy_webhook_follows_the_default_allow_setting() {
     let (malformed, _) = HttpsServer::webhook(|_| json!({})).await;
     for https_server in [malformed, HttpsServer::silent().await] {
-        let code = async |settings| {
+        let create_pod_and_get_code = async |settings| {
             server_with_image_policy(&https_server, settings).await.call("POST", PODS, &pod("a", "i")).await.code
         };
-        assert_eq!(code(json!({})).await, 403, "{}", https_server.url);
-        assert_eq!(code(json!({"defaultAllow": true})).await, 201, "{}", https_server.url);
+        assert_eq!(create_pod_and_get_code(json!({})).await, 403, "{}", https_server.url);
+        assert_eq!(create_pod_and_get_code(json!({"defaultAllow": true})).await, 201, "{}", https_server.url);
     }
 }

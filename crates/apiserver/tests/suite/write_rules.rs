@@ -34,7 +34,7 @@ fn warnings(response: &TestResponse) -> Vec<&str> {
 
 /// Emptying a list of rules or subjects revokes access, so an apply that does so must take effect.
 #[tokio::test]
-async fn apply_empties_lists_that_others_filled() {
+async fn apply_empties_lists_that_other_managers_filled() {
     let server = TestServer::start().await;
     let networking = "/apis/networking.k8s.io/v1";
     let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
@@ -250,7 +250,7 @@ async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
 }
 
 #[tokio::test]
-async fn reviews_honour_field_validation() {
+async fn reviews_and_evictions_honour_field_validation() {
     let server = TestServer::start().await;
     server.call("POST", "/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "a"}})).await;
     let review = json!({"bogus": 1, "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
@@ -374,7 +374,7 @@ async fn number_of_field_errors_for_a_patch_is_limited() {
 }
 
 #[tokio::test]
-async fn an_empty_list_of_managed_fields_ends_tracking() {
+async fn setting_managed_fields_to_an_empty_list_stops_field_tracking() {
     let server = TestServer::start().await;
     let replacement = json!([{"op": "replace", "path": "/metadata/managedFields", "value": []}]);
     let cases = [

@@ -119,8 +119,8 @@ async fn finalizers_block_deletion_until_they_are_removed() {
     assert_eq!(terminating["metadata"]["deletionGracePeriodSeconds"], 0);
     let add_finalizer = json!({"metadata": {"finalizers": ["example.org/hold", "example.org/more"]}});
     assert_eq!(code_and_reason(&server.call("PATCH", &path, &add_finalizer).await), "422 Invalid");
-    let last = server.call("PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
-    assert_eq!(last.code, 200, "{}", last.text());
+    let finalizers_removed = server.call("PATCH", &path, &json!({"metadata": {"finalizers": null}})).await;
+    assert_eq!(finalizers_removed.code, 200, "{}", finalizers_removed.text());
     assert_eq!(code_and_reason(&server.call("GET", &path, &no_body()).await), "404 NotFound");
 }
 

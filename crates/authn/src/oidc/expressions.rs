@@ -117,7 +117,7 @@ pub(super) fn evaluate_string(mapping: &Expression, claims: &Document) -> Result
 /// Returns the non-empty strings that a mapping evaluates to. Null counts as an empty list.
 pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
-    let mut texts = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
+    let mut strings = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.to_string()],
         Value::List(list) => {
@@ -126,6 +126,6 @@ pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> R
         }
         _ => return Err(type_error()),
     };
-    texts.retain(|text| !text.is_empty());
-    Ok(texts)
+    strings.retain(|text| !text.is_empty());
+    Ok(strings)
 }

@@ -44,13 +44,13 @@ impl San {
             GeneralName::DNSName(text) => Self::Dns((*text).to_owned()),
             GeneralName::RFC822Name(text) => Self::Email((*text).to_owned()),
             GeneralName::URI(text) => Self::Uri((*text).to_owned()),
-            GeneralName::IPAddress(bytes) => Self::Ip(address(bytes)?),
+            GeneralName::IPAddress(bytes) => Self::Ip(ip_address_from_bytes(bytes)?),
             other => return Err(Error::malformed("subject alternative name", format!("unsupported kind {other}"))),
         })
     }
 }
 
-fn address(bytes: &[u8]) -> Result<IpAddr> {
+fn ip_address_from_bytes(bytes: &[u8]) -> Result<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Ok(IpAddr::from(v4));
     }

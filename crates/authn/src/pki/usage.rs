@@ -16,7 +16,7 @@ enum UsageEncoding {
     Oid(&'static [u8]),
 }
 
-const NAMES: &[(&str, UsageEncoding)] = &[
+const ENCODINGS_BY_NAME: &[(&str, UsageEncoding)] = &[
     ("signing", UsageEncoding::Bit(0)),
     ("digital signature", UsageEncoding::Bit(0)),
     ("content commitment", UsageEncoding::Bit(1)),
@@ -58,7 +58,7 @@ impl Usages {
         let mut usages = Self::default();
         for name in names {
             let name = name.as_ref();
-            let (_, encoding) = NAMES
+            let (_, encoding) = ENCODINGS_BY_NAME
                 .iter()
                 .find(|(usage_name, _)| *usage_name == name)
                 .ok_or_else(|| Error::Refused(format!("unrecognized key usage \"{name}\"")))?;

@@ -186,7 +186,7 @@ const REQUEST_CASES: &[(&str, &[&str], &str, &[&str])] = &[
 ];
 
 #[test]
-fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
+fn certificates_for_openssl_requests_keep_the_subject_public_key_and_sans() {
     let cluster = Cluster::new();
     let now = system_time();
     let keys = ClusterKeys::create(now).expect("keys");
@@ -194,10 +194,10 @@ fn openssl_requests_are_signed_with_their_subject_key_and_sans() {
     std::fs::write(dir.path().join("ca.pem"), keys.client_ca.certificate_pem()).expect("written");
     let usages = [&["client auth"][..], &["digital signature", "key encipherment", "client auth"]];
     cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-    for (case_name, key, subject, extra) in REQUEST_CASES {
+    for (case_name, key_options, subject, extra) in REQUEST_CASES {
         let mut args =
             vec!["req", "-new", "-nodes", "-keyout", "key.pem", "-out", "csr.pem", "-subj", subject, "-newkey"];
-        args.extend_from_slice(key);
+        args.extend_from_slice(key_options);
         args.extend_from_slice(extra);
         openssl(dir.path(), &args);
         let text = std::fs::read(dir.path().join("csr.pem")).expect("request");
@@ -387,7 +387,7 @@ const CLIENT_USAGES: &[&str] = &["digital signature", "client auth"];
 const SERVER_USAGES: &[&str] = &["digital signature", "key encipherment", "server auth"];
 
 #[test]
-fn each_signer_signs_and_approves_only_requests_that_meet_its_rules() {
+fn each_signer_accepts_and_approves_only_requests_that_meet_its_rules() {
     let dir = tempfile::tempdir().expect("dir");
     for case @ (subject, sans, signer, usages, requester, is_accepted, approval) in SIGNER_CASES {
         let san_extension = format!("subjectAltName={sans}");

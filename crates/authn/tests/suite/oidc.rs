@@ -16,12 +16,12 @@ const CLUSTER_ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 /// Serves documents by URL and records the requests.
 #[derive(Default)]
-struct FakeWeb {
+struct FakeHttpClient {
     documents: Mutex<BTreeMap<String, Result<Value, String>>>,
     requests: Mutex<Vec<String>>,
 }
 
-impl FakeWeb {
+impl FakeHttpClient {
     fn put(&self, url: &str, document: Result<Value, String>) {
         self.documents.lock().expect("lock").insert(url.to_owned(), document);
     }
@@ -30,7 +30,7 @@ impl FakeWeb {
     }
 }
 
-impl HttpClient for FakeWeb {
+impl HttpClient for FakeHttpClient {
     fn get<'a>(&'a self, url: &'a str) -> HttpFuture<'a> {
         self.requests.lock().expect("lock").push(url.to_owned());
         let found = self.documents.lock().expect("lock").get(url).cloned();
@@ -75,7 +75,7 @@ impl Key {
     }
 }
 
-fn publish_keys(web: &FakeWeb, keys: &[&Key]) {
+fn publish_keys(web: &FakeHttpClient, keys: &[&Key]) {
     let discovery = json!({"issuer": ISSUER, "jwks_uri": format!("{ISSUER}/keys")});
     web.put(&format!("{ISSUER}/.well-known/openid-configuration"), Ok(discovery));
     let keys: Vec<Value> = keys.iter().map(|k| k.jwk()).collect();
@@ -102,13 +102,13 @@ jwt:
 
 /// An authenticator, and the fake web from which it fetches its issuers' discovery documents and keys.
 struct Fixture {
-    web: Arc<FakeWeb>,
+    web: Arc<FakeHttpClient>,
     union: UnionAuthenticator,
 }
 
 impl Fixture {
     fn new(config: AuthenticationConfiguration) -> Self {
-        let web = Arc::new(FakeWeb::default());
+        let web = Arc::new(FakeHttpClient::default());
         let client = web.clone();
         let oidc = OidcAuthenticator::new(config, move |_| Ok::<_, String>(client.clone() as Arc<dyn HttpClient>))
             .expect("an authenticator");

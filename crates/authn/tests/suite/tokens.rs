@@ -234,12 +234,12 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let old = mint(&cluster.authentication.issuer, &[], HOUR);
     expect_user(cluster.authenticate_token(&old, 1));
     let config = TokenConfig::for_domain("cluster.local");
-    let rsa = std::process::Command::new("openssl")
+    let rsa_key = std::process::Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"])
         .output()
         .expect("openssl runs");
-    let rsa = String::from_utf8(rsa.stdout).expect("PEM");
-    let both_keys = [rsa.clone(), cluster.keys.service_account.0[0].clone()];
+    let rsa_key = String::from_utf8(rsa_key.stdout).expect("PEM");
+    let both_keys = [rsa_key.clone(), cluster.keys.service_account.0[0].clone()];
     let next = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
     cluster.authentication.tokens.set_issuer(&next).expect("set");
     let new = mint(&next, &[], HOUR);
@@ -249,7 +249,7 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let key_types: Vec<&str> =
         keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
     assert_eq!(key_types, ["RSA", "EC"]);
-    let last = Issuer::new(&config.issuer, &config.audiences, &[rsa]).expect("issuer");
+    let last = Issuer::new(&config.issuer, &config.audiences, &[rsa_key]).expect("issuer");
     cluster.authentication.tokens.set_issuer(&last).expect("set");
     expect_rejection(cluster.authenticate_token(&old, 1));
     expect_user(cluster.authenticate_token(&new, 1));
@@ -414,17 +414,17 @@ fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
     let key = jsonwebtoken::EncodingKey::from_ec_pem(cluster.keys.service_account.0[0].as_bytes()).expect("a key");
     let header = jsonwebtoken::Header::new(jsonwebtoken::Algorithm::ES256);
     let token = |uid: &str| jsonwebtoken::encode(&header, &claims(uid), &key).expect("a token");
-    let store = |token: &str| {
+    let store_in_secret = |token: &str| {
         let body = json!({"data": {"token": STANDARD.encode(token)}}).to_string();
         cluster.lister.put("secrets", "ns", "ci", "ci-uid", None, &body);
     };
     let valid = token("web-uid");
     expect_not_found(cluster.authenticate_token(&valid, 1));
-    store(&valid);
+    store_in_secret(&valid);
     assert_eq!(expect_user(cluster.authenticate_token(&valid, 1)).name, "system:serviceaccount:ns:web");
-    store("the token of a new Secret");
+    store_in_secret("the token of a new Secret");
     expect_not_found(cluster.authenticate_token(&valid, 1));
     let other = token("another-uid");
-    store(&other);
+    store_in_secret(&other);
     expect_not_found(cluster.authenticate_token(&other, 1));
 }

@@ -47,15 +47,15 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
     let cluster = TestCluster::start().await;
     let revision_now = cluster.create_config_maps(&["a"]).await;
     let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={}", revision_now + 5)).await;
-    let mut first = None;
+    let mut first_watched_name = None;
     for name in ["b", "c", "d", "e", "f", "g", "h"] {
         // The servers also write objects of their own, so the test cannot predict which write is the first after the
         // watch's revision.
         let revision = cluster.create_config_maps(&[name]).await;
-        first = first.or((revision > revision_now + 5).then_some(name));
+        first_watched_name = first_watched_name.or((revision > revision_now + 5).then_some(name));
     }
-    let first = first.expect("one of seven writes is after the watch's revision");
-    assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first}"));
+    let first_watched_name = first_watched_name.expect("one of seven writes is after the watch's revision");
+    assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first_watched_name}"));
     cluster.end().await;
 }
 

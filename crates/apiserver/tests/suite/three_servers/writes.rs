@@ -258,7 +258,7 @@ async fn collection_delete_applies_the_selector() {
 }
 
 #[tokio::test]
-async fn names_are_generated_and_put_creates_only_some_kinds() {
+async fn names_are_generated_and_put_creates_objects_only_for_some_kinds() {
     let cluster = TestCluster::start().await;
     let generated = json!({"metadata": {"generateName": "web-"}});
     let mut seen = std::collections::BTreeSet::new();
