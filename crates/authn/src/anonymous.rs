@@ -4,7 +4,7 @@ use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
 
-/// Paths that need no credentials, including all paths below them.
+/// Paths that need no credentials. The same applies to all paths below them.
 pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 
 /// Returns true for [`HEALTH_PATHS`] and paths below them.

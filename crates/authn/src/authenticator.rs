@@ -25,7 +25,7 @@ pub struct Credentials<'a> {
     pub now: i64,
 }
 
-/// The result of an authenticator.
+/// The result that an authenticator returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthOutcome {
     /// The user is authenticated.
@@ -37,7 +37,7 @@ pub enum AuthOutcome {
     /// An object to which the credentials refer (a token's pod, service account or Secret) does not exist. It may have
     /// been created on another server a moment ago, so the caller may retry once its caches are up to date.
     NotFound(String),
-    /// The result needs an external call: run [`Authenticator::resolve_pending`], then call
+    /// The result depends on a call to an external service: run [`Authenticator::resolve_pending`], then call
     /// [`Authenticator::authenticate`] once more.
     Pending,
 }
@@ -62,8 +62,8 @@ pub trait Authenticator: Send + Sync {
 /// user to the group [`AUTHENTICATED`].
 ///
 /// A rejection by one member does not stop the others from being tried, because a client may send a valid token
-/// together with a certificate from another cluster. If no member accepts the credentials, the request is rejected,
-/// even if an anonymous request would be allowed.
+/// together with a certificate from another cluster. If a request has credentials and no member accepts them, it is
+/// rejected, even if an anonymous request would be allowed.
 pub struct UnionAuthenticator {
     members: Vec<Box<dyn Authenticator>>,
     fallback: Box<dyn Authenticator>,

@@ -4,8 +4,8 @@
 //! or the cluster was down when the certificate expired, the node would be unable to rejoin by itself. An expired
 //! certificate may therefore still be used to request a new one, provided that it was valid at the node's last
 //! heartbeat. The heartbeat is the renew time of the node's Lease, which can only be updated with a valid certificate.
-//! This rule rejects an old certificate that was stolen from a node that has since renewed it, and the certificate of a
-//! deleted node.
+//! This rule rejects a stolen old certificate if the node has since received a new one. It also rejects the certificate
+//! of a deleted node.
 
 use crate::authenticator::AuthOutcome;
 use kybern_api::attributes::UserInfo;
@@ -28,8 +28,9 @@ struct LeaseSpec {
     renew_time: jiff::Timestamp,
 }
 
-/// Authenticates the user of a certificate that expired at `not_after`, if that user is a node whose last heartbeat was
-/// no later than that. The node's groups are replaced with one that may only request a new certificate.
+/// Authenticates the user named in a certificate that expired at `not_after`, if that user is a node whose last
+/// heartbeat was no later than that. The node's groups are replaced with a single group that may only request a new
+/// certificate.
 pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects: &dyn Lister) -> AuthOutcome {
     let Some(name) = user.node_name() else {
         return AuthOutcome::rejected(format!("the client certificate of {} has expired", user.name));

@@ -1,6 +1,6 @@
 //! Tokens for joining the cluster: `K10<hash of the server CA>::<id>.<secret>`.
 //!
-//! The part after `::` is a bootstrap token. The token's Secret records the machine's role (server or agent) as a
+//! The part after `::` is a bootstrap token. The token's Secret records the machine's role (server or agent) as a user
 //! group, so that an agent's token cannot be used to fetch the cluster's keys. The joining machine uses the hash to
 //! verify the first server that it connects to (see [`crate::tls::pinned_client`]).
 
@@ -13,8 +13,8 @@ use kybern_api::attributes::UserInfo;
 use std::fmt;
 use std::str::FromStr;
 
-/// The path from which a joining server fetches [`crate::pki::ClusterKeys::to_bundle`] with a POST request. The
-/// default roles only allow this for the group of [`Role::Server`].
+/// The path from which a joining server fetches the cluster's keys ([`crate::pki::ClusterKeys::to_bundle`]) with a POST
+/// request. The default RBAC roles only allow this for the user group of [`Role::Server`].
 pub const SERVER_BUNDLE_PATH: &str = "/kybern/v1/server-bundle";
 
 const PREFIX: &str = "K10";
@@ -69,7 +69,7 @@ impl JoinToken {
     /// token that is chosen before the cluster exists cannot contain the hash of the CA.
     ///
     /// # Errors
-    /// If the text has neither form.
+    /// If `text` is in neither form.
     pub fn parse_for_cluster(text: &str, server_ca: &[u8]) -> Result<Self> {
         let text = text.trim();
         if text.starts_with(PREFIX) {

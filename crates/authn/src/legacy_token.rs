@@ -1,6 +1,6 @@
-//! Non-expiring tokens that Kubernetes wrote to Secrets of type `kubernetes.io/service-account-token`. They occur in
-//! clusters that were imported into Kybern. A token names its Secret, and is valid as long as that Secret contains the
-//! token.
+//! Non-expiring tokens that Kubernetes wrote to Secrets of type `kubernetes.io/service-account-token`. Such tokens
+//! exist in clusters that were imported into Kybern. A token contains the name of its Secret, and is valid as long as
+//! that Secret contains the token.
 
 use crate::issuer::{Audiences, BoundRef, Claims, KubernetesClaim};
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// The namespace of the ConfigMap.
 pub const NAMESPACE: &str = "kube-system";
-/// The name of the ConfigMap. Each key is the SHA-256 of a certificate in lower-case hexadecimal, and its value is the
-/// reason for the revocation.
+/// The name of the ConfigMap. Each key in its `data` is the SHA-256 of a certificate in lower-case hexadecimal, and the
+/// value is the reason for the revocation.
 pub const CONFIG_MAP: &str = "kybern-revoked-certificates";
 
 /// A cache of the most recently parsed revocation list.

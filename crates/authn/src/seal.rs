@@ -1,7 +1,8 @@
 //! Encryption of Secrets at rest ("sealing"): AES-256-GCM with a ring of keys.
 //!
-//! Format of an encrypted value: format byte, key ID (4 bytes), nonce (12 bytes), ciphertext and tag. The context (the
-//! path under which the object is stored) is authenticated too, so a value cannot be moved to another object.
+//! Format of an encrypted value: format byte, key ID (4 bytes), nonce (12 bytes), ciphertext and tag. A context (the
+//! path under which the object is stored) is authenticated together with the ciphertext, so a value cannot be moved to
+//! another object.
 
 use crate::error::{Error, Result};
 use crate::pki::RotationPhase;

@@ -21,14 +21,14 @@ use std::sync::Arc;
 const MAX_TOKEN_LENGTH: usize = 16 * 1024;
 /// Maximum number of cached tokens.
 const CACHE_LIMIT: usize = 32_768;
-/// Maximum difference between the clocks of this server and the one that issued a token, in seconds.
+/// Maximum difference between this server's clock and the clock of the server that issued a token, in seconds.
 const CLOCK_SKEW: i64 = 60;
 /// How long a token stays valid after a bound object's deletion timestamp, in seconds, so that a terminating pod can
 /// still send requests.
 const DELETION_GRACE: i64 = 60;
 const EXTRA_PREFIX: &str = "authentication.kubernetes.io/";
 
-/// Authenticates tokens from [`Issuer`].
+/// Authenticates the service account tokens that an [`Issuer`] has issued.
 pub struct ServiceAccountAuthenticator {
     keys: ArcSwap<Keys>,
     /// The tokens whose signatures have been verified. Keyed by the token's SHA-256, so that the map contains no usable
@@ -49,7 +49,7 @@ struct VerifiedToken {
     claims: Arc<Claims>,
 }
 
-/// The user of a token, and the requested audiences for which it is valid.
+/// The user that a token identifies, and the requested audiences for which the token is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenIdentity {
     /// The user.

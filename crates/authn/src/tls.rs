@@ -114,7 +114,7 @@ impl ClientCertVerifier for PossessionVerifier {
 /// Returns the server configuration for the API port: HTTP/2 and HTTP/1.1, with optional client certificates.
 ///
 /// # Errors
-/// If the provider does not support a protocol version.
+/// If the cryptography provider does not support the default TLS versions.
 pub fn api_server(identity: Arc<Identity>) -> Result<ServerConfig> {
     let provider = provider();
     let verifier = PossessionVerifier { algorithms: provider.signature_verification_algorithms };
@@ -201,7 +201,8 @@ impl ServerCertVerifier for TrustStore {
 
 impl ClientCertVerifier for TrustStore {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // The CAs may change during a handshake, and no Kybern client uses the hints.
+        // No CA names are sent to the client as hints: the CAs may change during a handshake, and no Kybern client uses
+        // such hints.
         &[]
     }
     fn verify_client_cert(
@@ -237,7 +238,7 @@ impl ClientCertVerifier for TrustStore {
 /// peer CA. Sessions are not resumed: a resumed session would rely on a CA that may no longer be trusted.
 ///
 /// # Errors
-/// If the provider does not support a protocol version.
+/// If the cryptography provider does not support the default TLS versions.
 pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -254,7 +255,7 @@ pub fn peer_server(identity: Arc<Identity>, trust: Arc<TrustStore>) -> Result<Se
 /// ALPN for its protocol. Sessions are not resumed, for the reason given at [`peer_server`].
 ///
 /// # Errors
-/// If the provider does not support a protocol version.
+/// If the cryptography provider does not support the default TLS versions.
 pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -273,7 +274,7 @@ pub fn client(trust: Arc<TrustStore>, identity: Option<Arc<Identity>>) -> Result
 /// accepts a certificate that is valid for the requested name and chains to the CA with this SHA-256.
 ///
 /// # Errors
-/// If the provider does not support a protocol version.
+/// If the cryptography provider does not support the default TLS versions.
 pub fn pinned_client(ca_hash: [u8; 32]) -> Result<ClientConfig> {
     Ok(ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()

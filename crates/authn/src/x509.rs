@@ -1,4 +1,4 @@
-//! Authentication with client certificates. Their chain, validity, key usage and CA are checked for every
+//! Authentication with client certificates. A certificate's chain, validity, key usage and CA are checked for every
 //! request.
 //!
 //! The TLS handshake (see [`crate::tls`]) only verifies that the client holds the leaf certificate's key. As a result,
@@ -193,8 +193,8 @@ fn verify_chain(
         chain_rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     for der in &intermediates {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
-        // Every certificate that the client sends narrows the period, even if it is not part of the verified path. For
-        // example, the client may also send the CA's own certificate.
+        // Every certificate that the client sends narrows the validity period, even if it is not part of the verified
+        // path. For example, the client may also send the CA's own certificate.
         period = period.intersect(ValidityPeriod::of(&parsed));
     }
     let valid_anchors: Vec<TrustAnchor<'_>> =

@@ -1,9 +1,9 @@
 //! Histograms with power-of-two buckets. Replaces the crate of the same name, which openraft uses to count batch sizes.
 //!
-//! The original crate builds tables for all sixteen resolutions on first use (24 MB) and never frees them. openraft
-//! needs only a coarse resolution, and reads the counts only if its `runtime-stats` feature is enabled. Here a
-//! histogram is an array of counters. This crate implements only the part of the interface that openraft uses, so check
-//! whether that is still enough when you update openraft.
+//! On first use, the original crate builds 24 MB of tables for all sixteen of its bucket resolutions, and it never
+//! frees them. openraft needs only a coarse resolution, and reads the counts only if its `runtime-stats` feature is
+//! enabled. Here a histogram is an array of counters. This crate implements only the part of the interface that
+//! openraft uses, so check whether that is still enough when you update openraft.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use std::marker::PhantomData;
 /// The number of buckets: one for each possible bit length of a value.
 const BUCKET_COUNT: usize = u64::BITS as usize + 1;
 
-/// Counts values by their magnitude.
+/// Counts values by their magnitude. `T` is unused, and only exists to match the interface of the original crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKET_COUNT],

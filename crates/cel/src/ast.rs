@@ -113,8 +113,8 @@ pub(crate) struct OptionalMap {
 pub(crate) struct Comprehension {
     pub kind: ComprehensionKind,
     pub range: Expr,
-    /// The first loop variable. On its own, it is the list item or map key; with a second variable, it is the list
-    /// index or map key.
+    /// The first loop variable. If it is the only variable, it holds the list item or map key; if there is a second
+    /// variable, it holds the list index or map key.
     pub variable: Arc<str>,
     /// The second loop variable: the list item or map value.
     pub second: Option<Arc<str>>,
@@ -131,7 +131,7 @@ pub(crate) enum ComprehensionKind {
     ExistsOne,
     /// `filter`, `map` and `transformList`: the result is a list.
     List,
-    /// `transformMap`: the result has the same keys.
+    /// `transformMap`: the result is a map from the original keys (or list indexes) to the transformed values.
     MapValues,
     /// `transformMapEntry`: each item is transformed into a map, whose entries are added to the result.
     MapEntries,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) enum Resolved {
     /// A variable declared in the environment, by its index.
     Variable(usize),
-    /// A loop variable, by its index on the stack of locals.
+    /// A local variable (from a loop or another macro), by its index on the stack of locals.
     Local(usize),
     /// A type, such as `int`.
     Type(Type),
@@ -317,7 +317,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns a type that covers both `ty` and the earlier items (`joined`), or `dyn` if they are incompatible.
+    /// Returns a type that covers both `ty` and `joined` (the common type of the earlier items), or `dyn` if they are
+    /// incompatible.
     fn common_type(&mut self, joined: Option<Type>, ty: Type) -> Type {
         match joined {
             None => ty,
@@ -326,7 +327,7 @@ impl Checker<'_> {
         }
     }
 
-    /// Records that expressions must have the same type.
+    /// Records that these expressions must have the same type, unless they are inside the arguments of a `format` call.
     fn require_same_type(&mut self, ids: impl Iterator<Item = ExprId>) {
         if self.format_call_depth == 0 {
             self.same_type_groups.push(ids.collect());
@@ -355,8 +356,8 @@ impl Checker<'_> {
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
         let key = keys.unwrap_or_else(|| self.fresh_type_variable());
         let key = match self.bindings.resolve(&key, false) {
-            // These types cannot be map keys, so they are replaced with `dyn`. Keeping them would also double the size
-            // of the type at each level of nested maps.
+            // These types cannot be map keys, so they are replaced with `dyn`. Keeping them could also double the size
+            // of the type with each level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };

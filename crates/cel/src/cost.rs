@@ -18,7 +18,7 @@ pub(crate) enum Cost {
     ScanTwice,
     /// One pass over the first argument; the result has the same length.
     Transform,
-    /// `startsWith`, `endsWith`
+    /// `startsWith`, `endsWith`: one pass over the prefix or suffix.
     Affix,
     Contains,
     Replace,
@@ -45,7 +45,7 @@ pub(crate) enum Cost {
     Reverse,
     /// `sort`, `distinct`: compares every pair of items.
     SelfCompare,
-    /// Compares every item of one list with every item of the other. The value is the cost of each comparison.
+    /// Compares every item in one list with every item in the other. The field is the cost of each comparison.
     Sets(f64),
     ContainsIp,
     ContainsCidr,
@@ -177,7 +177,7 @@ fn selector_cost(length: Bounds) -> Bounds {
     Bounds::exactly(LIST) + length.scaled(TRAVERSAL_FACTOR) + length.map(requirements_cost)
 }
 
-/// The estimate of a call: its cost, excluding the cost of its arguments, and the size of its result, if known.
+/// The estimate for a call: its cost, excluding the cost of its arguments, and the size of its result, if known.
 pub(crate) type Estimate = (Bounds, Option<Bounds>);
 
 /// Estimates a call. `arguments` are in the order of the signature, with the receiver first.
@@ -241,7 +241,7 @@ fn estimate_list_creation(items: Bounds, factor: f64) -> Estimate {
     (items.scaled(factor) + Bounds::exactly(1 + LIST), Some(items))
 }
 
-/// Estimates a call that compares every pair of items of its last argument.
+/// Estimates a call that compares every pair of items in its last argument.
 fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
     let last = arguments.len().saturating_sub(1);
     let size = argument_size(arguments, last);

@@ -61,7 +61,7 @@ impl DeviceSelector {
     pub fn max_cost(&self) -> u64 {
         self.0.max_cost()
     }
-    /// Returns true if a device matches.
+    /// Returns true if the device matches the selector.
     ///
     /// # Errors
     /// If the evaluation fails, for example because the device lacks an attribute, or if it costs more than the limit.
@@ -79,7 +79,7 @@ impl DeviceSelector {
 
 type Entries = BTreeMap<Key<'static>, Value<'static>>;
 
-/// The attributes and capacities of a device, in the form that selectors evaluate.
+/// The attributes and capacities of a device, converted to the CEL value that selectors are evaluated against.
 #[derive(Clone)]
 pub struct Device {
     value: Value<'static>,
@@ -104,7 +104,7 @@ impl Device {
         let fields = fields.map(|(name, value)| (Key::String(Text::Borrowed(name)), value));
         Ok(Self { value: Value::Map(Map::Computed(Arc::new(fields.into()))), attributes })
     }
-    /// Returns an attribute by its name, including the domain.
+    /// Returns an attribute by its full name, `domain/name`.
     pub fn attribute(&self, name: &str) -> Option<&Value<'static>> {
         let (domain, name) = name.split_once('/')?;
         match self.attributes.get(&key(domain))? {

@@ -114,7 +114,7 @@ impl Environment {
     pub(crate) fn object_type(&self, name: &str) -> Option<Arc<ObjectType>> {
         if self.has_patch_types { patch_types::object_type(name) } else { None }
     }
-    /// Returns the overloads of a function, or none if this environment does not have it.
+    /// Returns the overloads of a function, or an empty slice if the function is not available in this environment.
     pub(crate) fn overloads(&self, name: &str) -> &'static [Overload] {
         if name == patch_types::ESCAPE_KEY && !self.has_patch_types { &[] } else { overloads(name) }
     }

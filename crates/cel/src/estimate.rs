@@ -51,7 +51,7 @@ struct NodeEstimate<'s> {
 
 struct Estimator<'s> {
     checked: &'s Checked,
-    /// The schema's root. Kubernetes also uses the root's size for the items of computed lists, which have no schema.
+    /// The schema's root. Kubernetes also uses the root's size for the items in computed lists, which have no schema.
     root: &'s DeclType,
     locals: Vec<(Arc<str>, NodeEstimate<'s>)>,
 }
@@ -83,7 +83,8 @@ impl<'s> Estimator<'s> {
         NodeEstimate { cost, size: computed_size.or(declared).or_else(scalar), entries: None, position }
     }
 
-    /// Returns the position of the items of a list or the values of a map, or of the map's keys if `key` is true.
+    /// Returns the schema position of a list's items or a map's values. If `key` is true, returns that of the map's
+    /// keys.
     fn element_position(&self, position: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
         match position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
@@ -278,7 +279,7 @@ impl<'s> Estimator<'s> {
         NodeEstimate { entries: Some(EntrySize { is_list: false, key, value }), ..node_estimate }
     }
 
-    /// Returns the estimates of a loop's variables.
+    /// Returns the estimates for a loop's two variables.
     fn loop_variable_estimates(
         &self,
         comprehension: &Comprehension,

@@ -10,7 +10,8 @@ use crate::value::{Key, List, Map, Text, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Provides the values of an environment's variables. They are indexed in the order in which they were added to it.
+/// Provides the values of an environment's variables. The variables are indexed in the order in which they were added
+/// to the environment.
 pub trait Variables<'a> {
     /// Returns the value of a variable. It is called each time the expression reads the variable.
     ///
@@ -28,7 +29,7 @@ impl<'a, const N: usize> Variables<'a> for [Value<'a>; N] {
 /// Number of loop iterations between two checks for an interruption.
 const INTERRUPT_CHECK_INTERVAL: u32 = 100;
 
-/// The cost limit and the cancellation check of an evaluation.
+/// The cost limit and the cancellation check for an evaluation.
 #[derive(Clone, Copy)]
 pub struct Limits<'l> {
     /// Maximum cost.
@@ -203,7 +204,8 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
-    /// Evaluates `&&` or `||`. A term that decides the result takes precedence over errors in other terms.
+    /// Evaluates `&&` or `||`. `deciding_value` is the value with which a single term decides the result: false for
+    /// `&&`, true for `||`. Such a term takes precedence over errors in other terms.
     fn run_and_or(&mut self, terms: &'a [Node], deciding_value: bool) -> Result<Value<'a>> {
         let mut error = None;
         for term in terms {
@@ -421,8 +423,8 @@ impl<'a> IterRange<'a> {
             Self::Map(entries) => entries.len(),
         }
     }
-    /// Returns the values of the loop variables. Two variables get the index and item, or the key and value. A single
-    /// variable only uses the first result, which is then the item or key.
+    /// Returns the values of the loop variables. If the loop has two variables, these are the index and item, or the
+    /// key and value. If it has one, only the first value is used, and it is the item or key.
     fn get(&self, index: usize, has_two_variables: bool) -> Result<(Value<'a>, Value<'a>)> {
         Ok(match self {
             Self::List(list) if has_two_variables => {
@@ -456,7 +458,7 @@ struct ComprehensionState<'a> {
 }
 
 impl<'a> ComprehensionState<'a> {
-    /// Evaluates one item. Returns the result of the loop if this item decides it.
+    /// Runs the loop body for one item. Returns the result of the loop if this item decides it.
     fn step(&mut self, evaluation: &mut Evaluation<'a, '_>) -> Result<Option<bool>> {
         let kind = self.comprehension.kind;
         if matches!(kind, ComprehensionKind::All | ComprehensionKind::Exists) {
@@ -485,8 +487,8 @@ impl<'a> ComprehensionState<'a> {
         self.add_to_result(evaluation, transformed)
     }
 
-    /// Evaluates one item of `all` or `exists`. These continue after an error, because another item may determine
-    /// the result.
+    /// Evaluates the condition of `all` or `exists` for one item. These loops continue after an error, because another
+    /// item may determine the result.
     fn step_all_or_exists(
         &mut self,
         evaluation: &mut Evaluation<'a, '_>,

@@ -32,7 +32,8 @@ pub struct Expression {
 }
 
 impl Expression {
-    /// Compiles an expression.
+    /// Compiles an expression and checks that its result has one of the allowed types. Any error is stored in
+    /// `program`.
     pub fn compile(source: &str, environment: &Environment, (types, description): ResultTypes) -> Self {
         let program = Program::compile(source, environment).map_err(|error| format!("compilation failed: {error}"));
         let program = program.and_then(|program| match program.output() {

@@ -12,7 +12,7 @@ const MAX_SHOWN_LINE_LENGTH: usize = 16_384;
 /// One error in an expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issue {
-    /// Offset in characters.
+    /// The position of the error in the source text, as an offset in characters.
     pub(crate) offset: usize,
     /// The message.
     pub message: String,

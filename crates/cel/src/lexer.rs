@@ -25,7 +25,7 @@ pub(crate) struct PositionedToken {
     pub offset: usize,
 }
 
-/// Longer symbols come first, so that `<=` is matched before `<`.
+/// The operators and brackets. Longer symbols come first, so that `<=` is matched before `<`.
 const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "<", ">", "[", "]", "{", "}", "(", ")", ".", ",", "-", "!", "?", ":", "+", "*",
     "/", "%",

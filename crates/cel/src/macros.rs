@@ -115,7 +115,7 @@ fn member_call(parser: &mut Parser, offset: usize, function: &str, target: Expr,
     parser.new_expr(offset, ExprKind::Call { function: function.into(), target: Some(Box::new(target)), arguments })
 }
 
-/// `x.optMap(v, e)` computes `e` if `x` has a value, with `v` bound to it.
+/// Expands `x.optMap(v, e)`. If the optional `x` has a value, it computes `e` with `v` bound to that value.
 fn opt_map(
     parser: &mut Parser,
     offset: usize,

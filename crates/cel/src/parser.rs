@@ -24,7 +24,7 @@ pub(crate) struct Parsed {
     pub root: Expr,
     /// Height of the tree.
     pub height: u32,
-    /// Offsets in characters, by expression ID.
+    /// The position of each expression in the source text, as an offset in characters. Indexed by expression ID.
     pub offsets: Vec<usize>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn check_height(height: u32, offset: usize) -> ParseResult<()> {
 }
 
 impl Parser {
-    /// Creates an expression at `offset`.
+    /// Creates a syntax tree node whose position in the source text is `offset`.
     pub fn new_expr(&mut self, offset: usize, kind: ExprKind) -> Expr {
         self.offsets.push(offset);
         let mut height = 0;
@@ -88,7 +88,7 @@ impl Parser {
         let id = ExprId::try_from(self.offsets.len() - 1).unwrap_or(ExprId::MAX);
         Expr { id, kind }
     }
-    /// Returns the offset of an expression.
+    /// Returns an expression's position in the source text.
     pub fn offset(&self, id: ExprId) -> usize {
         self.offsets.get(id as usize).copied().unwrap_or_default()
     }
@@ -177,7 +177,7 @@ impl Parser {
             let offset = self.advance().offset;
             let right = self.parse_binary(precedence + 1)?;
             left = match left.kind {
-                // A chain of `&&` or `||` is a single call of any length.
+                // A chain of `&&` or `||` becomes a single call with any number of arguments.
                 ExprKind::Call { function: ref left_function, ref mut arguments, .. }
                     if precedence < 2 && **left_function == *function =>
                 {

@@ -6,7 +6,7 @@ use crate::types::Type;
 use crate::value::{Key, Map, Value};
 use std::sync::Arc;
 
-/// The function that escapes a key for the path of a JSON patch.
+/// The name of the function that escapes a key for use in a JSON patch path.
 pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
 
 /// Returns the object literal type called `name`: `JSONPatch`, `Object`, or `Object.` followed by a field path.

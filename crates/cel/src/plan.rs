@@ -19,7 +19,8 @@ pub(crate) enum Node {
     Constant(Value<'static>),
     Variable(usize),
     Local(usize),
-    /// `operand.name`; an optional selection has no value if the field is absent.
+    /// `operand.name`, or `operand.?name` if `optional` is true. The latter returns an empty optional if the field is
+    /// absent.
     Field {
         operand: Box<Node>,
         name: Arc<str>,
@@ -194,8 +195,8 @@ fn plan_call(
     fold_constants(overloads, nodes, function, arguments)
 }
 
-/// Plans a function that does not evaluate all of its arguments. For any other function, returns the arguments
-/// unchanged in `Err`.
+/// Plans a call that has its own kind of node: `?:`, indexing, `or`, `orValue`, or `in` with a constant list. For any
+/// other call, returns the arguments unchanged in `Err`.
 fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Result<Node, Vec<Node>> {
     let boxes = |a: Node, b: Node| (Box::new(a), Box::new(b));
     match (function, nodes.len()) {
@@ -232,7 +233,7 @@ fn compile_pattern(function: &str, mut nodes: Vec<Node>, arguments: &[Expr]) -> 
     Ok(nodes)
 }
 
-/// Plans a call. Conversions of constants are computed immediately.
+/// Plans an ordinary call. A type conversion with a constant argument is evaluated immediately.
 fn fold_constants(
     overloads: Vec<&'static Overload>,
     arguments: Vec<Node>,

@@ -44,7 +44,8 @@ impl Program {
     /// Compiles an expression.
     ///
     /// # Errors
-    /// If the expression is invalid. The error lists all problems, with cel-go's messages.
+    /// If the expression is invalid. The error lists all problems, with the same messages as cel-go, the CEL library
+    /// that Kubernetes uses.
     pub fn compile(source: &str, environment: &Environment) -> std::result::Result<Self, CompileError> {
         let parsed = parse(source, environment.has_bind)?;
         let checked = check(&parsed, environment).map_err(|issues| CompileError::new(source, issues))?;

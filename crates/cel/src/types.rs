@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// Type variables with a lower number belong to function signatures. The type checker numbers the variables that it
-/// creates from here upwards.
+/// The first number that the type checker gives to the type variables that it creates. Lower numbers belong to the type
+/// variables in function signatures.
 pub(crate) const FIRST_FRESH_VARIABLE: u32 = 32;
 
 /// The static type of an expression.
@@ -63,7 +63,7 @@ impl Type {
     pub fn optional(value: Self) -> Self {
         Self::Optional(Arc::new(value))
     }
-    /// Returns true for `dyn` and for expressions with errors, which pass every type check.
+    /// Returns true for `Dyn` and `Error`, the two types that pass every type check.
     pub(crate) fn is_unchecked(&self) -> bool {
         matches!(self, Self::Dyn | Self::Error)
     }
@@ -209,7 +209,8 @@ impl Bindings {
         }
     }
 
-    /// Tries to bind `variable` to `replacement`. If it is already bound, it keeps the more general of the two types.
+    /// Tries to bind `variable` to `replacement`. If the variable is already bound, it keeps the more general of the
+    /// two types.
     fn substitute(&mut self, replacement: &Type, variable: u32) -> Substitution {
         if *replacement == Type::Variable(variable) {
             return Substitution::Compatible;

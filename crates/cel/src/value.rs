@@ -74,7 +74,7 @@ pub enum Value<'a> {
     Check(Arc<AuthorizerValue<'a>>),
 }
 
-/// A string that is borrowed from the document or computed.
+/// A string that is either borrowed (from the JSON document or the program) or computed.
 #[derive(Clone)]
 pub enum Text<'a> {
     /// Part of the document or of the program.
@@ -119,7 +119,7 @@ impl<'a> Value<'a> {
         Self::Optional(Some(Arc::new(value)))
     }
 
-    /// Reads a document that has no schema, taking the types from the JSON values.
+    /// Converts JSON that has no schema to a value, taking the types from the JSON values.
     pub fn dynamic(json: Json<'a>) -> Self {
         match json {
             Json::Null => Self::Null,
@@ -133,7 +133,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Reads a document with a schema.
+    /// Converts JSON to a value of the declared type. If `decl_type` is `None`, the types are taken from the JSON
+    /// values.
     ///
     /// # Errors
     /// When the data does not have the declared type.

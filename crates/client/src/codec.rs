@@ -167,7 +167,8 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
     })
 }
 
-/// Decodes one line of a watch: an event, or the Status with which the server ends the stream.
+/// Decodes one line of a watch response. The inner result is an event, or the Status with which the server ends the
+/// stream.
 ///
 /// # Errors
 /// If the line is not a watch event.

@@ -1,4 +1,4 @@
-//! The HTTPS transport, which sends each request to the first of several servers that responds.
+//! The HTTPS transport, which sends requests to one of several servers and fails over to the next if necessary.
 
 use crate::codec;
 use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
@@ -45,7 +45,7 @@ pub enum Error {
     Servers(Vec<String>),
 }
 
-/// Returns the bearer token for each request, so that a renewed token takes effect.
+/// A function that returns the bearer token. It is called for each request, so that a renewed token takes effect.
 pub type TokenSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The servers, and the client's credentials.
@@ -59,7 +59,7 @@ pub struct HttpConfig {
     pub token: Option<TokenSource>,
     /// User-Agent header.
     pub user_agent: String,
-    /// Timeout of a request. For a watch, it only applies until the stream starts. Default: 30 s.
+    /// Timeout for a request. For a watch, it only applies until the stream starts. Default: 30 s.
     pub timeout: Duration,
 }
 

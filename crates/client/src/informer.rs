@@ -38,13 +38,13 @@ struct Shared {
     handlers: Option<mpsc::UnboundedSender<Message>>,
 }
 
-/// Receives the changes of an informer, and returns false to unregister itself. A call with `None` carries no change
-/// and only checks whether the handler should stay registered.
+/// A callback that receives the changes from an informer, and returns false to unregister itself. A call with `None`
+/// carries no change and only checks whether the handler should stay registered.
 pub type Handler = Box<dyn FnMut(Option<&Delta>) -> bool + Send>;
 
 /// A message to the task that calls the handlers.
 enum Message {
-    /// A new handler, and a snapshot of the existing objects. The handler first receives these as additions.
+    /// A new handler, and a snapshot of the existing objects. The handler first receives these objects as additions.
     AddHandler(Handler, Store),
     Change(Delta),
 }
@@ -64,8 +64,8 @@ async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver
         match message {
             Message::Change(delta) => handlers.retain_mut(|handler| call_handler(&resource, handler, Some(&delta))),
             Message::AddHandler(mut handler, store) => {
-                // Remove the handlers whose owners, such as controllers, have stopped. Delivering a change removes them
-                // too, but they would pile up if owners start and stop while nothing changes.
+                // Remove the handlers whose owners, such as controllers, have stopped. Delivering a change removes such
+                // handlers too, but they would pile up if owners start and stop while no object changes.
                 handlers.retain_mut(|handler| call_handler(&resource, handler, None));
                 let existing: Vec<Item> = store.iter().cloned().collect();
                 let mut is_active = true;
@@ -409,7 +409,8 @@ mod tests {
         }
     }
 
-    /// Returns the pending changes as `old>new` names. `-` stands for no object, so `->a` means that `a` was added.
+    /// Returns each pending change as `old>new`, using the objects' names. `-` stands for no object, so `->a` means
+    /// that `a` was added.
     fn received_deltas(receiver: &mut mpsc::UnboundedReceiver<Delta>) -> Vec<String> {
         let name_of = |i: Option<Item>| i.map_or("-".into(), |i| i.object.metadata.name.to_string());
         std::iter::from_fn(|| receiver.try_recv().ok())

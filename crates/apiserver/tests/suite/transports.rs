@@ -112,7 +112,8 @@ impl Clients {
         body
     }
 
-    /// Subscribes to a resource as node agents do. If `revision` is 0, the feed begins with the existing objects.
+    /// Subscribes to a resource over gRPC, as node agents do. If `revision` is 0, the feed begins with the existing
+    /// objects.
     async fn subscribe(&self, resource: &Resource, namespace: &str, revision: u64) -> Streaming<FeedEvent> {
         let subscribe = Subscribe {
             id: 1,

@@ -44,7 +44,7 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     assert_eq!(reviews.take(), [jane]);
     assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 0), "the decision is cached");
     clock.advance(Duration::from_secs(300));
-    assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 1), "it expires after five minutes");
+    assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 1), "cached for only five minutes");
 
     let response = get("eve", CONFIG_MAPS).await;
     assert_eq!(response.code, 403);
@@ -53,7 +53,7 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     assert_eq!(
         (get("bob", CONFIG_MAPS).await.code, reviews.take().len()),
         (403, 1),
-        "a denied request is checked twice, but the second check uses the cache"
+        "the server checks a denied request twice, but the second check is answered from the cache"
     );
 
     get("jane", &format!("{CONFIG_MAPS}?fieldSelector=metadata.name!%3Da&labelSelector=app+in+(x,y),!old")).await;
@@ -173,7 +173,7 @@ async fn image_policy_webhook_allows_and_denies_images() {
     assert_eq!(reviews.take().len(), 1, "the denial is cached");
     server.clock.advance(Duration::from_secs(30));
     server.call("POST", PODS, &pod("c", "evil")).await;
-    assert_eq!(reviews.take().len(), 1, "it expires after 30 seconds");
+    assert_eq!(reviews.take().len(), 1, "the cached denial expires after 30 seconds");
 
     let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
     let response = server.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debug).await;

@@ -15,7 +15,7 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 pub const APPLY: &str = "application/apply-patch+yaml";
 
-/// Sends a patch of this media type.
+/// Sends a patch with the given media type as the user `admin`.
 pub async fn patch(server: &TestServer, media_type: &str, path: &str, body: impl ToString) -> TestResponse {
     patch_as(server, "admin", media_type, path, body).await
 }

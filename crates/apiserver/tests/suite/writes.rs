@@ -224,7 +224,7 @@ async fn status_and_spec_are_written_separately() {
         let metadata = server.call("PATCH", &path, &annotate).await.json()["metadata"].clone();
         assert_eq!(
             metadata["generation"], generation,
-            "annotations increase the generation, because ReplicaSets copy them: {path}"
+            "annotations increase the generation (ReplicaSets copy them), except through /status: {path}"
         );
     }
     let scaled = server.call("PATCH", &format!("{path}/scale"), &json!({"spec": {"replicas": 4}})).await.json();
@@ -391,7 +391,7 @@ async fn apply_to_scale_takes_ownership_of_replicas() {
         let body = format!("apiVersion: autoscaling/v1\nkind: Scale\nspec: {{ replicas: {replicas} }}\n");
         apply_to(&server, format!("{deployments}/web/scale?{options}"), body).await
     };
-    assert_eq!(code_and_reason(&apply("force=true", 5).await), "422 Invalid", "it needs a manager");
+    assert_eq!(code_and_reason(&apply("force=true", 5).await), "422 Invalid", "apply needs a field manager");
     assert_eq!(code_and_reason(&apply("fieldManager=one", 5).await), "409 Conflict", "the creator owns the replicas");
     let forced = apply("fieldManager=one&force=true", 5).await;
     assert_eq!((forced.code, &forced.json()["spec"]["replicas"]), (200, &json!(5)));

@@ -79,7 +79,8 @@ fn username(
     }
     let name = claims.get(&mapping.claim).and_then(Value::as_str).filter(|name| !name.is_empty());
     let name = name.ok_or("the username claim is missing, empty or not a string")?;
-    // An unverified address can be any text that the user has entered.
+    // An unverified email address can be any text that the user has entered. As in Kubernetes, the address counts as
+    // verified if the `email_verified` claim is absent.
     let verified = claims.get("email_verified").is_none_or(|v| *v == Value::Bool(true));
     if mapping.claim == "email" && !verified {
         return Err("the email address is not verified".into());

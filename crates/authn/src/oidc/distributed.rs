@@ -1,5 +1,5 @@
-//! Distributed claims: groups that a token refers to instead of containing them (OpenID Connect Core 1.0, section
-//! 5.6.2).
+//! Distributed claims: instead of listing the user's groups, a token refers to an endpoint from which they can be
+//! fetched (OpenID Connect Core 1.0, section 5.6.2).
 
 use super::claims;
 use super::config::JwtAuthenticator;
@@ -29,14 +29,16 @@ pub(super) struct ClaimSource {
     access_token: String,
 }
 
-/// Returns the source of a claim, or `None` if the token contains the claim or refers to no source.
+/// Returns the source from which `claim` must be fetched, or `None` if the token contains the claim itself or names no
+/// source for it.
 pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<Option<ClaimSource>, String> {
     let name = claims.get("_claim_names").and_then(|names| names.get(claim)).filter(|_| !claims.contains_key(claim));
     let Some(name) = name else { return Ok(None) };
     let found = name.as_str().and_then(|name| claims.get("_claim_sources")?.get(name));
     let found = found.ok_or_else(|| format!("the source of claim {claim} is missing in _claim_sources"))?;
     let source = ClaimSource::deserialize(found).map_err(|e| format!("the source of claim {claim}: {e}"))?;
-    // A source without an endpoint embeds the claim (an aggregated claim). Kubernetes does not support those.
+    // A source without an endpoint embeds the claim (an aggregated claim). Kubernetes does not support aggregated
+    // claims.
     Ok(Some(source).filter(|source| !source.endpoint.is_empty()))
 }
 
@@ -92,8 +94,8 @@ impl DistributedClaims {
         source_claims.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
     }
 
-    /// Returns the issuer of the tokens that a claim source responds with. It is trusted because the user's verified
-    /// token refers to that source.
+    /// Returns the issuer at `url`, which signed the token that a claim source responded with. This issuer is trusted
+    /// because the user's verified token refers to that source.
     fn issuer(&self, url: &str) -> Result<Arc<Issuer>, String> {
         if !url.starts_with("https://") {
             return Err(format!("the source's issuer must use https: {url}"));

@@ -78,7 +78,7 @@ impl Rule {
     }
 }
 
-/// Compiles an expression that maps claims. The type of its result is only known at run time.
+/// Compiles an expression that maps claims to a user attribute. The type of its result is only known at run time.
 pub(super) fn compile_mapping(source: &str) -> Expression {
     Expression::compile(source, &claims_environment(), ANYTHING)
 }

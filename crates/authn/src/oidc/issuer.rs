@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 /// Minimum interval between requests to an issuer, in seconds.
 const MIN_FETCH_INTERVAL: i64 = 10;
-/// Age at which keys are fetched again, in seconds, so that keys that the issuer has removed stop working.
+/// Age in seconds at which the keys are fetched again, so that a key stops working once the issuer has removed it.
 const REFRESH_INTERVAL: i64 = 600;
 /// Age at which keys expire if they cannot be fetched again, in seconds.
 const MAX_STALENESS: i64 = 24 * 3600;

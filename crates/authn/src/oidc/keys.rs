@@ -94,7 +94,7 @@ impl Key {
     }
 }
 
-/// Returns the URL of the keys from the discovery document of `issuer`.
+/// Reads the URL of the JWKS document (the public keys) from the discovery document of `issuer`.
 pub(super) fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> {
     #[derive(Deserialize)]
     struct Discovery {

@@ -27,7 +27,7 @@ pub struct Authority {
     not_after: Timestamp,
 }
 
-/// A certificate and its private key in PEM. The CA's certificate follows the leaf.
+/// A certificate chain and the private key for its leaf certificate, both in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IssuedCertificate {
     /// The chain: the leaf, then the CA that signed it.
@@ -45,11 +45,11 @@ impl std::fmt::Debug for IssuedCertificate {
 /// The subject and purpose of a certificate.
 #[derive(Debug, Clone, Default)]
 pub struct Subject<'a> {
-    /// Common name: the user or the host.
+    /// The common name, which is the username or the host name.
     pub common_name: &'a str,
-    /// Organizations: the groups.
+    /// The organizations, which are the user's groups.
     pub organizations: &'a [&'a str],
-    /// Subject alternative names. Required for servers.
+    /// Subject alternative names. Required for server certificates.
     pub sans: &'a [San],
     /// True for server certificates.
     pub server: bool,

@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The associated data, which is authenticated together with the ciphertext.
+/// The associated data for AES-GCM: it is not encrypted, but is authenticated together with the ciphertext.
 const CONTEXT: &[u8] = b"keys.json";
 
 /// An encrypted data key, and the data that the KMS needs to decrypt it.

@@ -15,12 +15,13 @@ use rcgen::KeyPair;
 
 /// The common name in the client certificates that servers present to extension API servers.
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
-/// Distinguishes the front-proxy CA's key from other keys derived from the client CA's key. Changing this value
-/// replaces the front-proxy CA.
+/// The `info` input for the key derivation (HKDF). It distinguishes the front-proxy CA's key from other keys derived
+/// from the client CA's key. Changing this value replaces the front-proxy CA.
 const KEY_INFO: &[u8] = b"kybern front-proxy CA";
 
 impl ClusterKeys {
-    /// Returns the CAs that extension API servers must trust, as PEM. During a rotation, this includes the next CA.
+    /// Returns the front-proxy CAs that extension API servers must trust, as PEM. During a rotation, this includes the
+    /// one that is derived from the next client CA.
     ///
     /// # Errors
     /// If a key cannot be derived.

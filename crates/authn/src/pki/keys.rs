@@ -13,7 +13,8 @@ use std::path::Path;
 
 /// The lifetime of a new CA.
 pub(super) const CA_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 365 * 24);
-/// The lifetime of a server's own certificates. They are renewed at every start and after 80% of their lifetime.
+/// The lifetime of a server's own certificates. They are renewed whenever the server starts, and after 80% of their
+/// lifetime.
 pub(super) const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(365 * 24);
 /// The file in a server's key directory that holds all keys.
 const KEYS_FILE: &str = "keys.json";
@@ -174,8 +175,8 @@ impl ClusterKeys {
         [("client", &self.client_ca), ("server", &self.server_ca), ("peer", &self.peer_ca)]
     }
 
-    /// Issues the certificate of an API server. `names` are the server's own addresses. The DNS names of the
-    /// `kubernetes` Service and the loopback names are added.
+    /// Issues the serving certificate for an API server. `names` are the server's own host names and IP addresses. The
+    /// DNS names of the `kubernetes` Service, `localhost` and `127.0.0.1` are added.
     ///
     /// # Errors
     /// If the key cannot be created or used.
@@ -199,7 +200,7 @@ impl ClusterKeys {
         self.server_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 
-    /// Issues the certificate of a Raft peer, which uses it both as a client and as a server.
+    /// Issues the certificate for a Raft peer, which uses it both as a client and as a server.
     ///
     /// # Errors
     /// If the key cannot be created or used.

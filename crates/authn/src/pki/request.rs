@@ -29,7 +29,7 @@ impl CertificateRequest {
     /// Parses PEM and verifies the request's signature.
     ///
     /// # Errors
-    /// If the text is not exactly one well-formed request with a valid signature.
+    /// If the text contains no well-formed request with a valid signature.
     pub fn from_pem(text: &[u8]) -> Result<Self> {
         let der = CertificateSigningRequestDer::from_pem_slice(text)
             .map_err(|e| Error::malformed("certificate request PEM", e))?;

@@ -21,10 +21,10 @@ pub struct Rotation {
     /// Number of rotation steps since the cluster was created. A server only adopts a set of keys with a higher
     /// generation than its current set.
     pub generation: u64,
-    /// The most recent generation that required new leaf certificates.
+    /// The most recent generation in which leaf certificates had to be reissued.
     pub leaves: u64,
-    /// The request that started the current or most recent rotation, as a string. It is kept so that a new request can
-    /// be told apart from one that has already been handled.
+    /// Identifies the rotation request that started the current or most recent rotation. It is kept so that a new
+    /// request can be told apart from one that has already been handled.
     pub request: String,
     /// The SHA-256 fingerprints of former server CAs. Join tokens may still contain them.
     pub retired: Vec<String>,
@@ -131,7 +131,7 @@ impl ClusterKeys {
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
-    /// Requests new leaf certificates without changing the CAs.
+    /// Returns the same keys with a new rotation state, which records that all leaf certificates must be reissued.
     ///
     /// # Errors
     /// If a rotation is in progress. A CA rotation renews the leaf certificates anyway.
@@ -157,8 +157,8 @@ impl ClusterKeys {
         is_current || self.rotation.retired.iter().any(|old| old == hash)
     }
 
-    /// Reissues a client certificate (PEM) for the same user and with the same lifetime, even if it has expired.
-    /// Returns `None` unless one of the trusted CAs has signed it.
+    /// Reissues a client certificate (PEM) for the same user and with the same lifetime (at most one year), even if it
+    /// has expired. Returns `None` unless one of the trusted CAs has signed it.
     ///
     /// # Errors
     /// If the PEM is malformed, or signing fails.

@@ -85,8 +85,8 @@ impl Signer {
         }
     }
 
-    /// Returns the permission that the requester needs for automatic approval, or `None` if the request must be
-    /// approved manually.
+    /// Returns the type of node request, which determines the permission that the requester needs for automatic
+    /// approval. Returns `None` if the request must be approved manually.
     pub fn approval(
         self,
         request: &CertificateRequest,

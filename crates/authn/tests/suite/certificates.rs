@@ -169,7 +169,7 @@ fn openssl(dir: &Path, args: &[&str]) -> String {
     String::from_utf8_lossy(&out.stdout).into_owned()
 }
 
-/// Each case has a name, the key options for `openssl req`, the subject, and additional arguments.
+/// Each case has a name, the `-newkey` options for `openssl req`, the subject, and additional arguments.
 const REQUEST_CASES: &[(&str, &[&str], &str, &[&str])] = &[
     ("p256", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "/O=g1/O=g2/O=g3/CN=jane", &[]),
     ("p384", &["ec", "-pkeyopt", "ec_paramgen_curve:P-384"], "/CN=jane/O=g1", &["-sha384"]),

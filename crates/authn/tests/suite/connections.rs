@@ -57,7 +57,7 @@ async fn api_port_accepts_any_client_certificate_whose_key_the_client_holds() {
     assert_eq!(connect(client(None), server(), "localhost").await, Ok(0));
     let admin = identity(&cluster.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(admin)), server(), "localhost").await, Ok(2));
-    // A certificate from an unknown CA causes no TLS alert: the request receives a 401.
+    // A certificate from an unknown CA passes the handshake. A request with it would then receive a 401.
     let untrusted = identity(&other_cluster.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(untrusted)), server(), "localhost").await, Ok(2));
     assert!(connect(client(None), server(), "example.com").await.is_err(), "the server's name is checked");
@@ -151,7 +151,7 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
     assert_eq!(connect(pinned_client(&cluster), server(&cluster), "localhost").await, Ok(0));
     assert!(connect(pinned_client(&cluster), server(&other_cluster), "localhost").await.is_err());
     assert!(connect(pinned_client(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
-    // A man in the middle sends the real CA's certificate with its own leaf.
+    // A man in the middle sends its own leaf certificate together with the real CA's certificate.
     let mut forged = other_cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
     forged.chain.push_str(&cluster.server_ca.certificate_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");

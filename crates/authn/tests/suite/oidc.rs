@@ -100,7 +100,7 @@ jwt:
     config
 }
 
-/// An authenticator, and the fake web from which it fetches its issuers' discovery documents and keys.
+/// An authenticator, and the fake HTTP client with which it fetches its issuers' discovery documents and keys.
 struct Fixture {
     web: Arc<FakeHttpClient>,
     union: UnionAuthenticator,
@@ -457,7 +457,7 @@ async fn invalid_discovery_documents_and_keys_are_rejected() {
     }
 }
 
-/// Each case has a piece of the valid configuration's text, the text that replaces it, and the expected error.
+/// Each case has a substring of a valid configuration, the text that replaces that substring, and the expected error.
 const INVALID_CONFIGS: &[(&str, &str, &str)] = &[
     ("url: https://issuer.example", "url: http://issuer.example", "issuer.url: must begin with https://"),
     ("url: https://issuer.example", "url: https://u@issuer.example", "issuer.url: must not have a user"),

@@ -152,7 +152,7 @@ fn certificate_from_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_nam
 }
 
 /// Returns a cluster with the node n1, and the node's certificate, which is valid for 100 days. The node's last
-/// heartbeat was on `heartbeat_day`.
+/// heartbeat was `heartbeat_day` days after the start. If that is `None`, the node has no Lease.
 fn cluster_with_node(heartbeat_day: Option<i64>) -> (Cluster, String) {
     let cluster = Cluster::new();
     let lifetime = SignedDuration::from_hours(100 * 24);

@@ -41,12 +41,12 @@ pub fn expect_rejection(outcome: AuthOutcome) -> String {
     }
 }
 
-/// Objects by resource, namespace and name.
+/// A lister that stores objects by resource, namespace and name. It ignores API groups.
 #[derive(Default)]
 pub struct FakeLister(Mutex<BTreeMap<(String, String, String), Object>>);
 
 impl FakeLister {
-    /// Adds an object of the core group, or replaces it.
+    /// Adds or replaces an object.
     pub fn put(&self, resource: &str, namespace: &str, name: &str, uid: &str, deleted_at: Option<i64>, body: &str) {
         let metadata = ObjectMeta {
             name: name.into(),

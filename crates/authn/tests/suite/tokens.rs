@@ -365,7 +365,7 @@ fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
         expect_rejection(cluster.authenticate_token(&token.bearer(), 3600));
     }
     let impostor = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
-    assert_eq!(Role::of(&impostor), None, "the group alone does not authorize a server to join");
+    assert_eq!(Role::of(&impostor), None, "the user must also be in system:bootstrappers");
 }
 
 #[test]

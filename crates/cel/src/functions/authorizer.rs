@@ -118,7 +118,7 @@ pub(super) const TABLE: &[Row] = &[
     }),
 ];
 
-/// The cost of an access check. An expression's cost limit leaves room for two checks.
+/// The cost of an access check. It is so high that at most two checks fit within an expression's cost limit.
 const CHECK_COST: u64 = 350_000;
 
 fn to_cel_value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {

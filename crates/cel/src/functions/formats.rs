@@ -1,4 +1,5 @@
-//! Named formats, such as `format.dns1123Label()`. Their `validate` method returns the errors, or `optional.none()`.
+//! Named formats, such as `format.dns1123Label()`. In CEL, their `validate` method returns the errors in a string, or
+//! `optional.none()` if the string is valid.
 
 use super::url::Url;
 use super::{Row, arguments};
@@ -8,7 +9,8 @@ use crate::value::Value;
 use base64::Engine;
 use kybern_api::meta::names;
 
-/// A named format. `validate` returns the validation errors of a string, or an empty list if it is valid.
+/// A named format. The function in its `validate` field returns the validation errors for a string, or an empty list if
+/// the string is valid.
 #[derive(Debug)]
 pub struct Format {
     /// The name by which `format.named` looks the format up.

@@ -7,8 +7,8 @@ use crate::error::{EvalError, Result};
 use crate::value::{List, Value};
 use std::cmp::Ordering;
 
-/// Generates a table entry for each type whose values are ordered. The signature is `$before`, the type's name, and
-/// `$after`.
+/// Generates a table entry for each type whose values are ordered. Each entry's signature is the concatenation of
+/// `$before`, the type's name and `$after`.
 macro_rules! rows_for_ordered_types {
     ($before:literal, $after:literal, $cost:expr, $run:expr) => {
         &[

@@ -175,7 +175,7 @@ pub(crate) fn type_named(name: &str) -> Option<Type> {
 }
 
 /// Maximum size of a string (in bytes) and of a list (in items) that a function may create. These limits are needed
-/// because some functions can create a huge result at a low cost.
+/// because some functions can create a huge result while being charged only a low CEL cost.
 const MAX_STRING_BYTES: usize = 32 << 20;
 const MAX_LIST_ITEMS: usize = 2_000_000;
 
@@ -189,8 +189,8 @@ pub(crate) fn check_list_length(count: usize) -> Result<()> {
     if count > MAX_LIST_ITEMS { Err(crate::EvalError::CostLimit) } else { Ok(()) }
 }
 
-/// Matches the arguments against the patterns and evaluates the result. If they do not match, the enclosing function
-/// returns "no such overload".
+/// Matches the arguments against the patterns and evaluates to `$result`. If the arguments do not match, the enclosing
+/// function returns "no such overload".
 macro_rules! arguments {
     ($arguments:expr, $($pattern:pat),+ => $result:expr) => {
         match $arguments {

@@ -53,7 +53,7 @@ pub(super) const TABLE: &[Row] = &[
     ("-_(double) -> double", Cost::Fixed(1), negate),
 ];
 
-/// Generates the table entries of a comparison, such as `<`.
+/// Generates the table entries for a comparison operator, such as `<`.
 macro_rules! comparison {
     ($operator:literal, $test:expr) => {
         &[

@@ -58,7 +58,7 @@ pub fn compile(source: &str) -> std::result::Result<Regex, String> {
 }
 
 /// Rewrites RE2 syntax that means something else in the `regex` crate. In RE2, classes such as `\d` match only ASCII,
-/// and some characters that are special in the crate are ordinary characters.
+/// and some characters that are special in the `regex` crate have no special meaning.
 fn from_re2(source: &str) -> Cow<'_, str> {
     let is_plain = |c: char| !matches!(c, '\\' | '{' | '[' | '&' | '~' | '-');
     if source.chars().all(is_plain) {

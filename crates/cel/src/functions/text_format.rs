@@ -1,4 +1,4 @@
-//! The `format` method on strings, with the clauses `%s %d %f %e %b %x %X %o %%`.
+//! The `format` method on strings, with the format specifiers (which CEL calls clauses) `%s %d %f %e %b %x %X %o %%`.
 
 use super::check_string_length;
 use super::convert::double_text;
@@ -109,7 +109,7 @@ fn group_thousands(number: &str) -> String {
     out
 }
 
-/// Formats a number as `3.14×10⁰⁰`.
+/// Formats a number in scientific notation with a superscript exponent, such as `3.14×10⁰⁰`.
 fn format_scientific(double: f64, precision: usize) -> String {
     let text = format!("{double:.precision$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
@@ -121,7 +121,7 @@ fn format_scientific(double: f64, precision: usize) -> String {
     format!("{digits}×10{sign}{superscript}")
 }
 
-/// Formats a value like `%s`.
+/// Formats a value for the `%s` clause.
 fn format_as_string(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::Null => "null".into(),

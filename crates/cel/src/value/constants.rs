@@ -40,7 +40,7 @@ impl Scalar {
 }
 
 impl Constants {
-    /// Returns `None` if the list contains anything but strings and scalars.
+    /// Returns `None` if the list contains anything but strings, numbers, bools and null.
     pub(crate) fn new(list: &List<'static>) -> Option<Self> {
         let (mut texts, mut scalars) = (Vec::new(), Vec::new());
         for item in list.iter() {

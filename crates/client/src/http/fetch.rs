@@ -1,5 +1,5 @@
-//! Fetches documents from servers other than the API server. Time and size are limited, and redirects are not
-//! followed.
+//! Fetches documents from servers other than the API server. The duration of a request and the size of a response are
+//! limited, and redirects are not followed.
 
 use super::tls::Connector;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use kybern_api::external::{HttpClient, HttpFuture};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default timeout of a request, including reading the response.
+/// Default timeout for a request, including reading the response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts per request if retries are enabled.
 const MAX_ATTEMPTS: u32 = 5;

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Timeout of a connection attempt, after which the next server is tried.
+/// Timeout for a connection attempt, after which the next server is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a configuration that trusts the CAs in `ca_pem` and presents the optional `identity` (certificate

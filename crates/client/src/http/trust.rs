@@ -26,7 +26,7 @@ pub enum TrustSource<'a> {
 /// Creates a TLS client configuration without a client certificate. `protocols` are the ALPN protocols to offer.
 ///
 /// # Errors
-/// If there is no trusted certificate, or rustls rejects it.
+/// If there is no usable trusted certificate, or rustls rejects the configuration.
 pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
     let trusted = match trust {
         TrustSource::Pem(pem) => certificates(pem)?,

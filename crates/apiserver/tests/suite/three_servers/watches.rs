@@ -77,7 +77,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
             expected_events.push(("MODIFIED", changed.revision()));
             if round % 3 == 0 {
                 cluster.delete(&format!("{CONFIG_MAPS}/{name}"), &no_body()).await;
-                expected_events.push(("DELETED", 0));
+                expected_events.push(("DELETED", 0)); // 0 accepts any revision.
             }
         }
         for lines in &mut streams {
