@@ -197,8 +197,8 @@ impl Transport for MemoryApi {
         revision: u64,
     ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
         let mut state = self.state.lock();
-        let first = state.log.first().map_or(state.revision + 1, |(r, ..)| *r);
-        if revision + 1 < first {
+        let oldest_revision = state.log.first().map_or(state.revision + 1, |(r, ..)| *r);
+        if revision + 1 < oldest_revision {
             return Err(Status::new(Reason::Expired, "too old resource version"));
         }
         let (sender, receiver) = mpsc::unbounded_channel();

@@ -61,9 +61,9 @@ struct File {
 }
 
 /// Returns the response to a request for a file. An empty name means the index page.
-pub(crate) fn respond(name: &str, request: &HeaderMap) -> Option<Response<Bytes>> {
+pub(crate) fn respond(name: &str, request_headers: &HeaderMap) -> Option<Response<Bytes>> {
     let name = if name.is_empty() { INDEX } else { name };
-    FILES.iter().find(|file| file.name == name).map(|file| file.respond(request))
+    FILES.iter().find(|file| file.name == name).map(|file| file.respond(request_headers))
 }
 
 impl File {
@@ -83,13 +83,13 @@ impl File {
         }
     }
 
-    fn respond(&self, request: &HeaderMap) -> Response<Bytes> {
+    fn respond(&self, request_headers: &HeaderMap) -> Response<Bytes> {
         let mut response = Response::new(Bytes::new());
-        if header_values(request, &header::IF_NONE_MATCH)
+        if header_values(request_headers, &header::IF_NONE_MATCH)
             .any(|tag| tag == "*" || tag.as_bytes() == self.etag.as_bytes())
         {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
-        } else if accepts_gzip(request) {
+        } else if accepts_gzip(request_headers) {
             *response.body_mut() = self.gzip.clone();
             response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         } else {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_lists_every_asset_file() {
+    fn every_asset_file_is_listed_in_sources() {
         let listed: BTreeSet<String> = SOURCES.iter().map(|(name, _)| (*name).to_owned()).collect();
         let entries = std::fs::read_dir("assets").expect("assets").flatten();
         let existing: BTreeSet<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();

@@ -73,9 +73,9 @@ struct Case {
 }
 
 /// The metrics that a case defines. Every other metric is unavailable.
-struct RecordedMetrics(Value);
+struct FakeMetrics(Value);
 
-impl RecordedMetrics {
+impl FakeMetrics {
     fn samples(&self, metric_type: &str, metric: &str) -> Option<Vec<Sample>> {
         let by_pod = self.0[metric_type][metric].as_object()?;
         let sample = |(pod, value): (&String, &Value)| Sample {
@@ -88,7 +88,7 @@ impl RecordedMetrics {
     }
 }
 
-impl MetricsClient for RecordedMetrics {
+impl MetricsClient for FakeMetrics {
     fn resource_metric(
         &self,
         namespace: &str,
@@ -150,7 +150,7 @@ fn controllers(
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
         custom_kinds: tokio::sync::watch::channel(Arc::default()).1,
     };
-    all(settings, &Autoscaler::new(Arc::new(RecordedMetrics(metrics.clone()))), kinds)
+    all(settings, &Autoscaler::new(Arc::new(FakeMetrics(metrics.clone()))), kinds)
 }
 
 /// Returns the kinds that are served in all cases of a file.

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounted_volume_is_only_detached_from_lost_nodes() {
+    fn mounted_volume_is_only_detached_from_unhealthy_nodes() {
         let at = |second| Timestamp::from_second(second).expect("a time");
         let node = |ready, out_of_service, used: &str| NodeExtract {
             ready,

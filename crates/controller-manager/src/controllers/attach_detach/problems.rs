@@ -77,7 +77,7 @@ pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&I
     if holders.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;
     }
-    let users: BTreeSet<(&str, &str)> = holders.iter().flat_map(|item| users(view, item)).collect();
+    let users: BTreeSet<(&str, &str)> = holders.iter().flat_map(|item| pods_using_attachment(view, item)).collect();
     Some(Problem::new("Multi-Attach".into(), volume, |pod| {
         let cause = multi_attach_cause(&pod.object.metadata.namespace, &users);
         format!("Multi-Attach error for volume {:?} {cause}", volume.name)
@@ -85,7 +85,7 @@ pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&I
 }
 
 /// Returns the namespace and name of each pod that uses an attachment's volume on the attachment's node.
-fn users<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
+fn pods_using_attachment<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str, &'a str)> {
     let Some(extract) = attachment.extract::<AttachmentExtract>() else { return Vec::new() };
     let volume = view.get::<PersistentVolume>("", &extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some((claim, _)) = volume.and_then(|v| v.claim.as_ref()) else { return Vec::new() };

@@ -142,15 +142,15 @@ fn limit_with_behavior(
     LimitedReplicas::new(desired, WITHIN_RANGE)
 }
 
-/// Returns the highest (if `up`) or lowest replica count that the scaling policies allow.
+/// Returns the highest (if `is_scale_up`) or lowest replica count that the scaling policies allow.
 fn scale_limit(
     now: Timestamp,
     current: i32,
     rules: Option<&HPAScalingRules>,
-    up: bool,
+    is_scale_up: bool,
     history: &ScalingHistory,
 ) -> i32 {
-    let unlimited = if up { i32::MAX } else { 0 };
+    let unlimited = if is_scale_up { i32::MAX } else { 0 };
     let Some(rules) = rules else { return unlimited };
     let select_policy = rules.select_policy.as_deref().unwrap_or("Max");
     if select_policy == "Disabled" {
@@ -160,7 +160,7 @@ fn scale_limit(
         let (grew, shrank) = history.replica_changes(now, seconds(policy.period_seconds));
         // The target's size at the start of the policy's period.
         let start = current.saturating_sub(grew).saturating_add(shrank);
-        match (policy.type_.as_str(), up) {
+        match (policy.type_.as_str(), is_scale_up) {
             ("Pods", true) => start.saturating_add(policy.value),
             ("Pods", false) => start.saturating_sub(policy.value),
             // Round up, so that small targets can grow by a small percentage.
@@ -169,7 +169,7 @@ fn scale_limit(
         }
     });
     // "Max" selects the largest change: the highest size when scaling up, the lowest when scaling down.
-    let use_highest = (select_policy == "Max") == up;
+    let use_highest = (select_policy == "Max") == is_scale_up;
     (if use_highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
 }
 

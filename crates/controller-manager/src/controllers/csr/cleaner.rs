@@ -32,7 +32,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
     let csr: CertificateSigningRequest = decode(item)?;
-    let due = expiration(&csr, Timestamp::from_second(item.object.metadata.creation_timestamp).unwrap_or_default());
+    let due = deletion_time(&csr, Timestamp::from_second(item.object.metadata.creation_timestamp).unwrap_or_default());
     if due <= context.now {
         plan.add_action(delete(&typed::resource::<CertificateSigningRequest>(), &item.object, None));
     } else {
@@ -41,7 +41,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn expiration(csr: &CertificateSigningRequest, created: Timestamp) -> Timestamp {
+fn deletion_time(csr: &CertificateSigningRequest, created: Timestamp) -> Timestamp {
     let issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
     let is_finished = issued || has_condition(csr, "Denied") || has_condition(csr, "Failed");
     let conditions = csr.status.as_ref().and_then(|s| s.conditions.as_ref());

@@ -100,7 +100,7 @@ impl<'a> DaemonSetSync<'a> {
             match daemon_pod.extract.phase {
                 Phase::Failed => self.replace_failed(node, daemon_pod, changes)?,
                 Phase::Succeeded => {
-                    changes.events.push(self.ended_pod_event("succeeded", "delete", node, daemon_pod));
+                    changes.events.push(self.terminated_pod_event("succeeded", "delete", node, daemon_pod));
                     changes.delete.push(*daemon_pod);
                 }
                 _ => running.push(*daemon_pod),
@@ -131,14 +131,14 @@ impl<'a> DaemonSetSync<'a> {
             changes.requeue_at = Some(due);
             return Ok(());
         }
-        changes.events.push(self.ended_pod_event("failed", "kill", node, daemon_pod));
+        changes.events.push(self.terminated_pod_event("failed", "kill", node, daemon_pod));
         changes.delete.push(*daemon_pod);
         changes.create = true;
         changes.failures = failures.saturating_add(1);
         Ok(())
     }
 
-    fn ended_pod_event(
+    fn terminated_pod_event(
         &self,
         outcome: &str,
         verb: &str,

@@ -103,7 +103,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_claim_for_extended_resources_is_released_when_its_pod_ends() {
+    fn the_claim_for_extended_resources_is_released_when_its_pod_terminates() {
         let pod = |phase: &str| {
             let status = json!({"phase": phase, "extendedResourceClaimStatus": {"resourceClaimName": "p-gpu"}});
             let tree = json!({"metadata": {"name": "p", "namespace": "shop"}, "status": status});
