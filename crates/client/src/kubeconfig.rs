@@ -172,8 +172,7 @@ impl Kubeconfig {
         }
         Ok(config)
     }
-    /// Adds the entries of `other` that this kubeconfig lacks, in the same way as kubectl merges the files in
-    /// KUBECONFIG.
+    /// Adds the entries of `other` that this kubeconfig lacks, the way kubectl merges the files in KUBECONFIG.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
         fn add<T>(entries: &mut Vec<Named<T>>, additions: Vec<Named<T>>) {
@@ -224,7 +223,7 @@ fn find<'a, T>(entry_type: &'static str, entries: &'a [Named<T>], name: &str) ->
     entries.iter().find(|e| e.name == name).map(|e| &e.entry).ok_or_else(|| Error::Missing(entry_type, name.to_owned()))
 }
 
-/// Returns PEM from inline base64 or from a file. Inline data takes precedence.
+/// Reads PEM data from the base64 in `data` or from `file`. `data` takes precedence.
 fn read_pem(field: &'static str, data: &Option<String>, file: &Option<String>) -> Result<Option<Vec<u8>>, Error> {
     match (data, file) {
         (Some(data), _) => STANDARD.decode(data).map(Some).map_err(|e| Error::Base64(field, e)),

@@ -15,7 +15,7 @@
 //! [`kybern_api::object::Object`]s instead of a JSON stream, and its requests are authenticated and authorized
 //! like all others.
 //!
-//! Invariants: an informer caches objects in encoded form, and only keeps their metadata parsed. It shows the server's
+//! Invariants: an informer caches objects in encoded form; only their metadata is kept parsed. It shows the server's
 //! state at one revision, and never goes back to an older revision. A write whose outcome is unknown is reported as
 //! such, and this crate never retries it.
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Namespace (empty for cluster scope) and name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct NamespacedName {
-    /// Namespace or empty.
+    /// The namespace, or empty for a cluster-scoped object.
     pub namespace: SmolStr,
     /// Name.
     pub name: SmolStr,
@@ -20,7 +20,7 @@ impl NamespacedName {
     pub fn new(namespace: impl Into<SmolStr>, name: impl Into<SmolStr>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
-    /// Returns the name of an object.
+    /// Returns the namespace and name of an object.
     pub fn of(object: &Object) -> Self {
         Self { namespace: object.metadata.namespace.clone(), name: object.metadata.name.clone() }
     }
@@ -74,8 +74,8 @@ impl Delta {
 #[derive(Clone, Default)]
 pub struct Store {
     items: OrdMap<NamespacedName, Item>,
-    /// Pairs of an owner's UID and the name of an object that it owns. Objects without a managing controller also have
-    /// an entry with an empty UID.
+    /// The owner index: (owner UID, name of the owned object). An object without a controller reference also has an
+    /// entry with an empty UID.
     owners: OrdSet<(SmolStr, NamespacedName)>,
     revision: u64,
 }
@@ -111,7 +111,7 @@ impl Store {
         let start = (SmolStr::new(uid), NamespacedName::default());
         self.owners.range(start..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))
     }
-    /// Returns the objects in a namespace that have no managing controller.
+    /// Returns the objects in a namespace that have no controller reference.
     pub fn orphans<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
         let start = (SmolStr::default(), NamespacedName::new(namespace, ""));
         self.owners

@@ -38,7 +38,7 @@ impl Resource {
     }
 }
 
-/// The resources served by extension API servers, as far as their discovery documents have been read.
+/// The resources that extension API servers serve, according to the discovery documents that have been read so far.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AggregatedResources {
     /// The namespaced resources whose objects can be listed and deleted.
@@ -94,11 +94,11 @@ pub enum Write {
 pub struct Target {
     /// The resource.
     pub resource: Resource,
-    /// Namespace or empty.
+    /// The namespace, or empty for a cluster-scoped resource.
     pub namespace: String,
     /// Name; empty for a create.
     pub name: String,
-    /// Subresource or empty.
+    /// The subresource, or empty for the object itself.
     pub subresource: String,
     /// Query parameters such as fieldManager and dryRun.
     pub query: Vec<(String, String)>,
@@ -113,7 +113,7 @@ pub const JSON_PATCH: &str = "application/json-patch+json";
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 /// Media type of a strategic merge patch.
 pub const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
-/// Media type of server-side apply.
+/// Media type of a server-side apply patch.
 pub const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 /// Sends requests to an API server, all under the same identity.

@@ -1,5 +1,5 @@
-//! Helpers for the typed structs in `k8s-openapi`: looks up their resource, converts them to JSON and computes merge
-//! patches.
+//! Helpers for the typed structs in `k8s-openapi`: looking up a struct's resource, converting it to JSON, and computing
+//! merge patches.
 
 use crate::transport::Resource;
 use serde::Serialize;

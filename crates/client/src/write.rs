@@ -55,11 +55,11 @@ impl DeleteOptions {
 pub struct ObjectPath<'a> {
     /// The resource.
     pub resource: &'a Resource,
-    /// Namespace or empty.
+    /// The namespace, or empty for a cluster-scoped resource.
     pub namespace: &'a str,
     /// Name; empty for a create.
     pub name: &'a str,
-    /// Subresource or empty.
+    /// The subresource, or empty for the object itself.
     pub subresource: &'a str,
 }
 
@@ -104,7 +104,7 @@ impl Writer {
     pub async fn update(&self, path: ObjectPath<'_>, object: &Value) -> Result<WriteResponse, Status> {
         self.send(path, Write::Update(encode(object))).await
     }
-    /// Patches an object. A `metadata.resourceVersion` in a merge patch is the precondition.
+    /// Patches an object. If a merge patch contains `metadata.resourceVersion`, that value is a precondition.
     ///
     /// # Errors
     /// The server's Status.

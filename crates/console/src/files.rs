@@ -54,7 +54,7 @@ static FILES: LazyLock<Vec<File>> =
 struct File {
     name: &'static str,
     media_type: &'static str,
-    /// The ETag. It is weak because the plain and the gzip encoding share it.
+    /// The ETag. It is weak because the plain and gzip encodings share it.
     etag: HeaderValue,
     plain: &'static [u8],
     gzip: Bytes,

@@ -6,8 +6,8 @@
 //! Entry points: [`Console::new`], [`Console::respond`].
 //!
 //! Invariants: responses do not depend on the user, so requests need no credentials. The page has the same origin as
-//! the API, so its Content Security Policy forbids cross-origin scripts, frames and connections. It also forbids
-//! scripts to turn strings into markup.
+//! the API, so its Content Security Policy forbids cross-origin scripts, frames and connections. The policy also
+//! prevents scripts from turning strings into markup.
 
 mod files;
 
@@ -36,7 +36,7 @@ const HEADERS: [(&str, &str); 6] = [
 pub struct OidcClient {
     /// URL of the issuer.
     pub issuer: String,
-    /// The client ID, which is the audience of its tokens.
+    /// The client ID, which is also the audience of the tokens issued to this client.
     pub client_id: String,
 }
 

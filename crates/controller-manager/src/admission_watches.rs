@@ -7,7 +7,7 @@ use kybern_reconcile::def::{Key, Watch};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Returns the watches. They map a change to a key whose namespace is the one in which requests should be retried.
+/// Returns the watches. Each maps a change to a key, whose namespace tells controllers where to retry requests.
 pub(crate) fn watches() -> Vec<Watch> {
     vec![
         Watch::mapped::<ResourceQuota>(|delta, _| key_if_changed(delta, decode_spec)),
@@ -15,7 +15,7 @@ pub(crate) fn watches() -> Vec<Watch> {
         // Pods need their service account to exist; its contents are irrelevant.
         Watch::mapped::<ServiceAccount>(|delta, _| key_if_changed(delta, |_| ())),
         Watch::mapped::<Namespace>(|delta, _| {
-            // The labels configure pod security.
+            // A namespace's labels configure Pod Security admission.
             let keys = key_if_changed(delta, |item| item.object.metadata.labels.clone());
             keys.into_iter().map(|key| Key::new(key.name, "")).collect()
         }),

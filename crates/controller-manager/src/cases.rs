@@ -25,13 +25,13 @@ use std::time::Duration;
 #[derive(Deserialize)]
 struct CaseFile {
     controller: String,
-    /// True if the cluster also has IPv6 ranges.
+    /// True if the cluster has IPv6 CIDRs in addition to IPv4 CIDRs.
     #[serde(default)]
     dual_stack: bool,
     /// CustomResourceDefinitions.
     #[serde(default)]
     definitions: Vec<Value>,
-    /// The group versions, served by extension API servers, whose discovery documents count as already read.
+    /// The group versions of extension API servers whose discovery documents are treated as already read.
     #[serde(default)]
     discovered: BTreeSet<String>,
     /// Objects that exist in every case.
@@ -59,11 +59,11 @@ struct Case {
     /// JSON merge patches for the input objects, keyed by `kind name`.
     #[serde(default)]
     with: BTreeMap<String, Value>,
-    /// The file's objects that this case omits, each given as `kind name`.
+    /// The objects in `CaseFile::objects` that this case omits, each given as `kind name`.
     #[serde(default)]
     without: Vec<String>,
-    /// Metric values: `resource` and `pods` (milli-units by metric and pod), `object` (by metric), and `external` (a
-    /// list per metric).
+    /// Metric values, grouped by metric type: `resource` and `pods` (milli-units, keyed by metric name and then by
+    /// pod), `object` (one value per metric name), and `external` (a list per metric name).
     #[serde(default)]
     metrics: Value,
     /// The node names of the cluster's servers, keyed by address.

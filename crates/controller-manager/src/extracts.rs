@@ -151,7 +151,7 @@ fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> 
     let finish_times: Option<Vec<i64>> =
         status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
     let not_ready_since = || {
-        let ready = status.conditions.iter().find(|c| c.kind == "Ready" && c.status == "False");
+        let ready = status.conditions.iter().find(|c| c.type_ == "Ready" && c.status == "False");
         ready.and_then(|c| c.last_transition_time).map(Timestamp::as_second)
     };
     let deleted_at = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
@@ -286,7 +286,7 @@ struct PodStatusView {
 #[serde(rename_all = "camelCase", default)]
 struct ConditionView {
     #[serde(rename = "type")]
-    kind: SmolStr,
+    type_: SmolStr,
     status: SmolStr,
     last_transition_time: Option<Timestamp>,
 }
@@ -335,10 +335,10 @@ impl PodExtract {
     }
 
     fn from_view(object: &Object, view: PodView) -> Self {
-        let ready = view.status.conditions.iter().find(|c| c.kind == "Ready");
-        let is_unschedulable = view.status.conditions.iter().any(|c| c.kind == "PodScheduled" && c.status == "False");
+        let ready = view.status.conditions.iter().find(|c| c.type_ == "Ready");
+        let is_unschedulable = view.status.conditions.iter().any(|c| c.type_ == "PodScheduled" && c.status == "False");
         let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
-        let disruption = view.status.conditions.iter().find(|c| c.kind == "DisruptionTarget" && c.status == "True");
+        let disruption = view.status.conditions.iter().find(|c| c.type_ == "DisruptionTarget" && c.status == "True");
         let disruption_time = disruption.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
         let is_shut_down =
             object.metadata.deletion_timestamp.is_some() && view.metadata.deletion_grace_period_seconds == 0;
@@ -382,7 +382,7 @@ pub struct NodeExtract {
     pub taints: Vec<Taint>,
     /// True if the Ready condition is True.
     pub ready: bool,
-    /// Region and zone, or empty.
+    /// `REGION:ZONE`, or empty if the node has neither topology label.
     pub zone: SmolStr,
     /// When the node got its not-ready or unreachable NoExecute taint, in seconds since the epoch.
     pub no_execute_since: Option<i64>,
@@ -435,15 +435,15 @@ struct AttachedVolumeView {
 #[derive(Deserialize)]
 struct NodeAddressView {
     #[serde(rename = "type")]
-    kind: SmolStr,
+    type_: SmolStr,
     address: SmolStr,
 }
 
 fn addresses_of_type(address_type: &str, all: &[NodeAddressView]) -> Vec<SmolStr> {
-    all.iter().filter(|a| a.kind == address_type).map(|a| a.address.clone()).collect()
+    all.iter().filter(|a| a.type_ == address_type).map(|a| a.address.clone()).collect()
 }
 
-/// Taints of unhealthy nodes.
+/// The keys of the taints that unhealthy nodes get.
 const NOT_READY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
 /// The annotation that tells a node for how many seconds it may cache Secrets and ConfigMaps.
@@ -471,7 +471,7 @@ impl NodeExtract {
             .filter(is_eviction_taint)
             .map(|t| t.time_added.as_ref().map_or(0, |t| t.0.as_second()));
         Self {
-            ready: view.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"),
+            ready: view.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True"),
             zone: if region.is_empty() && zone.is_empty() {
                 SmolStr::default()
             } else {
@@ -494,8 +494,8 @@ impl NodeExtract {
 #[derive(Debug, Clone, PartialEq)]
 pub struct SelectorExtract(pub Selector);
 
-/// The monotonic time at which this process last saw a Lease change. The age of a heartbeat therefore does not depend
-/// on the node's clock.
+/// The monotonic time at which this process last saw a change to a Lease. Because the time is local, the age of a
+/// heartbeat does not depend on the node's clock.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LeaseExtract {
     /// Monotonic time of the last observed change.

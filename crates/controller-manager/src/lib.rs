@@ -229,7 +229,7 @@ async fn run_for_all_kinds(
     }
 }
 
-/// The kind, whether it is namespaced, and its scale paths.
+/// A custom resource's kind, whether it is namespaced, and its scale paths.
 type KindProperties = (String, bool, Option<ScalePaths>);
 
 fn resources_of_kinds(custom: &[Arc<KindDef>]) -> Vec<Resource> {
@@ -247,8 +247,8 @@ fn is_custom(resource: &Resource) -> bool {
     kybern_api::kinds::find(&resource.group, &resource.plural).is_none()
 }
 
-/// Returns the definitions of all controllers, for callers that do not run them (roles, simulations, benchmarks). Their
-/// signer rejects all requests.
+/// Returns the definitions of all controllers, for uses other than running them in a cluster (roles, simulations,
+/// benchmarks). The definitions use a signer that rejects all requests.
 pub fn definitions() -> Vec<ControllerDef> {
     struct NoSigner;
     impl CertificateSigner for NoSigner {

@@ -7,7 +7,7 @@ use kybern_client::store::Item;
 use kybern_reconcile::plan::time_after;
 use std::time::Duration;
 
-/// A pod and its extract, which holds the pod's already parsed fields.
+/// A pod and its extract, which holds the pod's pre-parsed fields.
 #[derive(Clone, Copy)]
 pub(crate) struct OwnedPod<'a> {
     pub(crate) object: &'a Object,

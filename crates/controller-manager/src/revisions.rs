@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum length of the owner's name in the name of a revision.
+/// Maximum length of the owner's name when it is used as the prefix of a revision's name.
 const MAX_PREFIX_LEN: usize = 223;
 
 /// An object with a template history.
@@ -206,7 +206,8 @@ fn update_revision_number(item: &Item, number: i64) -> Action {
     patch_revision(item, json!({"metadata": {}, "revision": number}))
 }
 
-/// Adds the hash label, `key`, to a revision that a user has created. The label's value is the revision's name.
+/// Adds the hash label to a revision that a user has created. `key` is the label's key; its value is the revision's
+/// name.
 pub(crate) fn label_revision(revision: &Revision<'_>, key: &str) -> Action {
     patch_revision(revision.item, json!({"metadata": {"labels": {key: revision.name()}}}))
 }

@@ -7,7 +7,7 @@ use kybern_client::store::Item;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The replicas of a workload and the selector of its pods.
+/// A workload's replica counts and the selector for its pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Scale {
     /// Desired number of replicas.
@@ -19,7 +19,7 @@ pub(crate) struct Scale {
 }
 
 impl Scale {
-    /// Reads the scale of an object of this kind.
+    /// Reads the scale of `item`, whose kind is `def`.
     ///
     /// # Errors
     /// Returns the reason why the object has no scale.

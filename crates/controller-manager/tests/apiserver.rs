@@ -527,7 +527,7 @@ impl Cluster {
     fn revision(&self) -> u64 {
         self.server.store.view().revision()
     }
-    /// Returns the keys that were written after a revision.
+    /// Returns the storage keys that were written after `revision`.
     fn written_after(&self, revision: u64) -> Vec<String> {
         let (all, _) = self.server.store.view().range(b"", b"", 0);
         let newer = all.into_iter().filter(|kv| kv.mod_revision > revision);

@@ -49,8 +49,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Returns the time at which the token expires, or None if it never does. A token with an invalid time counts as
-/// expired.
+/// Returns the time at which the token expires, or `None` if it never does. A token whose expiration time cannot be
+/// parsed counts as expired.
 pub(super) fn expiry(secret: &Secret) -> Option<Timestamp> {
     let text = secret.data.as_ref()?.get("expiration")?;
     let parsed = std::str::from_utf8(&text.0).ok().and_then(|t| t.parse().ok());

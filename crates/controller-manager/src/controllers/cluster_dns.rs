@@ -1,5 +1,5 @@
-//! Maintains the Service `kube-system/kube-dns`, which users and tools expect for the cluster's DNS. Every node answers
-//! DNS queries itself, so the Service's endpoints are the nodes' own addresses in the pod network.
+//! Maintains the Service `kube-system/kube-dns`, where users and tools expect to find the cluster's DNS. Every node
+//! answers DNS queries itself, so the Service's endpoints are the nodes' own addresses in the pod network.
 
 use crate::extracts::NodeExtract;
 use k8s_openapi::api::core::v1::{

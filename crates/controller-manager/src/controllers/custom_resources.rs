@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-/// Returns the controller that accepts the names of a definition unless they conflict with another definition, and then
-/// establishes the definition.
+/// Returns the controller that accepts a definition's names, unless they conflict with another definition's, and then
+/// marks the definition as Established.
 pub(crate) fn naming_controller() -> ControllerDef {
     ControllerDef {
         name: "crd-naming-controller",
@@ -97,7 +97,7 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let status = &definition["status"];
     if status["acceptedNames"] != decision.accepted || status["conditions"] != json!(decision.conditions) {
         let mut accepted = decision.accepted;
-        // Remove released names from the stored object too.
+        // A merge patch only removes a field that is set to null, so do that for the names that are no longer accepted.
         for name in status["acceptedNames"].as_object().into_iter().flat_map(|old| old.keys()) {
             if accepted.get(name).is_none() {
                 accepted[name] = Value::Null;
@@ -148,7 +148,7 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
     let definition: Value = decode(item)?;
     let matches_name = |resource: &&Resource| metadata.name == format!("{}.{}", resource.plural, resource.group);
     // This controller starts watching a new kind only after a delay. Until then, the plan asks the API server whether
-    // any objects are left. If there are, the plan is retried until the kind is watched. A definition that was never
+    // any objects are left. If any are, the plan is retried until the kind is watched. A definition that was never
     // established has no objects.
     if let Some(resource) = resources.iter().find(matches_name).cloned().or_else(|| established_resource(&definition)) {
         let objects = context.view.store(&resource.group, &resource.plural);
@@ -197,7 +197,7 @@ fn established_resource(definition: &Value) -> Option<Resource> {
     Some(Resource::new(spec["group"].as_str()?, served["name"].as_str()?, spec["names"]["plural"].as_str()?))
 }
 
-/// Returns an action that sets the Terminating condition, which reports the progress of the deletion. Returns None if
+/// Returns an action that sets the Terminating condition, which reports the progress of the deletion. Returns `None` if
 /// the condition is unchanged.
 fn terminating_condition(
     context: &PlanContext<'_>,

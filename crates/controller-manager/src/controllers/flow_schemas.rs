@@ -1,5 +1,5 @@
-//! Sets the Dangling condition on FlowSchemas. It is true if the priority level that a FlowSchema refers to does not
-//! exist.
+//! Sets the Dangling condition on FlowSchemas. The condition is True if the priority level that a FlowSchema refers to
+//! does not exist.
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
 use kybern_client::store::{Delta, Item};

@@ -1,4 +1,4 @@
-//! The table of controllers. A new controller needs one file (or directory) and one line here.
+//! The list of all controllers. A new controller needs one file (or directory) and one line here.
 
 pub(crate) mod attach_detach;
 mod autoscaler;

@@ -17,7 +17,7 @@ const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 
-/// Returns the controller that recreates deleted system namespaces. A server creates them initially, when it starts.
+/// Returns the controller that recreates deleted system namespaces. They are first created by a server at startup.
 pub(crate) fn system_namespaces() -> ControllerDef {
     ControllerDef {
         name: "system-namespaces-controller",

@@ -82,7 +82,7 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the pods to delete when a node is deleted or goes out of service.
+/// Returns the keys of the pods to delete when a node is deleted or goes out of service.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let is_out_of_service = |i: &Option<Item>| {
         i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|n| n.out_of_service && !n.ready)

@@ -23,7 +23,7 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns all aggregated roles, because the changed role may be part of any of them. There are only a few.
+/// Returns the keys of all aggregated roles, because the changed role may be part of any of them. There are only a few.
 fn keys_for_role(_: &Delta, view: &View) -> Vec<Key> {
     let is_aggregated = |i: &&Item| decode::<ClusterRole>(i).is_ok_and(|r| r.aggregation_rule.is_some());
     view.of::<ClusterRole>().iter().filter(is_aggregated).map(Key::of).collect()

@@ -1,4 +1,4 @@
-//! Sets the Ready condition of ServiceCIDRs. Blocks the deletion of a ServiceCIDR while Services use addresses that no
+//! Sets the Ready condition on ServiceCIDRs. Blocks the deletion of a ServiceCIDR while Services use addresses that no
 //! other ServiceCIDR contains.
 
 use super::storage::remove_finalizer;
@@ -38,8 +38,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the keys of the changed ServiceCIDR and of all terminating ones, because it may cover the addresses that
-/// block their deletion.
+/// Returns the keys of the changed ServiceCIDR and of all terminating ones, because the changed one may cover the
+/// addresses that block their deletion.
 fn keys_for_service_cidr(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     keys.extend(terminating_keys(view).filter(|k| !keys.contains(k)).collect::<Vec<_>>());

@@ -25,7 +25,7 @@ const MAX_AGE: Duration = Duration::from_secs(10);
 /// The length of time that one measurement from the metrics API covers.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The metrics of a pod, with the metadata whose labels are matched against selectors.
+/// The metrics of a pod, and its metadata, whose labels are matched against selectors.
 struct PodMetrics {
     metadata: Arc<ObjectMeta>,
     timestamp: Timestamp,

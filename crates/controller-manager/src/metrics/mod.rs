@@ -31,7 +31,7 @@ pub struct Sample {
 pub struct MetricSelector<'a> {
     /// Name of the metric.
     pub name: &'a str,
-    /// Selects the metric's series by their labels. None selects all series.
+    /// Selects the metric's series by their labels. If `None`, all series are selected.
     pub selector: Option<&'a LabelSelector>,
 }
 

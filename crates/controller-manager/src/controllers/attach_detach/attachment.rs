@@ -74,7 +74,7 @@ pub(crate) fn attachment_extract(object: &Object) -> Extract {
 pub(super) struct Attachment<'a> {
     pub(super) item: &'a Item,
     pub(super) extract: &'a AttachmentExtract,
-    /// None if the volume can no longer be found through its PersistentVolume or the Node's status.
+    /// `None` if the volume can no longer be found through its PersistentVolume or the Node's status.
     volume: Option<CsiVolume>,
 }
 

@@ -13,7 +13,7 @@ const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(6 * 60);
 pub(super) enum DetachDecision {
     /// Detach it.
     Now,
-    /// The volume is still mounted. Decide again when the Node changes, or at this monotonic time.
+    /// The volume is still mounted. Decide again when the Node changes, or at the given monotonic time, if any.
     Wait(Option<Timestamp>),
 }
 

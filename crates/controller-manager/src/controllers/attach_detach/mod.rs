@@ -175,7 +175,8 @@ struct NodeVolumes<'a> {
 }
 
 impl<'a> NodeVolumes<'a> {
-    /// Reports why a needed volume is not attached, once per problem. Returns the volumes that can be attached now.
+    /// Reports why a needed volume is not attached, once per problem. Returns the needed volumes that have no
+    /// VolumeAttachment yet and can be attached now.
     fn report_problems(
         &self,
         context: &PlanContext<'_>,
@@ -245,13 +246,14 @@ impl<'a> NodeVolumes<'a> {
         plan.batch(to_detach.into_iter().map(|object| delete(&resource, object, None)).collect());
     }
 
-    /// Updates `status.volumesAttached` before volumes are detached, so that the node no longer mounts them. The write
-    /// fails if the Node has changed in the meantime. That is intended: the node may have started to use one of these
-    /// volumes.
+    /// Updates `status.volumesAttached` before volumes are detached, so that the node is no longer allowed to mount
+    /// them. The write fails if the Node has changed in the meantime. That is intended: the node may have started to
+    /// use one of these volumes.
     fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, is_detaching: bool, plan: &mut Plan) {
         let (Some(item), Some(extract)) = (self.item, self.extract) else {
             if is_detaching {
-                // The cache may not yet contain a node that has just joined.
+                // Confirm that the Node does not exist, because the cache may not yet contain a node that has just
+                // joined.
                 let object = ObjectRef::typed::<Node>("", self.name.clone());
                 plan.require(Precondition::Absent { object, uid: SmolStr::default() });
             }

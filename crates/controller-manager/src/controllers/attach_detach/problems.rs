@@ -14,7 +14,8 @@ use kybern_reconcile::view::View;
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-/// Seconds after which an unresponsive external-attacher is reported. The report repeats at the same interval.
+/// Seconds to wait before reporting that the external-attacher has not responded. The report repeats at the same
+/// interval.
 const ATTACH_TIMEOUT_SECONDS: i64 = 120;
 
 /// For each volume, the VolumeAttachments that hold it on other nodes.
@@ -71,8 +72,8 @@ pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachmen
     others
 }
 
-/// Returns the Multi-Attach problem for an exclusive volume that `holders` attach to other nodes. Returns `None` if
-/// `holders` is empty or if all of them are being deleted.
+/// Returns the Multi-Attach problem for an exclusive volume. `holders` are the volume's VolumeAttachments on other
+/// nodes. Returns `None` if there are none, or if all of them are being deleted.
 pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&Item]) -> Option<Problem> {
     if holders.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;

@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// During this period after a pod starts, its CPU usage may be caused by the startup.
+/// During this period after a pod starts, its CPU usage may reflect startup work rather than load.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time after its start is treated as never having been ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
@@ -151,7 +151,8 @@ pub(super) fn replicas_for_ratio(current: i32, ready: i32, ratio: f64, tolerance
     }
 }
 
-/// The pods, grouped by the validity of their metrics.
+/// The pods, grouped into those that are ready and have metrics, those that are unready, and those whose metrics are
+/// missing.
 struct PodGroups {
     usage_by_pod: PodUsage,
     ready: usize,

@@ -22,7 +22,7 @@ impl ScalingHistory {
     pub(super) fn expect_resize(&mut self, from: i32, to: i32) {
         self.expected = Some((from, to));
     }
-    /// Records the target's current size. A requested change is added to `changes` once the new size is observed.
+    /// Records the scale target's current size. A requested change is added to `changes` once the new size is observed.
     pub(super) fn observe(&mut self, now: Timestamp, replicas: i32) {
         if let Some((from, _)) = self.expected.take_if(|(_, to)| *to == replicas) {
             self.changes.push((now, replicas.saturating_sub(from)));
@@ -42,7 +42,7 @@ impl ScalingHistory {
     pub(super) fn recommendations(&self, now: Timestamp, window: Duration) -> impl Iterator<Item = i32> {
         self.recommendations.iter().filter(move |(at, _)| is_within(*at, window, now)).map(|(_, size)| *size)
     }
-    /// Returns by how much the target was scaled up and down within the last `period`.
+    /// Returns the number of replicas that were added and the number that were removed within the last `period`.
     pub(super) fn replica_changes(&self, now: Timestamp, period: Duration) -> (i32, i32) {
         let recent = || self.changes.iter().filter(move |(at, _)| is_within(*at, period, now)).map(|(_, delta)| *delta);
         let sum = |is_scale_up: bool| {

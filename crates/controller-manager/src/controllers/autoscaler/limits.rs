@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use std::time::Duration;
 
-/// Default scale-down stabilization window in seconds. A target is not scaled below the highest recommendation in this
-/// window.
+/// Default scale-down stabilization window in seconds. A workload is not scaled below the highest recommendation in
+/// this window.
 const DOWNSCALE_STABILIZATION_WINDOW: i32 = 300;
 
 /// The limits in an autoscaler's spec.
@@ -163,7 +163,7 @@ fn scale_limit(
         match (policy.type_.as_str(), is_scale_up) {
             ("Pods", true) => start.saturating_add(policy.value),
             ("Pods", false) => start.saturating_sub(policy.value),
-            // Round up, so that small targets can grow by a small percentage.
+            // Round up, so that even a small percentage lets a small workload grow.
             (_, true) => to_replicas((f64::from(start) * (1.0 + f64::from(policy.value) / 100.0)).ceil()),
             (_, false) => to_replicas((f64::from(start) * (1.0 - f64::from(policy.value) / 100.0)).trunc()),
         }

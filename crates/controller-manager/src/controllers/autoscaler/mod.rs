@@ -38,7 +38,8 @@ const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// Delay before a retry while metrics are being fetched.
 const METRICS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The state that is kept when the controller restarts, which it does whenever the served custom resources change.
+/// The state that survives a restart of the controller. It restarts whenever the set of served custom resources
+/// changes.
 #[derive(Clone)]
 pub(crate) struct Autoscaler {
     metrics: Arc<dyn MetricsClient>,

@@ -45,7 +45,7 @@ struct MetricProposal {
     status: MetricStatus,
 }
 
-/// The reason why a metric has no recommendation.
+/// The reason why no recommendation can be computed from a metric.
 struct MetricError {
     reason: &'static str,
     /// Text for the condition and the event.
@@ -54,8 +54,8 @@ struct MetricError {
     prefix: String,
 }
 
-/// Returns the largest recommendation. Returns None if no metric is valid, or if the valid ones would scale down while
-/// others are invalid. Sets the corresponding conditions.
+/// Returns the largest recommendation. Returns `None` if no metric is valid, or if the valid ones recommend scaling
+/// down while others are invalid. Sets the corresponding conditions.
 pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBuilder<'_>) -> Option<Proposal> {
     let Some(pods) = target_pods(input, builder) else {
         builder.set_current_metrics(Vec::new());
@@ -100,7 +100,8 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
     Some(best)
 }
 
-/// Returns the target's pods, unless another autoscaler's target selects them too.
+/// Returns the target's pods. If the target has no selector, or another autoscaler's target selects any of the same
+/// pods, reports the problem and returns `None`.
 fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -> Option<Vec<&'a Item>> {
     let (namespace, selector) = (&input.target.object.namespace, &input.target.scale.selector);
     if selector.to_string().is_empty() {

@@ -19,7 +19,7 @@ impl Target {
     /// Finds the target of an autoscaler.
     ///
     /// # Errors
-    /// Returns Kubernetes' message if the target does not exist or cannot be scaled.
+    /// If the target does not exist or cannot be scaled. The message is the same as in Kubernetes.
     pub(super) fn find(kinds: &ServedKinds, view: &View, autoscaler: &HorizontalPodAutoscaler) -> Result<Self, String> {
         let target_ref = autoscaler.spec.scale_target_ref.clone();
         let api_version = target_ref.api_version.unwrap_or_default();

@@ -17,7 +17,7 @@ pub(super) fn job_name(cron_job_name: &str, at: Timestamp) -> String {
     format!("{cron_job_name}-{}", at.as_second().div_euclid(60))
 }
 
-/// A Job that a CronJob controls, both as cached by the informer and decoded.
+/// A Job that a CronJob controls: the informer's cached item and the decoded Job.
 pub(super) struct ChildJob<'a> {
     pub(super) item: &'a Item,
     pub(super) job: Job,
@@ -45,7 +45,7 @@ impl ChildJob<'_> {
             |condition_type: &&str| conditions.clone().any(|c| c.type_ == **condition_type && c.status == "True");
         ["Complete", "Failed"].iter().find(|condition_type| is_true(condition_type)).copied()
     }
-    /// Returns the scheduled time of a Job that this controller created.
+    /// Returns the Job's scheduled time, or `None` if this controller did not create the Job.
     pub(super) fn scheduled_time(&self, cron_job_name: &str) -> Option<Timestamp> {
         let at: Timestamp = self.job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
         (self.name() == job_name(cron_job_name, at)).then_some(at)

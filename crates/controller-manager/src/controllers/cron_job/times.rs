@@ -23,7 +23,7 @@ pub(super) struct Times {
 #[derive(Debug)]
 pub(super) struct ScheduleError(pub(super) &'static str, pub(super) String);
 
-/// The last scheduled time that has passed.
+/// The most recent scheduled time that has passed.
 pub(super) struct DueTime {
     pub(super) at: Timestamp,
     /// True if many earlier times were missed.
@@ -91,7 +91,7 @@ impl Times {
         let last =
             self.most_recent_time(self.earliest_time, now).ok().flatten().map_or(self.earliest_time, |due| due.at);
         // The intervals in some schedules vary so much that `most_recent_time`, which relies on an estimate, finds no
-        // missed time. In that case, start from the current time.
+        // missed time. In that case, search from the current time.
         self.next_after(last).filter(|next| *next > now).or_else(|| self.next_after(now))
     }
 

@@ -111,8 +111,8 @@ fn review_request(
         }
         return Ok(match (is_own_request, in_group(BOOTSTRAP_GROUP)) {
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
-            // If this were approved, the holder of a join token could wait for any node to become not ready, take over
-            // its identity, and read its pods' Secrets.
+            // If this were approved, the holder of a join token could wait for any node to become NotReady, take over
+            // the node's identity, and read its pods' Secrets.
             (false, true) if view.get::<Node>("", node).is_some() => {
                 let message = format!(
                     "Node {node} already exists, and a join token cannot replace it: \

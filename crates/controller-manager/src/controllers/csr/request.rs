@@ -52,7 +52,7 @@ impl CertificateRequest {
         }
     }
 
-    /// Returns the node's name if the subject identifies a node.
+    /// Returns the node's name if the request's subject is a node identity (`system:node:NAME` in `system:nodes`).
     pub(super) fn node_name(&self) -> Option<&str> {
         let name = self.common_name.strip_prefix("system:node:").filter(|n| !n.is_empty())?;
         (self.organizations == ["system:nodes"]).then_some(name)

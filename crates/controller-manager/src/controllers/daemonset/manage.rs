@@ -1,5 +1,5 @@
 //! Creates a DaemonSet's missing pods and deletes its unwanted ones. Replacing pods that have an outdated template is
-//! left to `update`.
+//! left to the `update` module.
 //!
 //! The first failed pod on a node is replaced immediately, and later ones after a delay that doubles each time.
 //! Otherwise a node that rejects the pod would get an endless series of pods.
@@ -111,7 +111,7 @@ impl<'a> DaemonSetSync<'a> {
         } else {
             changes.delete.extend(self.surplus_pods(&running));
         }
-        // While the node has another pod, a replacement would be a surplus pod.
+        // Only create a replacement if all of the node's pods are deleted now. Otherwise it would be a surplus pod.
         changes.create = changes.create && node.should_run && changes.delete.len() == node.pods.len();
         Ok(())
     }

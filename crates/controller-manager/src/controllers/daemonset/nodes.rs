@@ -19,10 +19,11 @@ pub(super) struct NodePods<'a> {
     pub(super) exists: bool,
     /// True if the node should have a pod.
     pub(super) should_run: bool,
-    /// True if the node may keep its existing pod.
+    /// True if the node may keep its existing pod, even if it would not get a new one (for example, after a NoSchedule
+    /// taint).
     pub(super) should_continue: bool,
-    /// Sorted with bound pods first, then oldest first. Excludes terminated pods that are being deleted, which need no
-    /// action, and pods without a target node.
+    /// Sorted with bound pods first, then oldest first. Excludes pods without a target node, and terminated pods that
+    /// are already being deleted, which need no action.
     pub(super) pods: Vec<OwnedPod<'a>>,
 }
 

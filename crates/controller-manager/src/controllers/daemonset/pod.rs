@@ -17,7 +17,7 @@ use serde_json::json;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 
-/// Taints for node conditions, which daemon pods tolerate.
+/// The node condition taints that every daemon pod tolerates, as (key, effect).
 const DAEMON_TOLERATIONS: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", NO_EXECUTE),
     ("node.kubernetes.io/unreachable", NO_EXECUTE),

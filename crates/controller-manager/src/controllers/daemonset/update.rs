@@ -79,7 +79,7 @@ impl<'a> DaemonSetSync<'a> {
                 (Some(_), Some(_)) => surging += 1,
             }
         }
-        // On nodes that should no longer have a pod, old pods stay until enough others are available.
+        // On nodes that should no longer have a pod, an available old pod stays until enough other pods are available.
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
         let spare = available.saturating_sub(desired);
         let (available_obsolete, unavailable_obsolete): (Vec<_>, Vec<_>) =

@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use std::collections::BTreeMap;
 
-/// Revision of a ReplicaSet. On the Deployment, it holds the revision of the newest ReplicaSet.
+/// The revision number of a ReplicaSet. On a Deployment, this annotation holds the revision of the newest ReplicaSet.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The revisions that a ReplicaSet had before a rollback gave it a new one, separated by commas.
 pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
@@ -11,7 +11,7 @@ pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-his
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 /// The Deployment's number of replicas plus the maximum surge when the ReplicaSet was last scaled.
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
-/// The label that tells the pods of a Deployment's ReplicaSets apart.
+/// The label that distinguishes the pods of one ReplicaSet from those of the Deployment's other ReplicaSets.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Annotations that are not copied to ReplicaSets.
@@ -26,7 +26,7 @@ const ANNOTATIONS_TO_SKIP: [&str; 6] = [
 /// Maximum length of the revision history in bytes.
 const MAX_HISTORY_BYTES: usize = 2000;
 
-/// Returns the revision in the annotations, or 0.
+/// Returns the revision in the annotations, or 0 if there is none.
 pub(super) fn revision(annotations: Option<&BTreeMap<String, String>>) -> i64 {
     annotations.and_then(|a| a.get(REVISION)).and_then(|r| r.parse().ok()).unwrap_or(0)
 }

@@ -57,7 +57,7 @@ impl Rollout<'_> {
         self.patch_revision(new.revision().max(self.sets.max_old_revision() + 1))
     }
 
-    /// Sets the Deployment's revision annotation. This is the last write of a plan and has no precondition, because the
+    /// Sets the Deployment's revision annotation. This is the last write in a plan. It has no precondition, because the
     /// preceding status update has changed the resourceVersion. It goes through the status subresource, so that it does
     /// not count as a spec change.
     fn patch_revision(&self, revision: i64) -> Plan {

@@ -15,7 +15,7 @@ impl Rollout<'_> {
     pub(super) fn desired(&self) -> i32 {
         self.deployment.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
     }
-    /// Returns the maximum number of pods above the desired number. Percentages are rounded up.
+    /// Returns by how many pods the Deployment may exceed `spec.replicas`. Percentages are rounded up.
     pub(super) fn max_surge(&self) -> i32 {
         self.surge_and_unavailable().map_or(0, |(surge, _)| surge)
     }
@@ -86,8 +86,8 @@ impl Rollout<'_> {
         })
     }
 
-    /// RollingUpdate: scales up the new ReplicaSet as far as `maxSurge` allows. If its size cannot change, scales down
-    /// the old ones as far as `maxUnavailable` allows.
+    /// RollingUpdate: scales up the new ReplicaSet as far as `maxSurge` allows. If that leaves its size unchanged,
+    /// scales down the old ReplicaSets as far as `maxUnavailable` allows.
     fn rolling_step(&self) -> Result<Plan, Error> {
         let Some(new) = &self.sets.new else { return Ok(Plan::none()) };
         let size = if new.replicas() > self.desired() { self.desired() } else { self.new_set_replicas() };

@@ -8,7 +8,7 @@ use kybern_client::store::Item;
 use kybern_reconcile::Error;
 use kybern_reconcile::view::decode;
 
-/// A ReplicaSet, both as cached by the informer and decoded.
+/// A ReplicaSet: the informer's cached item and the decoded object.
 pub(super) struct DecodedSet<'a> {
     pub(super) item: &'a Item,
     pub(super) object: ReplicaSet,
@@ -81,11 +81,11 @@ impl<'a> Sets<'a> {
     pub(super) fn all(&self) -> impl Iterator<Item = &DecodedSet<'a>> {
         self.old.iter().chain(&self.new)
     }
-    /// Sums a count over all ReplicaSets. The sum saturates, because the counts are user input.
+    /// Sums `count` over all ReplicaSets. The sum saturates, because users can set arbitrarily large replica counts.
     pub(super) fn sum(&self, count: fn(&DecodedSet<'a>) -> i32) -> i32 {
         self.all().map(count).fold(0, i32::saturating_add)
     }
-    /// Returns the number of terminating pods, or None if a ReplicaSet does not report it.
+    /// Returns the total number of terminating pods, or `None` if any ReplicaSet does not report that number.
     pub(super) fn terminating(&self) -> Option<i32> {
         let counts = self.all().map(|s| s.object.status.as_ref()?.terminating_replicas);
         counts.sum()

@@ -224,7 +224,8 @@ impl Rollout<'_> {
     }
 
     /// Sets a condition. If its status and reason are unchanged, the old condition is kept with its timestamps. The
-    /// exception is the reason `ReplicaSetUpdated`, where a new `lastUpdateTime` has to restart the progress deadline.
+    /// exception is the reason `ReplicaSetUpdated`: it needs a new `lastUpdateTime`, which restarts the progress
+    /// deadline.
     fn set_condition(&self, conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
         match conditions.iter_mut().find(|c| c.type_ == new.type_) {
             None => conditions.push(new),

@@ -21,7 +21,7 @@ pub(super) struct ExpectedPods {
     pub(super) pods: i32,
     /// Minimum number of healthy pods.
     pub(super) desired_healthy: i32,
-    /// True if some pods have no controller, so that their expected number is unknown.
+    /// True if some pods have no controller, in which case the expected number of pods cannot be determined correctly.
     pub(super) unmanaged: bool,
 }
 

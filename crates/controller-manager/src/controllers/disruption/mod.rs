@@ -1,8 +1,8 @@
 //! Calculates how many pods each PodDisruptionBudget allows to be evicted.
 //!
 //! `expected_pods` determines the expected number of pods from their controllers, `status` calculates the status, and
-//! `stale_disruption` resets the DisruptionTarget condition of pods that were not deleted after all. The eviction
-//! subresource decrements the allowed disruptions, with one conditional write for each eviction.
+//! `stale_disruption` resets the DisruptionTarget condition on pods that were marked for disruption but never deleted.
+//! The API server's eviction subresource decrements `disruptionsAllowed`, with one conditional write for each eviction.
 
 mod expected_pods;
 mod stale_disruption;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER_NAME: &str = "endpoint-controller";
-/// Maximum number of addresses in one object. Further ones are omitted, and the object is marked as truncated.
+/// Maximum number of addresses in one Endpoints object. Any others are omitted, and the object is marked as truncated.
 const MAX_ADDRESSES: usize = 1000;
 const OVER_CAPACITY_ANNOTATION: &str = "endpoints.kubernetes.io/over-capacity";
 
@@ -71,7 +71,7 @@ fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backen
     endpoints
 }
 
-/// Groups the backends by their ports, with separate lists of ready and not ready addresses, sorted by address.
+/// Groups the backends by their ports. Each group has separate, sorted lists of ready and not-ready addresses.
 fn subsets(backends: &[&Backend], is_ipv6: bool, publish_not_ready: bool) -> Vec<EndpointSubset> {
     let mut groups: BTreeMap<&[Port], (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     for backend in backends {

@@ -78,7 +78,8 @@ fn mirrored_slices<'a>(view: &'a View, key: &'a Key) -> impl Iterator<Item = &'a
     })
 }
 
-/// Returns the Endpoints if they must be mirrored, which requires a Service without a selector.
+/// Returns the Endpoints object if it must be mirrored. That is only the case if its Service exists and has no
+/// selector.
 fn endpoints_to_mirror<'a>(view: &'a View, key: &Key) -> Result<Option<(&'a Item, Endpoints)>, Error> {
     let found = view.get::<Endpoints>(&key.namespace, &key.name);
     let Some(item) = found.filter(|i| {

@@ -73,7 +73,8 @@ pub(crate) fn mirroring() -> ControllerDef {
     }
 }
 
-/// Returns the keys of the Services that select a pod or used to select it, if the change affects the pod's endpoints.
+/// If a change to a pod affects its endpoints, returns the keys of the Services that select the pod or used to select
+/// it.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let (Some(old), Some(new)) = (&delta.old, &delta.new)
         && has_equal_endpoints(old, new)

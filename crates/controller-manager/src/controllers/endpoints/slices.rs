@@ -82,7 +82,7 @@ pub(super) struct SliceWriter<'a> {
     item: &'a Item,
     owner: OwnerReference,
     labels: BTreeMap<String, String>,
-    /// None leaves the annotations of existing slices unchanged.
+    /// If `None`, the annotations on existing slices are left unchanged.
     annotations: Option<BTreeMap<String, String>>,
 }
 

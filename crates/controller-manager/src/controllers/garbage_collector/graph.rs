@@ -18,7 +18,7 @@ pub(super) enum OwnerState {
     /// The owner is being deleted in the foreground and waits for this dependent.
     WaitingForDependents,
     /// The owner is not in the cache. Its absence is confirmed with the API server before anything is deleted.
-    /// `in_other_namespace` is true if the owner exists in another namespace, from which it cannot own the dependent.
+    /// `in_other_namespace` is true if the owner exists in another namespace, which makes the reference invalid.
     Absent { object: ObjectRef, in_other_namespace: bool },
     /// A cluster-scoped object refers to a namespaced owner, whose state cannot be determined.
     Unresolvable,

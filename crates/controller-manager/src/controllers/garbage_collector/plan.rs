@@ -75,8 +75,8 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     let dependents = || graph::dependents(view, &metadata.uid);
     let in_foreground = !waiting.is_empty() && dependents().next().is_some();
     let propagation = if in_foreground { Propagation::Foreground } else { finalizer_policy(metadata) };
-    // If one of those dependents is waiting as well, the references may form a cycle, in which every object would wait
-    // forever.
+    // If one of those dependents is itself waiting for its dependents, the references may form a cycle, in which every
+    // object would wait forever. Clearing `blockOwnerDeletion` breaks the cycle.
     let has_cycle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
     if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };

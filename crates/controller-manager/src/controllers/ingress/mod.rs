@@ -1,7 +1,7 @@
 //! Updates the status of the Ingresses whose IngressClass Kybern serves itself, and reports their problems as events.
 //!
-//! The Ingress proxies on the nodes apply the same rules ([`kybern_api::ingress`]). Only this controller writes the
-//! status and events, so that they are written once and not by every node.
+//! The Ingress proxies on the nodes interpret Ingresses with the same code ([`kybern_api::ingress`]). Only this
+//! controller writes the status and events, so that they are written once and not by every node.
 
 mod problems;
 
@@ -22,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. Every other key refers to one
-/// Ingress, whose problems are then reported.
+/// Ingress, and triggers a report of its problems.
 const ADDRESSES_KEY_KIND: &str = "addresses";
 
 /// An Ingress in the form that the proxies use, or None if it cannot be parsed.

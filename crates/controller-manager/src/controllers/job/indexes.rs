@@ -14,7 +14,7 @@ pub(super) struct IndexState<'a> {
     pub(super) counted: Indexes,
     /// Indexes that have succeeded, including those that the status does not list yet.
     pub(super) succeeded: Indexes,
-    /// Indexes that have failed permanently. None if failures are not counted per index.
+    /// Indexes that have failed permanently, or `None` if failures are not counted per index.
     pub(super) failed: Option<Indexes>,
     /// For each index that can be retried, its last failed pod. That pod keeps its finalizer until its replacement
     /// exists, because the index's failure count is stored in an annotation on the pod.

@@ -86,8 +86,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     JobSync::new(context, &item.object, (&job, spec), owned)?.plan(context.failure.is_some())
 }
 
-/// Extends the patches in `ownership_changes` so that they add the tracking finalizer to adopted pods and remove it
-/// from released ones.
+/// Extends the patches in `ownership_changes` so that they also add the tracking finalizer to adopted pods and remove
+/// it from released pods.
 fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut Plan) {
     for step in &mut ownership_changes.steps {
         let PlanStep::Do(Action::Patch { to, patch, .. }) = step else { continue };

@@ -110,7 +110,7 @@ fn check_backoff_limit(sync: &JobSync<'_>) -> Option<JobOutcome> {
     exceeded.then(|| JobOutcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit"))
 }
 
-/// With restartPolicy OnFailure, container restarts count as failures.
+/// Returns true if the containers have restarted too often. With restartPolicy OnFailure, restarts count as failures.
 fn exceeds_restart_limit(sync: &JobSync<'_>, limit: i32) -> bool {
     let running = sync.pods.iter().filter(|p| !p.inner.extract.phase.is_terminal());
     let restarts: i32 = running.map(|p| p.inner.extract.restarts + p.job_data.init_restarts).sum();

@@ -21,7 +21,7 @@ const MAX_CHANGES_PER_PLAN: usize = 500;
 #[derive(Default)]
 pub(super) struct PodChanges {
     create: Vec<Action>,
-    /// Actions that remove the finalizers of pods that are deleted without being counted.
+    /// Actions that remove the tracking finalizer from pods that are deleted without being counted as failed.
     remove_finalizers: Vec<Action>,
     delete: Vec<Action>,
     ready_deleted: i32,
@@ -93,7 +93,7 @@ fn desired_active(sync: &JobSync<'_>, active: i32) -> i32 {
 }
 
 /// Returns the pods to delete. In an Indexed Job, these include all pods without a valid index and all but one of the
-/// pods that share an index. If that makes fewer than `surplus`, the pods with the least progress are added.
+/// pods that share an index. If those are fewer than `surplus`, the pods that have made the least progress are added.
 fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
     let (mut victims, mut rest) = (Vec::new(), Vec::new());
     if sync.spec.is_indexed() {

@@ -1,4 +1,4 @@
-//! The pods of a Job, with the data for counting them.
+//! The pods of a Job, with the data needed to count them in its status.
 
 use super::spec::JobSpecView;
 use crate::extracts::{JobPodExtract, Phase};
@@ -17,7 +17,7 @@ pub(super) struct TrackedPod<'a> {
 }
 
 impl<'a> TrackedPod<'a> {
-    /// Returns None if the fields that the informer decoded for the pod include no `JobPodExtract`.
+    /// Returns `None` if the pod's extract (its pre-decoded fields) has no `JobPodExtract`.
     pub(super) fn from_item(item: &'a Item) -> Option<Self> {
         let inner = OwnedPod::from_item(item)?;
         Some(Self { inner, job_data: inner.extract.job.as_deref()?, item })

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 
-/// Value of `spec.managedBy` for this controller, which is also the default.
+/// The value of `spec.managedBy` that selects this controller. A Job without that field is also managed here.
 const MANAGER: &str = "kubernetes.io/job-controller";
 
 /// The spec of a Job.
@@ -27,7 +27,7 @@ impl<'a> JobSpecView<'a> {
     pub(super) fn is_suspended(self) -> bool {
         self.0.suspend == Some(true)
     }
-    /// Returns the required number of successes, or None if any success is sufficient.
+    /// Returns the required number of successes, or `None` if a single success is sufficient.
     pub(super) fn completions(self) -> Option<i32> {
         self.0.completions
     }

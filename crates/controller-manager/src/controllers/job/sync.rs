@@ -17,7 +17,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::plan::{EventRecord, Plan, reference};
 use kybern_reconcile::view::{PlanContext, whole_seconds};
 
-/// A Job, its pods and its status during one reconciliation, which updates the status.
+/// The state of one reconciliation: a Job, its pods, and the new status that is being built.
 pub(super) struct JobSync<'a> {
     pub(super) now: Timestamp,
     pub(super) owner: &'a Object,
@@ -93,7 +93,7 @@ impl<'a> JobSync<'a> {
         let changes = if is_deleting { PodChanges::default() } else { pod_changes::manage_pods(self)? };
         let active = self.active() + changes.created_count() - changes.deleted_count();
         let is_complete = match self.spec.completions() {
-            // Any success is sufficient. The Job then waits for the pods that are still running.
+            // A single success is sufficient. The Job then waits for the pods that are still running.
             None => self.succeeded > 0 && active == 0,
             Some(completions) => self.succeeded >= completions && active == 0,
         };

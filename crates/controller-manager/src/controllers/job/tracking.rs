@@ -5,7 +5,7 @@
 //! 2. The pod's finalizer is removed.
 //! 3. Once the cache contains the pod without its finalizer, one write removes the UID and increments the counter.
 //!
-//! Succeeded pods of an Indexed Job need no UID, because the index itself is recorded.
+//! The UIDs of succeeded pods in an Indexed Job need not be recorded, because their indexes are.
 
 use super::outcome::JobOutcome;
 use super::pods::{TRACKING_FINALIZER, TrackedPod};

@@ -46,7 +46,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Returns the time at which a finished Job expires. None for active Jobs and those without a TTL.
+/// Returns the time at which a finished Job expires, or `None` if the Job is still active or has no TTL.
 fn expiry(job: &Job) -> Option<Timestamp> {
     let ttl = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let status = job.status.as_ref().filter(|s| is_finished(s))?;

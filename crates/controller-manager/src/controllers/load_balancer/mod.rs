@@ -1,5 +1,5 @@
-//! Assigns addresses to Services of type LoadBalancer: from address pools if any are configured, otherwise the nodes'
-//! own addresses.
+//! Assigns addresses to Services of type LoadBalancer. A Service gets either addresses from a configured pool or the
+//! nodes' own addresses.
 
 mod nodes;
 mod pools;
@@ -123,7 +123,7 @@ fn has_local_traffic_policy(service: &Service) -> bool {
     spec(service).is_some_and(|s| s.external_traffic_policy.as_deref() == Some("Local"))
 }
 
-/// Returns true if the Service has the IP family of this address.
+/// Returns true if `address` belongs to one of the Service's IP families.
 fn has_ip_family(service: &Service, address: IpAddr) -> bool {
     let families = spec(service).and_then(|s| s.ip_families.as_deref()).unwrap_or_default();
     families.is_empty() || families.iter().any(|f| (f == "IPv6") == address.is_ipv6())

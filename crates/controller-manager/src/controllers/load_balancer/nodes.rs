@@ -1,6 +1,6 @@
 //! Assigns the nodes' own addresses to a Service. All ready nodes are used or, with externalTrafficPolicy Local, only
-//! the nodes that have an endpoint. Each port on the nodes can be used by at most one Service, and by none if the nodes
-//! need it themselves.
+//! the nodes that have an endpoint. At most one Service can use a given port on the nodes, and ports that the nodes
+//! need for themselves cannot be used at all.
 
 use super::{
     AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, pools, reserved_ports,

@@ -31,7 +31,7 @@ pub(super) fn read_pools(view: &View) -> Result<(Pools, Vec<String>), Error> {
     Ok(map.map(|m| Pools::parse(&m.data.unwrap_or_default())).unwrap_or_default())
 }
 
-/// Records an event for each invalid line in the ConfigMap with the pools.
+/// Records an event for each invalid line in the ConfigMap that defines the pools.
 pub(super) fn plan_pool_events(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };

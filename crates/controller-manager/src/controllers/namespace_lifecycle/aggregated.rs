@@ -1,5 +1,5 @@
-//! Deletes the objects that extension API servers hold in a namespace. While a server is unavailable, or before its
-//! discovery document has been read, the controller cannot tell whether any objects remain.
+//! Deletes the objects that extension API servers store in a namespace. While such a server is unavailable, or before
+//! its discovery document has been read, the controller cannot tell whether any objects remain.
 
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;

@@ -20,8 +20,8 @@ const CONTENT_FAILURE: &str = "NamespaceDeletionContentFailure";
 const CONTENT_REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS_REMAINING: &str = "NamespaceFinalizersRemaining";
 
-/// Updates the conditions. Returns None if there are no problems, because the namespace is then about to be deleted.
-/// `discovery_failure` is the message about API groups that could not be discovered.
+/// Returns an action that updates the conditions, or `None` if there are no problems, because the namespace is then
+/// about to be deleted. `discovery_failure` is the message about API groups that could not be discovered.
 pub(super) fn update_conditions(
     context: &PlanContext<'_>,
     namespace: &Namespace,

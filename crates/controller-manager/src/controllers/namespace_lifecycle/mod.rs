@@ -59,9 +59,9 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `namespaced` lists the resources that this controller watches,
-/// `aggregated_resources` those of extension API servers, and `expiring` those whose objects expire and are not
-/// watched, such as events.
+/// Plans the next step of a namespace's deletion. `namespaced` lists the resources that this controller watches.
+/// `aggregated_resources` lists the resources of extension API servers. `expiring` lists the resources that are not
+/// watched because their objects expire, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,
@@ -81,7 +81,7 @@ fn plan(
     }
     let discovery_failure = aggregated::discovery_failure(context.view, aggregated_resources);
     let discovery_failure = discovery_failure.as_deref();
-    // Delete pods first, because they may need the other objects.
+    // Delete pods first, because they may need the namespace's other objects while they shut down.
     let pods = [typed::resource::<Pod>()];
     if context.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
         let mut plan = delete_contents(context.view, &key.name, pods.iter());

@@ -116,7 +116,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if let Some(at) = taints::update_taints(context, &updated, &mut tainted) {
         plan.requeue_at(at, context.now);
     }
-    // A status update changes the resourceVersion, so if the status has changed, the next plan writes the taints.
+    // A status update changes the resourceVersion. If the status has changed, the taints are therefore left to the next
+    // plan.
     if node == updated {
         plan.add_action(patch_object(&node, &tainted, "")?);
     }

@@ -19,9 +19,9 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints on `node` to match the conditions of `updated_node`, a copy of the node with its updated
+/// Updates the taints on `node` to match the conditions in `updated_node`, which is a copy of `node` with the new
 /// status. Keeps unrelated taints. If the NoExecute taint is delayed by the eviction rate limit, returns the time at
-/// which it can be set.
+/// which the taint can be added.
 pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node: &mut Node) -> Option<Timestamp> {
     let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
     let ready = health::ready_status(updated_node);

@@ -31,7 +31,7 @@ pub(super) enum EvictionTime {
     Now,
     /// Not before this time, because it is another node's turn.
     At(Timestamp),
-    /// Not in the current state of the cluster.
+    /// Not as long as the cluster stays in its current state.
     Never,
 }
 

@@ -1,4 +1,4 @@
-//! Tracks nodes that no longer exist, or never did, although pods refer to them.
+//! Tracks nodes that pods refer to but that do not exist.
 
 use jiff::Timestamp;
 use kybern_reconcile::plan::time_after;

@@ -11,7 +11,8 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 
 /// Returns the number of related pods on each node. These are the active pods of all ReplicaSets in the same Deployment
-/// as `owner`, or only `owner`'s own if it has no controller. Pods on nodes with many related pods are deleted first.
+/// as `owner`, or only `owner`'s active pods if it has no controller. Pods on nodes with many related pods are deleted
+/// first.
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
     let mut counts = HashMap::new();
     let mut add = |uid: &str| {

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// Maximum number of pods that one plan creates or deletes.
 const BURST_REPLICAS: usize = 500;
-/// Number of pods that are kept although they failed immediately after starting. A ReplicaSet with more replicas than
-/// this keeps one such pod per replica, because [`count_early_failures`] needs to count them.
+/// How many early failures (pods that failed immediately after starting) a ReplicaSet keeps. If it has more replicas
+/// than this, it keeps one such pod per replica, because [`count_early_failures`] needs to count them.
 const RETAINED_EARLY_FAILURES: usize = 10;
 
 /// Returns the definition of the ReplicaSet controller.
@@ -137,8 +137,8 @@ fn manage_replicas<K: Kind>(
     Ok(())
 }
 
-/// Deletes the pods that failed immediately after starting, except for the newest `limit` of them. The pod garbage
-/// collector would let thousands of them pile up.
+/// Deletes the pods that failed immediately after starting, except for the newest `limit` of them. If they were left to
+/// the pod garbage collector, thousands would pile up.
 fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     let mut failed: Vec<_> = all.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
     failed.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));

@@ -10,8 +10,8 @@ use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete, patch_status
 use kybern_reconcile::view::{PlanContext, decode};
 use serde_json::json;
 
-/// Protects a claim that has devices. The scheduler adds this finalizer before it allocates devices. It is only
-/// removed when the claim is deleted, because an earlier removal could coincide with the next allocation.
+/// The finalizer that protects a claim with allocated devices. The scheduler adds it before it allocates devices. It is
+/// only removed when the claim is deleted, because an earlier removal could race with the next allocation.
 const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

@@ -151,8 +151,8 @@ fn record_claims_in_pod_status(pod: &Item, statuses: Vec<Value>) -> Action {
     }
 }
 
-/// Reserves allocated claims for a pod that has a node. This matters only for pods that bypassed the scheduler, which
-/// reserves the claims for the pods that it places.
+/// Reserves allocated claims for a pod that has a node. This matters only for pods that bypassed the scheduler, because
+/// the scheduler reserves the claims of the pods that it places.
 fn reserve_claims(context: &PlanContext<'_>, item: &Item, pod: &Pod, plan: &mut Plan) -> Result<(), Error> {
     let metadata = &item.object.metadata;
     for pod_claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {

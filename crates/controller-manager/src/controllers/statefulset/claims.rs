@@ -99,8 +99,8 @@ impl<'a> ClaimManager<'a> {
         }
     }
 
-    /// Updates the owner references of a pod's claims according to the retention policy. `in_range` is false if the
-    /// pod's ordinal is outside the StatefulSet's range, so that the pod is being scaled away.
+    /// Updates the owner references on a pod's claims according to the retention policy. `in_range` is false if the
+    /// pod's ordinal is outside the StatefulSet's range, which means that a scale-down is removing the pod.
     pub(super) fn update_owners(&self, pod: &Object, ordinal: i64, in_range: bool) -> Vec<Action> {
         let claims = self.claim_names(ordinal).filter_map(|(name, _)| self.find_claim(&name));
         let claims = claims.filter(|c| c.object.metadata.deletion_timestamp.is_none());

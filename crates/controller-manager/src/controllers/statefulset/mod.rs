@@ -1,4 +1,4 @@
-//! Runs pods with stable names and storage, one for each ordinal (StatefulSet).
+//! The StatefulSet controller, which runs one pod for each ordinal, with a stable name and stable storage.
 //!
 //! `identity` derives names, labels and volumes from ordinals; `claims` manages the claims; `scaling` creates and
 //! deletes pods; `rolling_update` replaces outdated pods; `status` calculates the status. The history of templates is
@@ -70,7 +70,7 @@ fn pod_watch() -> Watch {
     })
 }
 
-/// Returns the StatefulSets whose pods may be waiting for a claim with this name.
+/// Returns the keys of the StatefulSets whose pods may be waiting for the changed claim, judging by its name.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(metadata) = delta.latest().map(|i| &i.object.metadata) else { return Vec::new() };
     let Some((prefix, _)) = identity::parse_pod_name(&metadata.name) else { return Vec::new() };

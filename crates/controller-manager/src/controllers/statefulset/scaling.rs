@@ -80,8 +80,8 @@ impl<'a> StatefulSetSync<'a> {
             // A terminated pod is deleted regardless of its result, and then replaced.
             if !pod.is_deleting() {
                 let delete = self.delete_pod(ordinal, pod);
-                // Replacing a pod that failed early is delayed, unless the template has changed, because the new pod
-                // may then succeed.
+                // Delay the replacement of a pod that failed immediately after starting. There is no delay if the
+                // template has changed, because the new pod may then succeed.
                 if pod.extract.failed_early && pod.label(identity::REVISION_LABEL) == self.revision_for(ordinal).name {
                     plan.replace(Spacing::ByKey, vec![vec![delete]]);
                 } else {

@@ -140,8 +140,8 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Returns the smallest available volume that matches the claim. A volume that is reserved for the claim takes
-    /// precedence. If `delays_binding` is true, only a reserved volume matches. The scheduler then makes the choice,
-    /// because an arbitrary volume may be on the wrong node.
+    /// precedence. If `delays_binding` is true, only a reserved volume matches: choosing any other volume is left to
+    /// the scheduler, because the volume may be on the wrong node for the pod.
     fn find_best_match(&self, delays_binding: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
         let name = NamespacedName::of(&self.item.object);
         let volumes =
@@ -277,8 +277,8 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Updates the claim's status. The capacity and the attributes class are only set when the claim becomes bound.
-    /// After that, they are updated by the component that expands or modifies the volume. They cannot be copied from
-    /// the volume, because the file system may be smaller than its device for a while.
+    /// After that, they are updated by the component that expands or modifies the volume. Copying them from the volume
+    /// again would be wrong, because the file system may be smaller than its device for a while.
     fn update_status(&self, volume: &Item) -> Result<Plan, Error> {
         let (claim, volume): (PersistentVolumeClaim, PersistentVolume) = (decode(self.item)?, decode(volume)?);
         let mut spec = volume.spec.unwrap_or_default();

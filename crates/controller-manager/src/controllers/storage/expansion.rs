@@ -28,8 +28,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the claim's key if its requested size has changed, or if the claim is seen for the first time (as by a new
-/// leader) with an unfinished expansion.
+/// Returns the claim's key if its requested size has changed, or if it has an unfinished expansion and is seen for the
+/// first time (for example, by a new leader).
 fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     let size = |item: &Item| item.extract::<ClaimExtract>().map(|claim| claim.size);
     match (&delta.old, &delta.new) {

@@ -60,7 +60,7 @@ pub(crate) struct VolumeExtract {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ClaimExtract {
     pub(super) class: SmolStr,
-    /// False if the claim does not specify a class. True if it explicitly specifies the empty class "".
+    /// True if the claim specifies a class, even the empty class "".
     pub(super) specifies_class: bool,
     pub(super) attributes_class: SmolStr,
     /// The current and the target VolumeAttributesClass in the claim's status.

@@ -54,7 +54,8 @@ pub(crate) fn def() -> ControllerDef {
     }
 }
 
-/// Returns the unbound claims for which this node was selected, and the volumes in the node's reclaim annotations.
+/// Returns the keys of the unbound claims for which this node was selected, and of the volumes in the node's reclaim
+/// annotations.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(node) = delta.latest() else { return Vec::new() };
     let is_waiting = |i: &&Item| {

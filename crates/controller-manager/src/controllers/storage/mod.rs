@@ -99,7 +99,8 @@ fn keys_for_class(delta: &Delta, view: &View) -> Vec<Key> {
     unbound_claim_keys(view, |c| c.class == class.object.metadata.name || is_default && !c.specifies_class)
 }
 
-/// Returns the volume that a pod recycles, or the unbound claims of a pod that the scheduler could not place.
+/// Returns the key of the volume that a pod recycles, or the keys of the unbound claims of a pod that the scheduler
+/// could not place.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(pod) = delta.latest() else { return Vec::new() };
     if let Some(volume) = recycle::volume_recycled_by(pod) {

@@ -73,7 +73,7 @@ fn class_key(name: &SmolStr) -> Option<Key> {
     (!name.is_empty()).then(|| Key::new("", name.clone()))
 }
 
-/// Returns the pod's claims that are being deleted, because the pod may have stopped using them.
+/// Returns the keys of the pod's claims that are being deleted, because the pod may have stopped using them.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let pods = [&delta.old, &delta.new].into_iter().flatten();
     let claims = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
@@ -91,7 +91,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
     // A pod that has shut down (it is being deleted, with no grace period left) does not protect the claim for its own
-    // ephemeral volume. The pod may have a finalizer that waits for the claim's deletion, which would deadlock.
+    // ephemeral volume. Otherwise, a pod with a finalizer that waits for the claim's deletion would cause a deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // Terminated pods count too, because their node may not have unmounted the volume yet.
     let uses_claim = |pod: &Item| {

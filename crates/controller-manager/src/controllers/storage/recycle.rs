@@ -29,7 +29,7 @@ const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 const COMMAND: &str = "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
 /// Minimum timeout for a recycler pod, in seconds.
 const MIN_TIMEOUT: i64 = 300;
-/// Timeout for a recycler pod, in seconds per GiB of the volume's size.
+/// Seconds of timeout that a recycler pod gets for each GiB of the volume's size.
 const TIMEOUT_PER_GIB: i64 = 30;
 /// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);

@@ -64,8 +64,8 @@ fn has_deleter(extract: &VolumeExtract) -> bool {
     !extract.provisioner.is_empty() || !extract.migrated_to.is_empty() || extract.csi.is_some()
 }
 
-/// Returns the action that makes a volume available again. If a user pre-bound it, it stays reserved for a claim of
-/// that name.
+/// Returns the action that makes a volume available again. If a user pre-bound the volume to a claim, it stays reserved
+/// for any claim with the same name.
 pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
     let change = if extract.is_bound_by_controller {
         let annotations = json!({BOUND_BY_CONTROLLER: Value::Null});
