@@ -52,7 +52,7 @@ fn object_key(resource: &Resource, item: &Item) -> Key {
 
 /// Returns the keys that a change to an object affects:
 /// - the object itself, if its owners changed and it still has any, or if it is being deleted and has a garbage
-/// collector finalizer;
+///   collector finalizer;
 /// - its dependents, if it was deleted or marked for deletion, or if its owners changed;
 /// - in the same cases, its owners that are being deleted, because they may be waiting for it.
 fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: &View) -> Vec<Key> {
