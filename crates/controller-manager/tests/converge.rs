@@ -183,7 +183,7 @@ async fn deployment_converges_and_then_causes_no_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rollout_and_its_rollback_keep_revisions() {
+async fn a_rollout_and_its_rollback_each_increment_the_revision() {
     let c = Cluster::start();
     c.deploy().await;
     c.finish_rollout().await;

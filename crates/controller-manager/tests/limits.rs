@@ -70,7 +70,7 @@ impl CountingTransport {
 
     /// Counts a write, and fails if it is to be rejected. The error message differs each time, as it does when it
     /// contains a generated pod name.
-    fn count_write(&self, target: &Target, write: &Write) -> Result<(), Status> {
+    fn count_and_maybe_reject(&self, target: &Target, write: &Write) -> Result<(), Status> {
         let mut counts = self.shared.counts.lock();
         let count = counts.entry(self.name.clone()).or_default();
         if target.resource.plural == "events" {
@@ -104,7 +104,7 @@ impl Transport for CountingTransport {
         self.shared.api.watch(resource, selection, revision).await
     }
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
-        self.count_write(target, &write)?;
+        self.count_and_maybe_reject(target, &write)?;
         let write = match write {
             Write::Create(body) if target.subresource.is_empty() => Write::Create(self.with_creation_time(&body)),
             other => other,

@@ -88,7 +88,7 @@ impl Controller for ControllerService {
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> RpcResult<pb::ListVolumesResponse> {
         let request = request.into_inner();
         let list = move |driver: &Driver| {
-            let (volumes, next_token) = page(driver.store.volumes()?, &request.starting_token, request.max_entries);
+            let (volumes, next_token) = paginate(driver.store.volumes()?, &request.starting_token, request.max_entries);
             let entry = |(id, volume): (String, Volume)| {
                 let published_node_ids = volume.nodes.keys().cloned().collect();
                 let status = list_volumes_response::VolumeStatus { published_node_ids, volume_condition: None };
@@ -286,7 +286,7 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
     snapshots.retain(|id, s| {
         matches_filter(&request.snapshot_id, id) && matches_filter(&request.source_volume_id, &s.volume)
     });
-    let (snapshots, next_token) = page(snapshots, &request.starting_token, request.max_entries);
+    let (snapshots, next_token) = paginate(snapshots, &request.starting_token, request.max_entries);
     let entry = |(id, snapshot): (String, Snapshot)| {
         let snapshot = Some(describe_snapshot(driver, id, snapshot)?);
         Ok(list_snapshots_response::Entry { snapshot })
@@ -296,7 +296,7 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
 }
 
 /// Returns up to `max` entries that follow `token`, and the token for the next page. A `max` of 0 means no limit.
-pub fn page<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
+pub fn paginate<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
     let limit = usize::try_from(max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
     // The token is the last ID of the previous page.
     let mut remaining = all.into_iter().filter(|(id, _)| id.as_str() > token);

@@ -3,7 +3,7 @@
 //! | client key | store key |
 //! |---|---|
 //! | `/registry/...` | the key under which the API server stores the object |
-//! | any other | the same key, prefixed with [`KEYS`] |
+//! | any other | the same key, prefixed with [`NON_OBJECT_PREFIX`] |
 //!
 //! A custom resource has the same key for clients and in the store. A built-in resource can have a different prefix in
 //! the store, so one range of client keys maps to a sequence of ranges in the store.
@@ -14,10 +14,10 @@ use kybern_raftstore::store::View;
 use std::collections::BTreeMap;
 
 /// The prefix of all objects, for clients and in the store.
-const OBJECTS: &[u8] = b"/registry/";
+const OBJECT_PREFIX: &[u8] = b"/registry/";
 
 /// Store prefix of the keys that clients write themselves. No other component uses keys that begin with `etcd/`.
-const KEYS: &[u8] = b"etcd/keys/";
+const NON_OBJECT_PREFIX: &[u8] = b"etcd/keys/";
 
 /// Prefix of the leases in the store.
 pub(crate) const LEASES: &[u8] = b"etcd/leases/";
@@ -90,7 +90,7 @@ impl KeyRange {
     }
 
     fn objects() -> Self {
-        Self::with_prefix(&Bytes::from_static(OBJECTS))
+        Self::with_prefix(&Bytes::from_static(OBJECT_PREFIX))
     }
 
     /// Returns true if no key can be in the range.
@@ -178,7 +178,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Returns true for a Kubernetes object.
     pub(crate) fn is_object(&self) -> bool {
-        self.key.starts_with(OBJECTS)
+        self.key.starts_with(OBJECT_PREFIX)
     }
 }
 
@@ -215,19 +215,19 @@ impl Keyspace {
 
     /// Returns the store key for a client key outside `/registry/`.
     pub(crate) fn non_object_key(key: &[u8]) -> Bytes {
-        join(KEYS, key)
+        join(NON_OBJECT_PREFIX, key)
     }
 
     /// Returns the client key for a store key, or `None` if it is hidden from clients.
     pub(crate) fn client_key(&self, stored: &Bytes) -> Option<Bytes> {
-        if stored.starts_with(KEYS) {
-            return Some(stored.slice(KEYS.len()..));
+        if stored.starts_with(NON_OBJECT_PREFIX) {
+            return Some(stored.slice(NON_OBJECT_PREFIX.len()..));
         }
         let next_index = self.renamed.partition_point(|(prefix, _)| prefix <= stored);
         let nearest = next_index.checked_sub(1).and_then(|index| self.renamed.get(index));
         match nearest.filter(|(prefix, _)| stored.starts_with(prefix)) {
             Some((prefix, etcd)) => Some(join(etcd, &stored[prefix.len()..])),
-            None => stored.starts_with(OBJECTS).then(|| stored.clone()),
+            None => stored.starts_with(OBJECT_PREFIX).then(|| stored.clone()),
         }
     }
 
@@ -250,7 +250,7 @@ impl Keyspace {
             let common = candidate.iter().zip(&bound).take_while(|(a, b)| a == b).count();
             candidate.truncate(common);
         }
-        prefix.unwrap_or_else(|| Bytes::from_static(KEYS))
+        prefix.unwrap_or_else(|| Bytes::from_static(NON_OBJECT_PREFIX))
     }
 
     /// Returns up to `limit` entries of a range in `view`; 0 means no limit.
@@ -311,7 +311,7 @@ fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
         renamed.iter().flat_map(|(stored, etcd)| [(etcd, Some(stored)), (stored, None)]).collect();
     prefixes.sort();
     let KeyRange { start, end } = KeyRange::objects();
-    let mut sections = vec![unrenamed_section(Bytes::new(), start.clone(), KEYS)];
+    let mut sections = vec![unrenamed_section(Bytes::new(), start.clone(), NON_OBJECT_PREFIX)];
     let mut cursor = start;
     for (prefix, stored) in prefixes {
         if cursor < *prefix {
@@ -326,7 +326,7 @@ fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
     if cursor < end {
         sections.push(unrenamed_section(cursor, end.clone(), b""));
     }
-    sections.push(unrenamed_section(end, Bytes::new(), KEYS));
+    sections.push(unrenamed_section(end, Bytes::new(), NON_OBJECT_PREFIX));
     sections
 }
 

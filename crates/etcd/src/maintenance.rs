@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 const VERSION: &str = "3.5.16";
 
 /// Number of keys that are hashed at a time.
-const HASH_PAGE: usize = 1_000;
+const HASH_BATCH_SIZE: usize = 1_000;
 
 impl Api {
     /// Returns the active alarms (full disk or damaged data) of the requested type; `AlarmType::None` selects all
@@ -51,7 +51,7 @@ fn checksum(view: &dyn View) -> u32 {
     let mut hash = crc32fast::Hasher::new();
     let mut start = Bytes::new();
     loop {
-        let (page, more) = view.range(&start, b"", HASH_PAGE);
+        let (page, more) = view.range(&start, b"", HASH_BATCH_SIZE);
         for kv in &page {
             let lengths = [kv.key.len() as u64, kv.value.len() as u64];
             for number in lengths.into_iter().chain([kv.create_revision, kv.mod_revision, kv.version]) {

@@ -23,7 +23,7 @@ pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST_SIZE + (512 << 10);
 
 /// Maximum size of a message to the Cluster service. It is low because a list of URLs can take twelve times as much
 /// memory once decoded.
-const MAX_CLUSTER_MESSAGE: usize = 64 << 10;
+const MAX_CLUSTER_MESSAGE_SIZE: usize = 64 << 10;
 
 /// Maximum number of concurrent calls on a connection.
 const MAX_STREAMS: u32 = 1_000;
@@ -69,7 +69,9 @@ where
         .add_service(limits.apply(KvService::new(handler.clone())))
         .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE)))
         .add_service(limits.apply(LeaseServer::new(handler.clone())))
-        .add_service(limits.apply(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE)))
+        .add_service(
+            limits.apply(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE_SIZE)),
+        )
         .add_service(limits.apply(MaintenanceServer::new(handler.clone())))
         .add_service(limits.apply(AuthServer::new(handler)))
         .serve_with_incoming_shutdown(connections, stop.cancelled());

@@ -93,21 +93,22 @@ impl ConversionWebhook {
         let converted = self.converted_objects(body, uid).map_err(|reason| self.failure(objects, &reason))?;
         if converted.len() != objects.len() {
             let counts = format!("returned {} objects, expected {}", converted.len(), objects.len());
-            return Err(self.error(objects, &counts));
+            return Err(self.error_message(objects, &counts));
         }
         let checked = objects.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
             let list_index = (objects.len() > 1).then_some(index);
-            self.check(original, converted, api_version, list_index).map_err(|reason| self.error(objects, &reason))
+            self.check_converted_object(original, converted, api_version, list_index)
+                .map_err(|reason| self.error_message(objects, &reason))
         });
         checked.collect()
     }
 
     /// Returns the error message for a failed webhook call.
     pub fn failure(&self, objects: &[Value], reason: &str) -> String {
-        self.error(objects, &format!("failed: {reason}"))
+        self.error_message(objects, &format!("failed: {reason}"))
     }
 
-    fn error(&self, objects: &[Value], reason: &str) -> String {
+    fn error_message(&self, objects: &[Value], reason: &str) -> String {
         let from = objects.first().and_then(|object| object["apiVersion"].as_str()).unwrap_or_default();
         format!("conversion webhook for {from}, Kind={} {reason}", self.kind)
     }
@@ -142,7 +143,7 @@ impl ConversionWebhook {
 
     /// Validates one converted object, and restores the original's metadata. `index` is the object's position in the
     /// review, or `None` if it is the only one.
-    fn check(
+    fn check_converted_object(
         &self,
         original: &Value,
         mut converted: Value,

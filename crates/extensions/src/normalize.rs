@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_need_an_existing_parent_and_keep_nullable_nulls() {
+    fn defaults_need_an_existing_parent_and_do_not_replace_an_allowed_null() {
         let mut object = json!({"spec": {"size": null, "maybe": null, "map": {"k": {}}}});
         set_defaults(&schema(), &mut object);
         assert_eq!(object, json!({"spec": {"size": 3, "maybe": null, "map": {"k": {"on": true}}}}));

@@ -7,7 +7,7 @@ use kybern_raftstore::model::{Guard, KeyValue, Op, Revision, Txn, TxnOutcome, pr
 use kybern_raftstore::store::{Error, Store, View};
 
 /// Maximum total size of the keys that one transaction deletes. A single key may exceed it.
-const MAX_BYTES: usize = 1 << 20;
+const MAX_DELETED_BYTES: usize = 1 << 20;
 
 /// A lease to be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +88,7 @@ impl Deletion {
 
     /// Adds `bytes` to the transaction size. Returns false if the transaction would become too large.
     fn reserve(&mut self, bytes: usize) -> bool {
-        self.is_partial = !self.ops.is_empty() && self.bytes + bytes > MAX_BYTES;
+        self.is_partial = !self.ops.is_empty() && self.bytes + bytes > MAX_DELETED_BYTES;
         self.bytes += bytes;
         !self.is_partial
     }

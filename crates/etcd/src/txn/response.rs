@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// Maximum total size of the range results in a response, in bytes. Without this limit, each range in a transaction
 /// could return all objects. The limit is high enough for 128 reads of single keys.
-const MAX_READ: usize = 256 << 20;
+const MAX_READ_BYTES: usize = 256 << 20;
 
 /// The results of a transaction's operations.
 pub(super) struct Results<'a> {
@@ -78,11 +78,11 @@ impl<'a> Results<'a> {
                     None => self.api.range(request, &*self.view()?, &self.changes)?,
                 };
                 self.read_bytes += response.encoded_len();
-                if self.read_bytes > MAX_READ {
+                if self.read_bytes > MAX_READ_BYTES {
                     return Err(Status::resource_exhausted(format!(
                         "the transaction has run, but its range results are more than {} MiB; read \
                          the ranges with separate requests",
-                        MAX_READ >> 20
+                        MAX_READ_BYTES >> 20
                     )));
                 }
                 OperationResponse::Range(wire::RangeResponse { header: self.header(), ..response })

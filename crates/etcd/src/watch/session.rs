@@ -25,7 +25,7 @@ use tonic::{Status, Streaming};
 const NO_WATCH: i64 = -1;
 
 /// Revision of the first change. Revision 1 is the empty store, as in etcd.
-const FIRST_CHANGE: Revision = 2;
+const FIRST_CHANGE_REVISION: Revision = 2;
 
 /// Interval after which the client's permissions are checked again before further events are sent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -121,7 +121,7 @@ impl Session {
         let watch_id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
         let view = self.api.store.view();
         let start = Revision::try_from(request.start_revision).ok().filter(|start| *start > 0);
-        let start = start.map_or_else(|| view.revision() + 1, |start| start.max(FIRST_CHANGE));
+        let start = start.map_or_else(|| view.revision() + 1, |start| start.max(FIRST_CHANGE_REVISION));
         let header = Some(self.api.header(view.revision()));
         self.send(wire::WatchResponse { header, watch_id, ..created }).await?;
         let oldest = Revision::try_from(compacted_revision(&*view)).unwrap_or_default();

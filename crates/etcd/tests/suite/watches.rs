@@ -185,7 +185,7 @@ async fn watch_ids_are_unique_within_a_stream() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_client_may_no_longer_read() {
+async fn a_watch_ends_when_its_client_loses_read_permission() {
     let server = TestServer::start().await;
     let mut watches = WatchStream::open_with_watch(&server, watch("a", "")).await;
     server.put("a", "1").await;

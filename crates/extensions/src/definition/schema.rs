@@ -288,18 +288,18 @@ impl SchemaNode<'_> {
             }
             for (index, schema) in schemas.iter().enumerate() {
                 let allows_int_or_string = name == "allOf" && index == 0;
-                self.check_nested(schema, allows_int_or_string, path, &field_path.index(index), causes);
+                self.check_nested_schema(schema, allows_int_or_string, path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
-            self.check_nested(not, false, path, &path.field("not"), causes);
+            self.check_nested_schema(not, false, path, &path.field("not"), causes);
         }
     }
 
     /// Validates a schema inside this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this node,
     /// and `path` is the path of the nested schema. If `allows_int_or_string` is true, the nested schema may contain
     /// the `anyOf` that describes an int-or-string value.
-    fn check_nested(
+    fn check_nested_schema(
         self,
         json: &Value,
         allows_int_or_string: bool,
@@ -316,18 +316,26 @@ impl SchemaNode<'_> {
                 _ if name == "metadata" => {
                     causes.push(field_path.forbidden("must not be specified in a nested context"))
                 }
-                Some(outer) => {
-                    SchemaNode { json: outer, ..self }.check_nested(property, false, &outer_path, &field_path, causes)
-                }
+                Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
+                    property,
+                    false,
+                    &outer_path,
+                    &field_path,
+                    causes,
+                ),
                 None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
         if let Some(items) = non_null(json, "items") {
             let (field_path, outer_path) = (path.field("items"), node_path.field("items"));
             match non_null(self.json, "items") {
-                Some(outer) => {
-                    SchemaNode { json: outer, ..self }.check_nested(items, false, &outer_path, &field_path, causes)
-                }
+                Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
+                    items,
+                    false,
+                    &outer_path,
+                    &field_path,
+                    causes,
+                ),
                 None => causes.push(outer_path.required(&format!("because it is defined in {field_path}"))),
             }
         }
@@ -338,11 +346,11 @@ impl SchemaNode<'_> {
             }
             let field_path = path.field(name);
             for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested(schema, false, node_path, &field_path.index(index), causes);
+                self.check_nested_schema(schema, false, node_path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(json, "not") {
-            self.check_nested(not, false, node_path, &path.field("not"), causes);
+            self.check_nested_schema(not, false, node_path, &path.field("not"), causes);
         }
     }
 }

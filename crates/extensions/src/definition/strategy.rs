@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_definition_gets_names_finalizer_and_stored_version() {
+    fn a_new_definition_gets_default_names_a_finalizer_and_a_stored_version() {
         let mut obj = json!({"metadata": {"name": "foos.example.com"}, "spec": {"group": "example.com",
             "names": {"plural": "foos", "kind": "Foo"}, "versions": [{"name": "v1", "storage": true, "served": true,
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", "format": "odd"}}}}}]}});

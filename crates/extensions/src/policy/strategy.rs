@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::HashSet;
 
 /// Maximum number of audit annotations in a policy.
-const MAX_ANNOTATIONS: usize = 20;
+const MAX_AUDIT_ANNOTATIONS: usize = 20;
 /// Maximum length of an audit annotation's `valueExpression`, in bytes.
 const MAX_VALUE_EXPRESSION_LEN: usize = 5 * 1024;
 
@@ -130,7 +130,7 @@ fn check_validating_policy(name: &str, spec: &Value) -> Vec<Cause> {
     let policy = ValidatingPolicy::compile(name, spec);
     check_variables(list(spec, "variables"), &policy.policy, &path.field("variables"), &mut causes);
     check_validations(list(spec, "validations"), &policy, &path.field("validations"), &mut causes);
-    check_annotations(name, &policy, &path.field("auditAnnotations"), &mut causes);
+    check_audit_annotations(name, &policy, &path.field("auditAnnotations"), &mut causes);
     causes
 }
 
@@ -215,9 +215,9 @@ fn check_validations(validations: &[Value], policy: &ValidatingPolicy, path: &Pa
     }
 }
 
-fn check_annotations(name: &str, policy: &ValidatingPolicy, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    if policy.audit_annotations.len() > MAX_ANNOTATIONS {
-        let message = format!("must not have more than {MAX_ANNOTATIONS} auditAnnotations");
+fn check_audit_annotations(name: &str, policy: &ValidatingPolicy, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    if policy.audit_annotations.len() > MAX_AUDIT_ANNOTATIONS {
+        let message = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
         causes.push(path.invalid_without_value(message));
     }
     let mut seen = HashSet::new();
