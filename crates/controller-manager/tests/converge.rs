@@ -179,7 +179,7 @@ async fn deployment_converges_and_then_causes_no_writes() {
 
     let writes = c.api.writes();
     c.wait_until_idle().await;
-    assert_eq!(c.api.writes(), writes, "a converged cluster is not written to");
+    assert_eq!(c.api.writes(), writes, "the controllers stop writing once the cluster has converged");
 }
 
 #[tokio::test(start_paused = true)]
@@ -236,7 +236,7 @@ async fn roll_out_with_crash_after(writes: usize) -> bool {
     c.patch(&typed::resource::<Deployment>(), "web", "", json!({"spec": {"template": template}})).await;
     c.finish_rollout().await;
     let was_killed = c.cancel.is_cancelled();
-    // 25 % of three pods, rounded up, is the maximum surge.
+    // With three replicas, 25% allows one surge pod and no unavailable pods.
     assert!((2..=4).contains(&c.count::<Pod>()), "{} pods after {writes} writes", c.count::<Pod>());
 
     c.cancel.cancel();

@@ -1,5 +1,5 @@
-//! Runs Jobs on the real API server while their controller is repeatedly killed. Checks that every pod is counted
-//! exactly once, and that there are no surplus pods.
+//! Runs Jobs against the real API server while the Job controller is repeatedly killed. Checks that every pod is
+//! counted exactly once, and that there are no surplus pods.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::Pod;
@@ -139,7 +139,8 @@ async fn a_job_counts_every_pod_once_even_if_its_controller_is_killed_repeatedly
     let mut pod_uids: BTreeSet<String> = BTreeSet::new();
     for round in 0..COMPLETIONS {
         let controllers = c.start_controllers();
-        // The number of writes before the kill is different in each round.
+        // The number of yields below differs in each round, so the controllers are killed at a different point each
+        // time.
         let expected = 4.min(COMPLETIONS - round);
         c.wait_until::<Pod>("the active pods", |s| count_active(s) == expected).await;
         c.finish_pod("Succeeded").await;

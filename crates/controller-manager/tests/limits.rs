@@ -1,4 +1,5 @@
-//! Checks that controllers back off after errors. The tests reject their writes and count the attempts per minute.
+//! Checks that controllers back off after errors. The tests reject the controllers' writes and count the attempts per
+//! minute.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -30,11 +31,11 @@ const MAX_EVENTS: usize = 50;
 /// The writes that the API rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RejectedWrites {
-    /// All writes except events.
+    /// All writes, except writes to Events.
     All,
     /// Only the creation of objects, as with an exhausted quota.
     Creates,
-    /// No writes.
+    /// Nothing is rejected.
     Nothing,
 }
 

@@ -95,8 +95,8 @@ async fn deployments_with_the_recreate_strategy_never_mix_templates() {
     }
 }
 
-/// Older releases stored zero values in templates, whereas this release omits them. The next update of such an object
-/// removes them, and that must not start a rollout.
+/// Older releases stored zero values in templates, whereas this release omits them. The next update of an object from
+/// an older release removes its zero values, and that must not start a rollout.
 #[tokio::test]
 async fn omitted_zero_values_do_not_count_as_a_new_template() {
     let controllers =
@@ -132,7 +132,7 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     assert_eq!(sim.api.trees(&typed::resource::<ReplicaSet>()).len(), 1);
 }
 
-/// Returns the pods by ordinal.
+/// Returns the pods, keyed by their StatefulSet ordinal.
 fn pods_by_ordinal(api: &MemoryApi) -> BTreeMap<i64, Value> {
     let ordinal = |p: &Value| p["metadata"]["name"].as_str()?.rsplit_once('-')?.1.parse().ok();
     pods(api).into_iter().map(|p| (ordinal(&p).expect("an ordinal"), p)).collect()

@@ -70,7 +70,7 @@ impl Controller for ControllerService {
                 volume.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
                 Ok(())
             });
-            // A deleted volume counts as detached.
+            // A deleted volume counts as detached. An empty `node_id` detaches the volume from all nodes.
             result.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
             Ok(pb::ControllerUnpublishVolumeResponse {})
         };
@@ -237,7 +237,7 @@ fn volume_size(range: Option<&pb::CapacityRange>) -> Result<i64, Status> {
     Ok(bytes)
 }
 
-/// Attaches a volume to a node. Only some access modes allow several nodes.
+/// Attaches a volume to a node. Only the multi-node access modes allow it to be attached to several nodes at once.
 fn attach(
     driver: &Driver,
     request: &pb::ControllerPublishVolumeRequest,
@@ -245,7 +245,7 @@ fn attach(
     require("volume_id", &request.volume_id)?;
     require("node_id", &request.node_id)?;
     let capability = request.volume_capability.as_ref();
-    is_block(capability)?;
+    is_block(capability)?; // Only checks that the capability has an access type.
     let mode = capability.and_then(|c| c.access_mode.as_ref()).map(|m| m.mode()).unwrap_or_default();
     let is_shared =
         matches!(mode, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter);
@@ -264,7 +264,7 @@ fn validate(
     request: pb::ValidateVolumeCapabilitiesRequest,
 ) -> Result<pb::ValidateVolumeCapabilitiesResponse, Status> {
     let volume = driver.store.volume(&request.volume_id)?;
-    is_block(request.volume_capabilities.first())?;
+    is_block(request.volume_capabilities.first())?; // Fails if the list is empty.
     for capability in &request.volume_capabilities {
         if is_block(Some(capability))? != volume.block {
             let message = if volume.block { "the volume is a raw block device" } else { "the volume is a file system" };

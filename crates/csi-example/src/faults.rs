@@ -25,7 +25,7 @@ pub enum Fault {
     Late,
 }
 
-/// The requested faults.
+/// Reads the files through which tests request faults.
 #[derive(Debug)]
 pub struct Faults {
     dir: PathBuf,

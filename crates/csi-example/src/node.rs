@@ -120,7 +120,7 @@ impl Node for NodeService {
     }
 }
 
-/// Mounts a volume at its staging path. A raw block volume is only attached to a loop device.
+/// Mounts a volume at its staging path. A raw block volume is attached to a loop device instead of being mounted.
 fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::NodeStageVolumeResponse, Status> {
     require("staging_target_path", &request.staging_target_path)?;
     let content = content_path(driver, &request.volume_id, request.volume_capability.as_ref())?;
@@ -154,7 +154,7 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
         loop_devices::attach(&content_path(driver, &request.volume_id, capability)?)?
     } else {
         require("staging_target_path", &request.staging_target_path)?;
-        content_path(driver, &request.volume_id, capability)?;
+        content_path(driver, &request.volume_id, capability)?; // Only validates the request.
         let staging = PathBuf::from(&request.staging_target_path);
         if !mounts::is_mounted(&staging).map_err(io_error("find the mount on", &staging))? {
             return Err(Status::failed_precondition("the volume is not staged"));
@@ -188,7 +188,7 @@ fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb:
         let volume = driver.store.volume(&request.volume_id)?;
         vec![pb::VolumeUsage { total: volume.capacity, unit: Unit::Bytes.into(), ..Default::default() }]
     };
-    // For an inline volume, `volume_id` is not a valid ID in the store, so it is never reported as missing.
+    // An inline volume is never reported as missing, because its `volume_id` is not a valid ID in the store.
     let is_missing = driver.store.content_path(&request.volume_id).is_ok_and(|content| !content.exists());
     let message = if is_missing { "the volume's data is missing" } else { "" }.into();
     let volume_condition = Some(pb::VolumeCondition { abnormal: is_missing, message });

@@ -1,6 +1,6 @@
 //! Volumes and snapshots on disk.
 //!
-//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content_path`. The content is a directory, or a file
+//! `volumes/ID` and `snapshots/ID` each contain `properties.json` and `content`. The content is a directory, or a file
 //! for a raw block device. The ID is a hash of the name, so a repeated create request finds the existing item.
 
 use crate::copy::copy;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use tonic::Status;
 
-/// The length of an ID.
+/// The length of a volume or snapshot ID, in hex digits.
 const ID_LENGTH: usize = 32;
 const PROPERTIES: &str = "properties.json";
 const CONTENT: &str = "content";
@@ -127,8 +127,8 @@ impl Store {
         Ok(ids.filter_map(|id| Some((id.clone(), self.read(subdir, &id).ok()?))).collect())
     }
 
-    /// Creates a volume or snapshot, whose content `fill` writes. It appears either completely or not at all, even if
-    /// the driver crashes.
+    /// Creates a volume or snapshot, calling `fill` to write its content. The volume or snapshot appears either
+    /// completely or not at all, even if the driver crashes.
     fn create<T: Serialize>(
         &self,
         subdir: &str,
@@ -169,7 +169,7 @@ impl Store {
         self.list("volumes")
     }
 
-    /// Creates a volume, or returns the existing volume of that name.
+    /// Creates a volume, or returns the existing volume with that name.
     ///
     /// # Errors
     /// When the existing volume has different properties, or the source is too large or has a different volume mode.
@@ -268,7 +268,7 @@ impl Store {
         self.list("snapshots")
     }
 
-    /// Copies a volume to a snapshot, or returns the existing snapshot of that name.
+    /// Copies a volume to a snapshot, or returns the existing snapshot with that name.
     ///
     /// # Errors
     /// When the existing snapshot belongs to another volume.

@@ -1,6 +1,6 @@
 //! Tests the services together, with real mounts.
 
-use crate::controller::{ControllerService, page};
+use crate::controller::{ControllerService, paginate};
 use crate::driver::{Driver, capability};
 use crate::mounts::is_mounted;
 use crate::node::NodeService;
@@ -152,7 +152,7 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
 fn long_lists_are_paginated() {
     let all = || BTreeMap::from(["a", "b", "c"].map(|id| (id.to_owned(), ())));
     let ids = |token: &str, max: i32| {
-        let (page, next) = page(all(), token, max);
+        let (page, next) = paginate(all(), token, max);
         (page.into_iter().map(|(id, ())| id).collect::<String>(), next)
     };
     assert_eq!(ids("", 0), ("abc".into(), String::new()));

@@ -49,7 +49,7 @@ impl PageHeader {
     }
 }
 
-/// The content of each of the two meta pages at the start of the file. Of the valid ones, the one with the higher
+/// The content of a meta page. The file starts with two meta pages. If both are valid, the one with the higher
 /// transaction ID is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Meta {

@@ -62,7 +62,7 @@ impl<F: Read + Seek> Pages<F> {
         self.walk(self.root)
     }
 
-    /// Returns a walk through a bucket. `value` is the value under which the bucket is stored in its parent bucket.
+    /// Returns a walk through a bucket. `value` is the value of the bucket's entry in its parent bucket.
     pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
         let root = read_array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
         if root != 0 || value.len() < BUCKET_HEADER_SIZE {

@@ -87,8 +87,8 @@ impl<F: Read + Seek> Snapshot<F> {
 pub struct LatestKeys<'a, F> {
     pages: &'a mut Pages<F>,
     walk: Walk,
-    /// The first half of the SHA-256 of each key seen so far. These 16 bytes are usually less than the key itself would
-    /// take.
+    /// The first half of the SHA-256 of each key seen so far. These 16 bytes usually take less memory than the key
+    /// itself.
     seen: HashSet<[u8; 16]>,
     last: Option<VersionKey>,
 }
@@ -131,7 +131,7 @@ fn verify_checksum<F: Read + Seek>(file: &mut F, size: u64) -> Result<(), ReadEr
     if checksum.finalize()[..] == stored_checksum { Ok(()) } else { Err(ReadError::Checksum) }
 }
 
-/// Returns a walk through the bucket with this name.
+/// Returns a walk through the bucket called `name`.
 fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, ReadError> {
     let mut root = pages.root()?;
     while let Some(element) = root.next(pages)? {

@@ -9,7 +9,7 @@ use prost::Message;
 use std::collections::HashSet;
 use std::io::Cursor;
 
-/// The size of the checksum at the end.
+/// The size of the checksum at the end of a snapshot.
 const CHECKSUM_SIZE: usize = 32;
 
 fn kv(key: &str, value: &[u8], revision: i64) -> KeyValue {
@@ -184,7 +184,7 @@ fn a_walk_through_a_damaged_tree_terminates() {
     }
 }
 
-/// `cargo xtask soak fuzz` runs this for longer.
+/// Fuzz tests. `cargo xtask soak fuzz` runs them for longer.
 mod fuzz {
     use super::*;
     use kybern_fuzz::{ExecutionGuard, Run, mutate, result_text};

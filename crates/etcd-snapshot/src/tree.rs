@@ -157,7 +157,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Writes the last node of a level, and adds it to the level above.
+    /// Writes the node that is being filled at `level`, and adds an entry for it to the level above.
     fn flush_node<F: Write>(&mut self, pages: &mut PageWriter<F>, level: usize) -> io::Result<()> {
         let node = std::mem::take(&mut self.levels[level]);
         let id = pages.append(&node)?;

@@ -123,7 +123,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     }
 }
 
-/// Fills the bucket `meta` as etcd 3.5 does. etcd 3.6 recognises a 3.5 database by the presence of the Raft term and
+/// Fills the `meta` bucket as etcd 3.5 does. etcd 3.6 recognises a 3.5 database by the presence of the Raft term and
 /// configuration.
 fn meta_tree<F: Write>(pages: &mut PageWriter<F>, revision: i64) -> io::Result<Tree> {
     let position = RAFT_POSITION.to_be_bytes();

@@ -25,11 +25,11 @@ pub(crate) const MAX_REQUEST_SIZE: usize = 3 << 19;
 /// Maximum number of long requests (those that cover many keys) that run concurrently. Further requests wait.
 const MAX_LONG_REQUESTS: usize = 8;
 
-/// Maximum number of watches across all streams. Each KiB in the keys that define a watch's range counts as one more
-/// watch.
+/// Maximum number of watches across all streams. A watch with long keys counts as several: one more for each KiB of its
+/// `key` and `range_end`.
 const MAX_WATCHES: usize = 50_000;
 
-/// Provides Kubernetes objects in the format that kube-apiserver stores in etcd.
+/// Provides Kubernetes objects in the format in which kube-apiserver stores them in etcd.
 pub trait Objects: Send + Sync + 'static {
     /// Returns the key prefixes of the built-in resources.
     fn resources(&self) -> Vec<ResourceKeys>;
@@ -155,7 +155,8 @@ impl Api {
         self.blocking_unthrottled(work).await
     }
 
-    /// Like [`Self::blocking`], but does not wait for other long requests. The caller must limit these calls.
+    /// Like [`Self::blocking`], but does not wait for other long requests. The caller must limit how many of these
+    /// calls run at once.
     ///
     /// # Errors
     /// Any error that `work` returns.

@@ -1,7 +1,7 @@
 //! etcd's Auth service. It responds like an etcd that has no users and has authentication disabled.
 //!
-//! etcd's own users and roles cannot be created, because this API has the same users as the Kubernetes API, and RBAC
-//! roles grant their permissions.
+//! etcd's own users and roles cannot be created, because this API has the same users as the Kubernetes API, and
+//! Kubernetes RBAC grants them their permissions.
 
 use crate::access::Permission;
 use crate::error::{self, EtcdError};

@@ -1,4 +1,5 @@
-//! Accepts TLS connections with a timeout and a limit, and passes them to tonic with the client's certificates.
+//! Accepts a limited number of TLS connections, with a timeout for the handshake, and passes them to tonic together
+//! with the client's certificates.
 
 use crate::access::ClientCertificates;
 use kybern_raftstore::PendingHandshakes;

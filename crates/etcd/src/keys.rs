@@ -13,7 +13,7 @@ use kybern_raftstore::model::{KeyValue, prefix_end};
 use kybern_raftstore::store::View;
 use std::collections::BTreeMap;
 
-/// The prefix of all objects, for clients and in the store.
+/// The key prefix of all Kubernetes objects. It is the same for clients and in the store.
 const OBJECT_PREFIX: &[u8] = b"/registry/";
 
 /// Store prefix of the keys that clients write themselves. No other component uses keys that begin with `etcd/`.
@@ -166,7 +166,7 @@ impl Section {
     }
 }
 
-/// A key with its entry in the store.
+/// A client key together with its entry in the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Entry {
     /// The key as clients see it.
@@ -189,7 +189,7 @@ pub(crate) struct Selection {
     pub(crate) count: usize,
 }
 
-/// The changes of a transaction, by client key. `None` marks a deleted key.
+/// The changes that a transaction makes, by client key. `None` marks a deleted key.
 pub(crate) type Changes = BTreeMap<Bytes, Option<Entry>>;
 
 /// Translates between client keys and store keys.
@@ -231,7 +231,8 @@ impl Keyspace {
         }
     }
 
-    /// Splits a range by section, and returns each section with the bounds in the store, in order.
+    /// Splits a range by section. Returns, in order, each section with the store keys at which its part of the range
+    /// starts and ends.
     fn parts(&self, range: &KeyRange) -> impl Iterator<Item = (&Section, Bytes, Bytes)> {
         let is_before = |section: &Section| !section.keys.end.is_empty() && section.keys.end <= range.start;
         let first = self.sections.partition_point(is_before);
@@ -253,7 +254,7 @@ impl Keyspace {
         prefix.unwrap_or_else(|| Bytes::from_static(NON_OBJECT_PREFIX))
     }
 
-    /// Returns up to `limit` entries of a range in `view`; 0 means no limit.
+    /// Returns up to `limit` entries in a range, read from `view`. A `limit` of 0 means no limit.
     pub(crate) fn select(&self, view: &dyn View, range: &KeyRange, limit: usize) -> Selection {
         let mut found = Selection::default();
         for (section, start, end) in self.parts(range) {
@@ -268,7 +269,7 @@ impl Keyspace {
         found
     }
 
-    /// Returns the entries of a range with `changes` applied.
+    /// Returns the entries in a range, with `changes` applied.
     pub(crate) fn select_with_changes(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
         let before = self.select(view, range, 0).entries;
         let mut found: BTreeMap<Bytes, Entry> = before.into_iter().map(|entry| (entry.key.clone(), entry)).collect();

@@ -22,7 +22,8 @@ const MAX_CALLS: usize = 16_384;
 /// Maximum total size of the messages of all open calls, in bytes.
 const MAX_BUFFERED_BYTES: usize = 256 << 20;
 
-/// Messages up to this size are not counted, so that large messages cannot block lease renewals and small requests.
+/// Messages up to this size do not count towards `MAX_BUFFERED_BYTES`, so that large messages cannot block lease
+/// renewals and other small requests.
 const SMALL_MESSAGE: u32 = 8 << 10;
 
 /// Size of the largest message that any service accepts. tonic rejects a larger one without buffering it.

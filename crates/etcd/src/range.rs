@@ -93,7 +93,7 @@ impl Api {
 }
 
 /// Returns true if the whole range must be read, because it is sorted or filtered before the limit applies. As in etcd,
-/// only the sort order counts here, not the sort target.
+/// a request counts as sorted only if it sets a sort order; a sort target alone is not enough.
 fn needs_all_keys(request: &wire::RangeRequest) -> bool {
     let bounds =
         [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];

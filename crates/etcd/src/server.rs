@@ -1,4 +1,4 @@
-//! Serves the gRPC services to clients with certificates.
+//! Serves etcd's gRPC services to clients that authenticate with certificates.
 
 use crate::access::ClientCertificates;
 use crate::api::{Api, Dependencies, MAX_REQUEST_SIZE};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 /// The name of the built-in OpenAPI definition for `metadata`.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// Converts a schema to the node type that server-side apply uses. If `is_resource` is true, the node has `apiVersion`,
-/// `kind` and `metadata` in addition to the declared fields.
+/// Converts a schema to the `SchemaNode` that server-side apply uses. If `is_resource` is true, the result has
+/// `apiVersion`, `kind` and `metadata` in addition to the declared fields.
 pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     let rules = Rules {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),

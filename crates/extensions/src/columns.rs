@@ -8,7 +8,7 @@ use kybern_api::tree::{list, text};
 use serde_json::Value;
 use std::sync::Arc;
 
-/// Returns the columns of one version of a CustomResourceDefinition.
+/// Returns the columns for one version of a CustomResourceDefinition.
 pub fn columns(version: &Value) -> Vec<Column> {
     let name = Column {
         name: "Name".into(),

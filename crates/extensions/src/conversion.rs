@@ -186,7 +186,7 @@ impl ConversionWebhook {
     }
 }
 
-/// Returns a group and version as Go prints them.
+/// Formats an API version as Go prints a group and version: the core group's `v1` becomes `/v1`.
 fn go_group_version(api_version: &str) -> String {
     if api_version.contains('/') { api_version.to_owned() } else { format!("/{api_version}") }
 }

@@ -8,9 +8,9 @@ use smol_str::SmolStr;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Returns the declared CEL type of a schema node, or `None` if the schema does not define its type, in which case
-/// rules cannot read it. `name` is what error messages call an object type. If `is_resource` is true, the type also has
-/// `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
+/// Returns the declared CEL type of a schema node. Returns `None` if the schema does not define the node's type, in
+/// which case CEL rules cannot read the node. `name` is the name used for an object type in error messages. If
+/// `is_resource` is true, the type also has `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
 pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {

@@ -1,4 +1,4 @@
-//! Validates resources that are embedded in others (`x-kubernetes-embedded-resource`).
+//! Validates resources that are embedded in other resources (`x-kubernetes-embedded-resource`).
 
 use crate::path::Path;
 use crate::schema::{AdditionalProperties, Schema};

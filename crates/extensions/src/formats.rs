@@ -1,12 +1,13 @@
-//! The string and number formats that Kubernetes validates. Others are ignored.
+//! The values of a schema's `format` keyword that Kubernetes validates, for strings and numbers. Other formats are
+//! ignored.
 
 use base64::Engine;
 use kybern_api::meta::names;
 use kybern_cel::go_duration;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Returns true if `text` is valid for `format`, or if the format is unknown. Dashes must be removed from the format's
-/// name first (`datetime`, not `date-time`).
+/// Returns true if `text` is valid for `format`, or if the format is unknown. The caller must remove dashes from the
+/// format's name (`datetime`, not `date-time`).
 pub fn matches(format: &str, text: &str) -> bool {
     FORMATS.iter().find(|(name, _)| *name == format).is_none_or(|(_, check)| check(text))
 }
@@ -56,7 +57,7 @@ fn is_hex(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-/// Returns true if the dash-separated groups of `text` have these lengths and contain only allowed characters.
+/// Returns true if the dash-separated groups in `text` have the given lengths and contain only allowed characters.
 fn has_groups(text: &str, lengths: &[usize], allowed: fn(char) -> bool) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
     parts.iter().map(|part| part.len()).eq(lengths.iter().copied()) && parts.iter().all(|p| p.chars().all(allowed))

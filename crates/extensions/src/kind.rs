@@ -21,7 +21,7 @@ use smol_str::{SmolStr, format_smolstr};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-/// The strategies for the built-in kinds whose validation needs schemas or CEL. They are defined here because
+/// The strategies for the built-in kinds whose validation needs CRD schemas or CEL. They are defined here because
 /// `kybern-api` has access to neither.
 const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
     DEFINITION_STRATEGY,
@@ -143,7 +143,8 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
     }
 }
 
-/// Returns every field that is selectable in any of `versions`. These versions must all have the same object fields.
+/// Returns every field that is selectable in any of `versions`. Objects must have the same fields in all of these
+/// versions.
 fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
     for declared in versions.iter().flat_map(|version| list(version, "selectableFields")) {

@@ -10,8 +10,8 @@ use serde_json::Value;
 /// Fields that the root object and embedded resources have even if the schema does not declare them.
 pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Removes all undeclared fields from `value`, at any depth. Calls `report` with the path of each, until the reported
-/// paths reach a total size limit.
+/// Removes all undeclared fields from `value`, at any depth. Calls `report` with the path of each removed field, until
+/// the reported paths reach a total size limit.
 pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut dyn FnMut(&str)) {
     let node = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
     let mut length = 0;

@@ -18,7 +18,7 @@ pub(crate) struct ObjectTypes {
 }
 
 impl ObjectTypes {
-    /// Returns the type of a kind's objects in one version, or `dyn` if there is no schema.
+    /// Returns the CEL type of a kind's objects in the API version `served`, or `dyn` if there is no schema.
     pub fn object_type(&mut self, def: &KindDef, served: &ServedVersion) -> Type {
         match &served.custom {
             None => node(&served.schema).map_or(Type::Dyn, |node| self.node(&node)),

@@ -93,7 +93,7 @@ fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
     out
 }
 
-/// Removes the constraints from `out` that OpenAPI v2 cannot express correctly. `schema` is the original schema.
+/// Removes from `out` the constraints that OpenAPI v2 cannot express correctly. `schema` is the original schema.
 fn simplify_for_v2(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
     let is_open = flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
     if is_open {

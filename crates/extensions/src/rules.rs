@@ -118,7 +118,8 @@ pub(crate) fn usable_message(text: &str) -> Option<&str> {
 pub struct RulesOutcome {
     /// Errors from the rules that failed.
     pub causes: Vec<Cause>,
-    /// Failures on values that an update leaves unchanged. These only warn (validation ratcheting).
+    /// Failures on values that an update leaves unchanged. They are warnings rather than errors (validation
+    /// ratcheting).
     pub warnings: Vec<String>,
 }
 
@@ -172,7 +173,7 @@ impl Rules {
         self.items.as_deref().or(self.values.as_deref())
     }
 
-    /// Evaluates all rules on an object. `old` is the object that it replaces.
+    /// Evaluates all rules on an object. On an update, `old` is the previous version of the object.
     pub fn evaluate(&self, object: Json<'_>, old: Option<Json<'_>>) -> RulesOutcome {
         let mut budget = OBJECT_COST_BUDGET;
         self.evaluate_with_budget(object, old, &Path::ROOT, &mut budget)
@@ -198,7 +199,7 @@ impl Rules {
     }
 }
 
-/// Stops the evaluation, because a cost limit or the limit on the total size of errors has been reached.
+/// The error that stops the evaluation when a cost limit, or the limit on the total size of errors, has been reached.
 struct LimitReached;
 
 struct RulesEvaluation<'l> {

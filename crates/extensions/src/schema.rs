@@ -147,7 +147,7 @@ pub struct Rule {
     pub reason: String,
     /// The field path that errors report, relative to the node.
     pub field_path: String,
-    /// True if `oldSelf` is an optional value.
+    /// True if `oldSelf` is a CEL optional, so that the rule also runs when there is no old value.
     pub optional_old_self: bool,
 }
 

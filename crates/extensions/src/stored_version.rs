@@ -96,7 +96,7 @@ mod tests {
         let old = definition(json!(["v1", "v2"]));
         let mut same = old.clone();
         keep_first_storage_version(&mut same, Some(&old));
-        assert_eq!(same, old, "the annotation is added only if it is needed");
+        assert_eq!(same, old, "the annotation is added only if the first version would otherwise be lost");
         let mut migrated = definition(json!(["v2"]));
         keep_first_storage_version(&mut migrated, Some(&old));
         assert_eq!(first_storage_version(&migrated), "v1");

@@ -71,7 +71,7 @@ impl fmt::Display for DisplayValue<'_> {
     }
 }
 
-/// Validates a value. `old` is the value that it replaces.
+/// Validates a value. On an update, `old` is the previous value.
 pub fn validate(schema: &Schema, value: Json<'_>, old: Option<Json<'_>>, path: &Path<'_>, out: &mut ValidationErrors) {
     if out.is_full() || old.is_some_and(|old| old.equals(value)) {
         return;
@@ -331,7 +331,7 @@ pub(crate) struct KeyedItems<'a, 'k> {
 }
 
 impl<'a, 'k> KeyedItems<'a, 'k> {
-    /// Returns the items in `old`, or `None` if it is not a list or the list has no keys.
+    /// Returns the items in `old`, or `None` if `old` is not a list or the list has no keys.
     pub fn new(old: Option<Json<'a>>, keys: Option<&'k [SmolStr]>) -> Option<Self> {
         match (old, keys) {
             (Some(Json::List(list)), Some(keys)) => Some(Self { list, keys, indexes: OnceCell::new() }),

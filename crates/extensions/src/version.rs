@@ -43,9 +43,9 @@ impl fmt::Debug for Version {
 }
 
 impl Version {
-    /// Returns the served versions of a definition that has no conversion webhook. `bytes` is its JSON, and
-    /// `definition` the parsed form. Without a webhook, conversion renames no fields, so objects of every version are
-    /// handled in the form in which they are stored.
+    /// Returns the served versions of a definition that has no conversion webhook. `bytes` is the definition's JSON,
+    /// and `definition` is its parsed form. Without a webhook, conversion renames no fields, so objects of every
+    /// version are handled in the form in which they are stored.
     pub(crate) fn served_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let Some(stored) = versions.iter().find(|version| version["storage"] == true) else { return Vec::new() };
@@ -73,8 +73,8 @@ impl Version {
             .collect()
     }
 
-    /// Returns all versions of a definition that has a conversion webhook. Each object is handled in the form of its
-    /// own version, even if that is not the storage version.
+    /// Returns all versions of a definition that has a conversion webhook. Each object is handled according to the
+    /// schema of its own version, even if that is not the storage version.
     pub(crate) fn all_versions(bytes: &Bytes, definition: &Value) -> Vec<Arc<Self>> {
         let versions = list(definition, "spec.versions");
         let stored = versions.iter().find(|version| version["storage"] == true);

@@ -1,4 +1,4 @@
-//! Checks that the costs of CEL rules match Kubernetes. Estimated costs decide which definitions are accepted, and
+//! Checks that CEL rules have the same costs as in Kubernetes. Estimated costs decide which CRDs are accepted, and
 //! actual costs decide when an evaluation is aborted.
 
 use kybern_api::json::Json;

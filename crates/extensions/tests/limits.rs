@@ -1,5 +1,5 @@
-//! Tests that definitions, policies and webhooks are rejected when they need too many resources, or when Kubernetes
-//! rejects them.
+//! Tests that CRDs, admission policies and webhooks are rejected when they would use too much CPU time or stack space,
+//! or when Kubernetes rejects them.
 
 use kybern_api::kind::{Context, Strategy};
 use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of inputs that are added to the corpus.
 const MAX_DISCOVERED_INPUTS: usize = 4_000;
-/// Time limit for one input. It allows for unoptimised code on a busy machine.
+/// Time limit for one input. It is generous enough for unoptimised code on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum growth of the process's memory, in bytes.
 const MAX_MEMORY_GROWTH: u64 = 512 << 20;
@@ -112,7 +112,7 @@ impl<R> Sample<R> {
     }
 }
 
-/// Returns a decoder's error message, or the text "read" if it succeeded.
+/// Returns a decoder's error message, or the word "read" if decoding succeeded.
 pub fn result_text<T, E: std::fmt::Display>(result: Result<T, E>) -> String {
     result.map_or_else(|e| e.to_string(), |_| "read".into())
 }

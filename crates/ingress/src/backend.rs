@@ -52,7 +52,7 @@ impl Backend {
             self.endpoints.store(Arc::new(endpoints));
         }
     }
-    /// Returns the index of the next of `count` endpoints (round robin).
+    /// Returns the index of the endpoint to use next, out of `count` endpoints (round robin).
     pub fn next(&self, count: usize) -> usize {
         self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(count).unwrap_or_default()
     }

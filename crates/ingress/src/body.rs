@@ -1,5 +1,5 @@
-//! The body of a request that is sent to a backend. Its size is limited, and it can be sent again if a
-//! connection failed before any of it was read.
+//! The body of a request that is sent to a backend. Its size is limited. If a connection fails before any of the body
+//! has been read, the body can be sent again.
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};

@@ -1,4 +1,5 @@
-//! Applies the cluster's Ingresses to the proxy, and opens its ports while there is an Ingress to serve.
+//! Applies the cluster's Ingresses to the proxy, and keeps the proxy's ports open as long as there is an Ingress to
+//! serve.
 
 use crate::backend::{self, Backend, Backends, Endpoints, service_of};
 use crate::listeners::{Config, Listeners};
@@ -55,7 +56,7 @@ pub struct Ingress {
 }
 
 impl Ingress {
-    /// Serves the cluster's Ingresses until `cancel` is cancelled. Requests in progress are completed.
+    /// Serves the cluster's Ingresses until `cancel` is cancelled, and then lets the requests in progress finish.
     ///
     /// # Errors
     /// If TLS cannot be configured.

@@ -1,8 +1,8 @@
 //! Simulates controllers on an in-memory API server, one write at a time, in random order.
 //!
-//! Steps that are concurrent in a real cluster are executed one after the other: a controller makes and executes a
-//! plan, or a pod advances to its next state. Each test supplies a check that runs after every write. The seed
-//! determines all steps, so failures can be reproduced.
+//! Steps that are concurrent in a real cluster are executed one after the other: a controller computes a plan (a list
+//! of writes) and executes it, or a pod advances to its next state. Each test supplies a check that runs after every
+//! write. The seed determines all steps, so failures can be reproduced.
 
 use jiff::Timestamp;
 use kybern_api::environment::{FixedClock, SystemIdGenerator};
@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// Keeps a deleted pod until its simulated node has terminated it.
+/// A finalizer that keeps a deleted pod until its simulated node has terminated it.
 pub const GRACE_FINALIZER: &str = "sim.kybern.io/grace";
 /// Pods with this image never become ready.
 pub const BROKEN_IMAGE: &str = "broken";
@@ -60,7 +60,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// Creates a simulation with these controllers only.
+    /// Creates a simulation that runs only the controllers named in `controllers`.
     pub fn new(seed: u64, controllers: &[&str]) -> Self {
         let api = MemoryApi::default();
         let transport: Arc<dyn Transport> = Arc::new(api.clone());

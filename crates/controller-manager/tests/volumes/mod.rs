@@ -16,7 +16,7 @@ const DRIVER: &str = "disks.example.com";
 const VOLUME_NAME_IN_NODE_STATUS: &str = "kubernetes.io/csi/disks.example.com^h";
 const ATTACHER_FINALIZER: &str = "external-attacher/disks-example-com";
 
-/// The order in which a volume was attached, unmounted and detached.
+/// A log of the attach, unmount and detach operations on a volume, in the order in which they happened.
 type Log = Arc<Mutex<Vec<String>>>;
 
 fn entries(log: &Log) -> Vec<String> {
@@ -65,7 +65,7 @@ impl Cluster {
         let path = ObjectPath { resource: &resource, namespace, name, subresource };
         self.writer.patch(path, MERGE_PATCH, &patch).await.expect("a change");
     }
-    /// Sets the volumes that a node has mounted.
+    /// Reports in a node's status which volumes the node has mounted.
     async fn set_volumes_in_use(&self, node: &str, volumes: &[&str]) {
         self.change::<Node>(node, "status", json!({"status": {"volumesInUse": volumes}})).await;
     }
@@ -150,7 +150,7 @@ async fn an_in_tree_volume_is_attached_by_the_csi_driver_that_replaces_its_plugi
     assert_eq!(attachment["spec"]["attacher"], "ebs.csi.aws.com");
 }
 
-/// Simulates an attachment that an earlier leader created for a pod, where the pod was then deleted while there was no
+/// Simulates a leftover attachment: an earlier leader created it for a pod, and the pod was deleted while there was no
 /// leader.
 #[tokio::test]
 async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {

@@ -63,7 +63,7 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
                 if let Err(error) = delete_expired(api, delay).await {
                     tracing::debug!(%error, "cannot delete expired leases");
                 }
-                // After a successful deletion, the delay gives the watch time to report it.
+                // The delay also gives the watch time to report a successful deletion.
                 next_attempt = Instant::now() + RETRY_DELAY;
             }
             changed = leadership.changed() => if changed.is_err() {

@@ -60,7 +60,8 @@ impl Api {
     }
 
     async fn keep_alive(&self, id: i64) -> Result<wire::LeaseKeepAliveResponse, Status> {
-        // The header must not be newer than the renewal: the lease may be revoked immediately afterwards.
+        // Create the header first: its revision must not be newer than the renewal, because the lease may be revoked
+        // immediately afterwards.
         let header = Some(self.current_header());
         Ok(wire::LeaseKeepAliveResponse { header, id, ttl: self.renew(id).await? })
     }

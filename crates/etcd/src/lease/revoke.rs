@@ -22,7 +22,7 @@ pub(super) struct Revocation {
 struct Deletion {
     guards: Vec<Guard>,
     ops: Vec<Op>,
-    /// Size of the deleted keys.
+    /// Total size of the keys to delete.
     bytes: usize,
     /// True if not everything fits in this transaction, so another one must follow.
     is_partial: bool,
@@ -93,7 +93,7 @@ impl Deletion {
         !self.is_partial
     }
 
-    /// Adds deletions for as many keys of a lease as fit.
+    /// Adds deletions for the keys attached to a lease, until the transaction is full.
     fn delete_keys(&mut self, view: &dyn View, id: i64) {
         for (index_key, key) in index_entries(view, id) {
             let stored = Keyspace::non_object_key(&key);

@@ -6,8 +6,8 @@ use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{PutRequest, RequestOp, TxnRequest};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of comparisons, and of operations in each branch. For a nested transaction, the limit is reduced by
-/// the amount that its parents use.
+/// Maximum number of comparisons in a transaction, and of operations in each of its branches. For a nested transaction,
+/// the limit is reduced by the amount that its parents use.
 const MAX_OPS: usize = 128;
 
 /// Checks that a transaction is well-formed, stays within the limits and writes no key twice.

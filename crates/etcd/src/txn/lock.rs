@@ -21,12 +21,12 @@ fn key() -> Bytes {
     Bytes::from_static(LOCK)
 }
 
-/// Returns the guard for a write that does not hold the lock.
+/// Returns a guard that passes while the lock is free, for writers that do not hold the lock.
 pub(crate) fn is_free() -> Guard {
     Guard::Below(key(), 0, 0)
 }
 
-/// Returns the guard for a write by the lock's holder.
+/// Returns a guard that passes while the lock is still held by the writer that took it at `revision`.
 pub(crate) fn is_held_since(revision: Revision) -> Guard {
     Guard::Revision(key(), revision)
 }
@@ -51,8 +51,8 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
     }
 }
 
-/// Waits until `holder` has released the lock. After `MAX_HOLD`, assumes that it has failed and releases the lock for
-/// it.
+/// Waits until `holder` has released the lock. After `MAX_HOLD`, assumes that the holder has failed and releases the
+/// lock on its behalf.
 pub(crate) async fn wait_for_release(store: &dyn Store, holder: Revision) -> Result<(), Error> {
     let mut changes = store.watch(key(), 0)?;
     let is_held = || store.get(LOCK).is_some_and(|kv| kv.mod_revision == holder);

@@ -32,7 +32,7 @@ enum ProposalOutcome {
     Applied(TxnResponse),
     /// A key on which the plan depends has changed.
     Outdated,
-    /// Another transaction has held the lock since this revision.
+    /// Another transaction holds the lock. The value is the revision at which it took the lock.
     Locked(Revision),
 }
 

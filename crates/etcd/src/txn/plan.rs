@@ -101,7 +101,7 @@ struct Planner<'a> {
     view: &'a dyn View,
     guards: Vec<Guard>,
     ops: Vec<Op>,
-    /// The keys that earlier operations put (true) or delete (false).
+    /// The keys written by earlier operations in the transaction: true for a put, false for a deletion.
     written: BTreeMap<Bytes, bool>,
     depends_on_range: bool,
     compares_object_range: bool,
@@ -199,7 +199,7 @@ impl Planner<'_> {
         self.ops.len() - 1
     }
 
-    /// Returns the result of a comparison, and guards the keys on which it depends.
+    /// Returns the result of a comparison, and adds guards for the keys on which it depends.
     fn evaluate(&mut self, compare: &Compare) -> Result<bool, Status> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let entries = self.api.keyspace.select(self.view, &range, 0).entries;

@@ -26,7 +26,8 @@ const QUEUE_LENGTH: usize = 16;
 /// The header that clients set to get an error when there is no leader.
 const REQUIRE_LEADER_HEADER: &str = "hasleader";
 
-/// How long the cluster can be without a leader before streams with that header are ended, as in etcd.
+/// How long the cluster can be without a leader before the streams that set `REQUIRE_LEADER_HEADER` are ended, as in
+/// etcd.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tonic::async_trait]

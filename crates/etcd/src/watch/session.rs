@@ -261,8 +261,8 @@ impl Session {
         else {
             return Ok(());
         };
-        // A client that reconnects resumes its watches after the reported revision. The answer must therefore wait
-        // while any watch starts later than that.
+        // A client that reconnects resumes all its watches just after the reported revision. The answer must therefore
+        // wait as long as any watch has a later start revision, or that watch would resume too early.
         if min_revision < progress_revision || self.watchers.values().any(|watcher| watcher.start > min_revision + 1) {
             return Ok(());
         }
@@ -271,7 +271,8 @@ impl Session {
         self.send(wire::WatchResponse { header, watch_id: NO_WATCH, ..Default::default() }).await
     }
 
-    /// Sends a progress notification to each watch that asked for them and has had no events during the last interval.
+    /// Sends a progress notification to each watch that requested notifications and has had no events during the last
+    /// interval.
     async fn notify_idle_watches(&mut self) -> Result<(), Closed> {
         let mut idle = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {

@@ -30,7 +30,8 @@ pub(super) struct EventSource {
 }
 
 impl EventSource {
-    /// Creates a source that starts at revision `from`, which may be in the future. It may also return earlier events.
+    /// Creates a source that starts at revision `from`, which may be in the future. In that case, the source may also
+    /// return earlier events.
     ///
     /// # Errors
     /// `Compacted` if the events at `from` are no longer available.
@@ -42,7 +43,7 @@ impl EventSource {
                 Err(error) => return Err(error),
             };
             // If `from` was in the future, the watch started at the current revision instead. Retry if the store has
-            // reached `from` in the meantime, because that watch may have missed it.
+            // reached `from` in the meantime, because the watch may have missed that revision.
             if synced_revision + 1 == from || store.view().revision() < from {
                 return Ok(Self { store, prefix, watch, synced_revision });
             }

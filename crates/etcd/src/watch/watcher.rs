@@ -21,7 +21,7 @@ pub(super) struct Watcher {
     pub(super) start: Revision,
     /// The client has received all events up to this revision.
     pub(super) synced_revision: Revision,
-    /// Whether events are filtered out: first for puts, then for deletions.
+    /// Whether the client filters out puts (first element) and deletions (second element).
     pub(super) filters: [bool; 2],
     pub(super) wants_previous: bool,
     pub(super) wants_fragments: bool,
@@ -79,8 +79,8 @@ impl Watcher {
         Ok(Some(wire::Event { r#type: event_type.into(), kv: Some(kv), prev_kv }))
     }
 
-    /// Returns the events for each response. If the client asked for fragments, they are split as in etcd, so that each
-    /// response stays below [`MAX_MESSAGE`].
+    /// Divides events into one list per response. If the client asked for fragments, the events are split as in etcd,
+    /// so that each response stays below [`MAX_MESSAGE_SIZE`].
     pub(super) fn split_events(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
         if self.wants_fragments { split_events(events, MAX_MESSAGE) } else { vec![events] }
     }

@@ -1,4 +1,4 @@
-//! The calls behind `etcdctl member`, `endpoint`, `alarm`, `auth` and `snapshot`.
+//! Tests the calls behind `etcdctl member`, `endpoint`, `alarm`, `auth` and `snapshot`.
 
 use crate::support::{TestServer, error_text, text};
 use kybern_etcd_snapshot::Snapshot;

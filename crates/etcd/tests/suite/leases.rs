@@ -1,4 +1,4 @@
-//! Leases, as used by `etcdctl lease` and by the locks in client libraries.
+//! Tests leases, as used by `etcdctl lease` and by the locks in client libraries.
 
 use crate::support::{TestServer, error_text, format_range, put, range, text};
 use kybern_raftstore::model::WatchItem;
@@ -97,8 +97,8 @@ async fn renewals_return_the_time_to_live() {
     }
 }
 
-/// Checks only that a lease expires. That it never expires early is tested with a simulated clock in
-/// `src/lease/deadlines.rs`.
+/// Checks only that a lease expires. A test with a simulated clock in `src/lease/deadlines.rs` checks that it never
+/// expires early.
 #[tokio::test]
 async fn an_expired_lease_is_deleted_with_its_keys() {
     let server = TestServer::start().await;

@@ -1,4 +1,4 @@
-//! Messages that no client library sends.
+//! Tests how the server handles malformed or oversized messages, which no client library sends.
 
 use crate::support::{TestServer, format_range, put, range};
 use bytes::{Buf, BufMut, Bytes};

@@ -1,4 +1,4 @@
-//! Kubernetes objects under `/registry/`, and the permissions of clients.
+//! Tests access to Kubernetes objects under `/registry/`, and the permission checks for clients.
 
 use crate::support::{TestServer, delete, error_text, format_range, put, range};
 use kybern_etcd::Permission;
@@ -10,7 +10,8 @@ use kybern_wire::etcd::{
 };
 use tonic::{Code, Response, Status};
 
-/// Starts a server whose store has a pod, a Secret, an internal API server entry and a key written by a client (`own`).
+/// Starts a server whose store has a pod, a Secret, an internal API server entry, and the key `own`, which a client has
+/// written.
 async fn server_with_objects() -> TestServer {
     let server = TestServer::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];

@@ -1,4 +1,4 @@
-//! Puts, gets, deletions and compactions, as `etcdctl put`, `get`, `del` and `compact` send them.
+//! Tests puts, gets, deletions and compactions, as `etcdctl put`, `get`, `del` and `compact` send them.
 
 use crate::support::{TestServer, delete, error_text, format_range, put, range, text};
 use futures::future::join_all;

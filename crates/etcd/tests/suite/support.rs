@@ -120,7 +120,8 @@ impl Cluster for TestCluster {
     }
 }
 
-/// Pods and Secrets. Encoding a value only prepends the magic bytes of Kubernetes' protobuf format.
+/// A fake `Objects` that knows only pods and Secrets. Encoding a value just prepends the magic bytes of Kubernetes'
+/// protobuf format.
 #[derive(Default)]
 struct TestObjects {
     /// The thread on which each object was encoded.
@@ -181,7 +182,7 @@ impl TestServer {
         *self.access.denied.lock() = permissions.into_iter().collect();
     }
 
-    /// Returns the thread on which each object was encoded since the last call.
+    /// Returns, for each object encoded since the last call, the thread that encoded it.
     pub fn take_encoding_threads(&self) -> Vec<ThreadId> {
         std::mem::take(&mut *self.objects.threads.lock())
     }

@@ -1,4 +1,4 @@
-//! Transactions, as sent by `etcdctl txn` and by the locks in client libraries.
+//! Tests transactions, as sent by `etcdctl txn` and by the locks in client libraries.
 
 use crate::support::{TestServer, delete, error_text, format_range, put, range, text};
 use futures::future::join_all;

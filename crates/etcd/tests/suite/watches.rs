@@ -1,4 +1,4 @@
-//! Watches, as used by `etcdctl watch` and by the caches in client libraries.
+//! Tests watches, as used by `etcdctl watch` and by the caches in client libraries.
 
 use crate::support::{TestServer, delete, put, text};
 use futures::future::join_all;
@@ -246,7 +246,7 @@ async fn a_slow_client_misses_no_event() {
     assert_eq!(events.split(", ").count(), 500);
 }
 
-/// Creating and cancelling many watches does not affect the others.
+/// Cancelling half of the watches does not affect the other half.
 #[tokio::test]
 async fn each_of_many_watches_gets_an_event_once() {
     let server = TestServer::start().await;

@@ -34,7 +34,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<Cause> {
     causes
 }
 
-/// Returns true if the definition has this condition with the status `True`.
+/// Returns true if the definition has a condition of type `condition` whose status is `True`.
 pub fn is_condition_true(definition: &Value, condition: &str) -> bool {
     let conditions = list(definition, "status.conditions").iter();
     conditions.filter(|c| c["type"] == condition).any(|c| c["status"] == "True")
@@ -217,7 +217,7 @@ mod tests {
                 "schema": {"openAPIV3Schema": {"type": "object"}}}]}})
     }
 
-    /// Returns the cases: a JSON pointer, the value to set there, and the expected error.
+    /// Returns the test cases. Each has a JSON pointer, the value to set there, and the expected error.
     fn cases() -> Vec<(&'static str, Value, &'static str)> {
         vec![
             (

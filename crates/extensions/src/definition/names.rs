@@ -53,8 +53,8 @@ pub fn calculate_names<'v>(
     NamesAndConditions { accepted: accepted.into(), conditions }
 }
 
-/// Copies each requested name to `accepted`, unless another definition uses it. Returns the condition reason and the
-/// name for the last conflict.
+/// Copies each requested name to `accepted`, unless another definition uses it. If there are conflicts, returns the
+/// last one: the reason for the `NamesAccepted` condition, and the conflicting name.
 fn accept_names(
     definition: &Value,
     used_resource_names: &[String],

@@ -21,13 +21,13 @@ struct RuleChecker<'c> {
     causes: &'c mut Vec<Cause>,
 }
 
-/// The information that a node inherits from its ancestors.
+/// The information that a schema node inherits from its ancestors.
 #[derive(Clone, Copy)]
 struct ParentContext<'p> {
     /// Maximum number of times that the node can occur in one object, or `None` if there is no limit.
     max_cardinality: Option<u64>,
-    /// The path of the outermost enclosing list that has no keys, so that its items cannot be matched to their old
-    /// values.
+    /// The path of the outermost enclosing list without keys, if there is one. The items in such a list cannot be
+    /// matched to their old values.
     uncorrelated_list: Option<&'p Path<'p>>,
 }
 

@@ -24,7 +24,7 @@ const DEFAULTS_COST_BUDGET: u64 = 10_000_000;
 /// Fields that the root object always has. A schema may declare them only in a restricted form.
 const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
-/// Keywords that the root may use if the resource has a status subresource.
+/// The only keywords that the root of a schema may use if the resource has a status subresource.
 const ROOT_KEYWORDS: [&str; 22] = [
     "description",
     "type",

@@ -44,7 +44,8 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 }
 
 /// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
-/// versions is validated once. Its errors then use the path directly under `spec` that it had in the v1beta1 CRD API.
+/// versions is validated only once. Its errors are then reported directly under `spec`, where the v1beta1 CRD API had
+/// that field.
 fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Cause>) {
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();

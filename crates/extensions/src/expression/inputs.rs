@@ -16,8 +16,8 @@ const DOCUMENTS: [&str; 5] = ["object", "oldObject", "request", "params", "names
 /// Indexes of the variables `authorizer` and `authorizer.requestResource`.
 const AUTHORIZER_INDEX: usize = DOCUMENTS.len();
 const REQUEST_RESOURCE_INDEX: usize = AUTHORIZER_INDEX + 1;
-/// Index of the policy's first variable. It comes after the entry for `variables` itself, which has a type but no
-/// value.
+/// Index of the first variable that the policy itself defines. The index before it belongs to `variables`, which has a
+/// type but no value.
 const FIRST_POLICY_VARIABLE_INDEX: usize = REQUEST_RESOURCE_INDEX + 2;
 
 /// Returns the CEL environment in which the variables `object` and `oldObject` have the type `object_type`. The
@@ -33,8 +33,8 @@ pub(crate) fn environment(object_type: &Type, params: Option<&Type>) -> Environm
     if params.is_some() { env } else { env.without_variable("params") }
 }
 
-/// Compiles a policy's variables, each of which can use the preceding ones. Also returns the environment that contains
-/// all of them.
+/// Compiles a policy's variables, each of which can use the preceding ones. Also returns `env` with all of these
+/// variables added.
 pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -> (Vec<Expression>, Environment) {
     if !variables.is_empty() {
         env = env.with_schemaless_variable("variables", types::variables());
@@ -81,8 +81,8 @@ pub struct ExpressionInputs<'a> {
 
 impl<'a> ExpressionInputs<'a> {
     /// Creates the inputs. `documents` are the new object, the old object, the AdmissionRequest, the parameter object
-    /// and the namespace; missing documents are null. `request_resource` contains the attributes of
-    /// `authorizer.requestResource`.
+    /// and the namespace; missing documents are null. `request_resource` holds the access attributes that
+    /// `authorizer.requestResource` starts with.
     pub fn new(
         documents: [&'a JsonValue; 5],
         authorizer: &'a dyn Authorizer,

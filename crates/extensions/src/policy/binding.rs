@@ -13,7 +13,7 @@ pub struct Binding {
     pub name: String,
     /// The name of the policy that it binds.
     pub policy: String,
-    /// Narrows the requests that the policy matches.
+    /// Further restricts which of the requests that the policy matches are subject to this binding.
     pub matches: Option<MatchResources>,
     /// True if violations deny the request.
     pub denies: bool,

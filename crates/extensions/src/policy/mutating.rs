@@ -39,7 +39,7 @@ impl MutatingPolicy {
         Self::compile(text(policy, "metadata.name"), &policy["spec"])
     }
 
-    /// Compiles the spec of the policy with this name.
+    /// Compiles the spec of the policy called `name`.
     pub(super) fn compile(name: &str, spec: &JsonValue) -> Self {
         let (policy, env) = Policy::compile(name, spec);
         let env = env.with_patch_types();

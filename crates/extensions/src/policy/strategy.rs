@@ -26,7 +26,7 @@ pub const POLICY_STRATEGIES: [(&str, &str, &dyn Strategy); 4] = [
     (GROUP, "mutatingadmissionpolicybindings", &BindingStrategy { check: check_mutating_binding }),
 ];
 
-/// The operations that a mutating policy may match. DELETE is missing because it has no object to change.
+/// The operations that a mutating policy may match. DELETE is not among them, because it has no object to change.
 const MUTABLE_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 
 #[derive(Debug)]

@@ -60,8 +60,8 @@ fn find_kind<'k>(kinds: &[&'k KindDef], api_version: &str, kind: &str) -> Option
         .find(|(_, served)| served.version == version)
 }
 
-/// Returns up to `MAX_KINDS` of the kinds that the rules select by name, sorted. Rules with a wildcard group or
-/// version, and resources with wildcards or subresources, are ignored.
+/// Returns, sorted, up to `MAX_KINDS` of the kinds that the policy's rules select by name. Ignores rules with a
+/// wildcard group or version, and resources with a wildcard or a subresource.
 fn named_kinds<'k>(spec: &Value, kinds: &[&'k KindDef]) -> Vec<(&'k KindDef, &'k ServedVersion)> {
     let rules = list(spec, "matchConstraints.resourceRules").iter();
     let rules: Vec<&Value> = rules

@@ -66,7 +66,7 @@ impl ValidatingPolicy {
         Self::compile(text(policy, "metadata.name"), &policy["spec"])
     }
 
-    /// Compiles the spec of the policy with this name.
+    /// Compiles the spec of the policy called `name`.
     pub(super) fn compile(name: &str, spec: &JsonValue) -> Self {
         let (policy, env) = Policy::compile(name, spec);
         // Message expressions cannot use the authorizer.

@@ -82,7 +82,7 @@ pub struct WebhookSpec {
     pub matches: MatchResources,
     /// True if the webhook is called again when the object changes after the first call.
     pub reinvoke_if_needed: bool,
-    /// True if it supports dry runs.
+    /// True if the webhook may be called for dry-run requests.
     pub supports_dry_run: bool,
     /// The match conditions.
     pub conditions: Conditions,

@@ -10,14 +10,15 @@ pub struct Rule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
-    /// `pods`, `pods/status`, `pods/*`, `*/scale`, `*`, `*/*`
+    /// Resource patterns, such as `pods`, `pods/status`, `pods/*`, `*/scale`, `*` or `*/*`.
     resources: Vec<String>,
     scope: String,
     /// The object names that the rule is limited to. An empty list matches all objects.
     names: Vec<String>,
 }
 
-/// The request attributes that rules are matched against, with one of the API versions that serve the request's kind.
+/// The request attributes that rules are matched against. `version` can be any of the API versions that serve the
+/// request's kind.
 #[derive(Debug, Clone, Copy)]
 pub struct MatchAttributes<'a> {
     /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.

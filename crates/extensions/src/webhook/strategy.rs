@@ -11,7 +11,7 @@ use kybern_api::tree::{self, list, text};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 
-/// The kinds of webhook configurations, with their strategies.
+/// The API group, plural and strategy for each of the two kinds of webhook configuration.
 pub const CONFIGURATION_STRATEGIES: [(&str, &str, &dyn Strategy); 2] = [
     (GROUP, "mutatingwebhookconfigurations", &ConfigurationStrategy { mutates: true }),
     (GROUP, "validatingwebhookconfigurations", &ConfigurationStrategy { mutates: false }),
