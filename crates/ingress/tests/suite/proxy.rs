@@ -220,8 +220,8 @@ async fn sticky_session_keeps_its_endpoint() {
         assert_eq!(again.echoed()["name"], first.echoed()["name"]);
         assert!(again.headers.get("set-cookie").is_none());
     }
-    let plain = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
-    let names: Vec<Value> = [send(plain.http, get("/")).await, send(plain.http, get("/")).await]
+    let non_sticky = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
+    let names: Vec<Value> = [send(non_sticky.http, get("/")).await, send(non_sticky.http, get("/")).await]
         .map(|response| response.echoed()["name"].clone())
         .to_vec();
     assert_ne!(names[0], names[1], "without sticky sessions, the endpoints alternate");
@@ -319,7 +319,7 @@ async fn http_is_redirected_if_the_host_has_a_certificate() {
 }
 
 /// Acts as a gRPC-like backend: speaks HTTP/2 without TLS and responds with trailers.
-async fn grpc(stream: TcpStream) {
+async fn serve_grpc(stream: TcpStream) {
     let service = service_fn(|request: Request<Incoming>| async move {
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.uri().authority().unwrap(), "a.example.com");

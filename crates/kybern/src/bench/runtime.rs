@@ -56,15 +56,15 @@ async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
     let sandboxes = sandboxes?;
     let rate = sandboxes.len() as f64 / start.elapsed().as_secs_f64();
     stream::iter(&sandboxes).map(|s| client.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
-    let step = |i: usize| median(sequential_times.iter().map(|steps| steps[i]).collect());
-    let total = median(sequential_times.iter().map(|steps| steps.iter().sum()).collect());
+    let step = |i: usize| median_millis(sequential_times.iter().map(|steps| steps[i]).collect());
+    let total = median_millis(sequential_times.iter().map(|steps| steps.iter().sum()).collect());
     let results = json!({ "sandbox": step(0), "create": step(1), "start": step(2), "whole": total, "rate": rate });
     println!("{results}");
     Ok(())
 }
 
 /// Returns the median in milliseconds.
-fn median(mut times: Vec<Duration>) -> f64 {
+fn median_millis(mut times: Vec<Duration>) -> f64 {
     times.sort_unstable();
     times.get(times.len() / 2).map_or(0.0, |t| t.as_secs_f64() * 1e3)
 }

@@ -79,7 +79,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     }
     let bindings = list(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
-        modes: modes(&args.data_dir, kubeconfig.current())?,
+        modes: key_file_permissions(&args.data_dir, kubeconfig.current())?,
         has_audit_log: args.data_dir.join("server/audit/audit.log").exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
         expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
@@ -90,7 +90,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
 }
 
 /// Returns the mode and owner of every path that holds keys: `server/tls` and its files, the store and the kubeconfig.
-fn modes(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>> {
+fn key_file_permissions(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>> {
     let mut paths = vec![data_dir.join("server/tls"), data_dir.join("server/store"), kubeconfig.to_owned()];
     for entry in std::fs::read_dir(data_dir.join("server/tls"))? {
         paths.push(entry?.path());
@@ -105,7 +105,7 @@ fn modes(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathBuf, u32, u32)>>
 }
 
 /// Returns a pair of binding name and subject name for each subject, if the binding grants the cluster-admin role.
-fn admins(binding: &Value) -> Vec<(String, String)> {
+fn admin_subjects(binding: &Value) -> Vec<(String, String)> {
     if binding["roleRef"]["name"] != "cluster-admin" {
         return Vec::new();
     }
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn only_cluster_admin_bindings_count_as_admins() {
         let binding = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"name": role}, "subjects": [{"name": "ann"}, {"name": "bob"}]});
-        assert!(admins(&binding("view")).is_empty());
-        assert_eq!(admins(&binding("cluster-admin")).len(), 2);
+        assert!(admin_subjects(&binding("view")).is_empty());
+        assert_eq!(admin_subjects(&binding("cluster-admin")).len(), 2);
     }
 }

@@ -70,7 +70,7 @@ fn error_context(node: &Node) -> impl Fn() -> String {
     }
 }
 
-fn cri(node: &Node) -> Result<CriClient> {
+fn cri_client(node: &Node) -> Result<CriClient> {
     Ok(CriClient::new(channel(&node.socket).with_context(error_context(node))?))
 }
 
@@ -114,7 +114,7 @@ fn save_from_docker<'a>(image: &Path, archive_path: &'a Path) -> Result<&'a Path
 async fn list(nodes: &[Node]) -> Result<()> {
     println!("{:<16} {:<14} {:>10}  NAME", "NODE", "ID", "SIZE");
     for node in nodes {
-        let mut images = cri(node)?.images().await.with_context(error_context(node))?;
+        let mut images = cri_client(node)?.images().await.with_context(error_context(node))?;
         images.sort_by(|a, b| a.repo_tags.cmp(&b.repo_tags));
         for image in images {
             let names = if image.repo_tags.is_empty() { &image.repo_digests } else { &image.repo_tags };
@@ -147,7 +147,7 @@ fn format_size(bytes: u64) -> String {
 async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
     let mut found = false;
     for node in nodes {
-        let cri = cri(node)?;
+        let cri = cri_client(node)?;
         let node_images = cri.images().await.with_context(error_context(node))?;
         for requested in images {
             let full_name = reference::normalise(requested).map(|name| reference::listed_name(&name));
@@ -172,7 +172,7 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
 
 async fn prune(nodes: &[Node]) -> Result<()> {
     for node in nodes {
-        let cri = cri(node)?;
+        let cri = cri_client(node)?;
         let unused = gc::unused_images(&cri).await.with_context(error_context(node))?;
         let freed: u64 = unused.iter().map(|i| i.size).sum();
         for image in &unused {

@@ -45,8 +45,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     let member = open(&args.data_dir)?;
     for path in &args.compare {
         let other = open(path)?;
-        check_cluster(member.cluster(), path, other.cluster())?;
-        check_newest(member.last_entry(), path, other.last_entry())?;
+        check_same_cluster(member.cluster(), path, other.cluster())?;
+        check_other_is_not_newer(member.last_entry(), path, other.last_entry())?;
     }
     let others: Vec<MemberInfo> = member.members().into_iter().filter(|m| m.id != member.id()).collect();
     if others.is_empty() {
@@ -100,7 +100,7 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
 }
 
 /// Fails if the data belongs to another cluster. Terms and indexes are only comparable within a cluster.
-fn check_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
+fn check_same_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
     if other_cluster != own_cluster {
         bail!(
             "{} holds the data of another cluster, {other_cluster} instead of {own_cluster}: \
@@ -111,7 +111,7 @@ fn check_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result
     Ok(())
 }
 
-fn check_newest(own_position: LogPosition, other: &Path, other_position: LogPosition) -> Result<()> {
+fn check_other_is_not_newer(own_position: LogPosition, other: &Path, other_position: LogPosition) -> Result<()> {
     if other_position > own_position {
         bail!(
             "{} has newer data: its last log entry has term {} and index {}, not term {} and index {}; recover that server instead",
@@ -186,9 +186,9 @@ mod tests {
     #[test]
     fn recovery_is_rejected_for_stale_data_another_cluster_or_a_single_server() {
         let position = |term, index| LogPosition { term, index };
-        assert!(check_newest(position(3, 9), Path::new("/b"), position(3, 9)).is_ok());
-        assert!(check_newest(position(3, 9), Path::new("/b"), position(2, 99)).is_ok());
-        let error = check_newest(position(3, 9), Path::new("/b"), position(4, 1)).unwrap_err().to_string();
+        assert!(check_other_is_not_newer(position(3, 9), Path::new("/b"), position(3, 9)).is_ok());
+        assert!(check_other_is_not_newer(position(3, 9), Path::new("/b"), position(2, 99)).is_ok());
+        let error = check_other_is_not_newer(position(3, 9), Path::new("/b"), position(4, 1)).unwrap_err().to_string();
         assert!(error.contains("/b has newer data"), "{error}");
 
         let home = tempfile::tempdir().unwrap();

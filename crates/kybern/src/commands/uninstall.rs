@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_entries_are_kept_even_if_kybern_uses_the_same_names() {
+    fn foreign_entries_are_kept_even_if_kybern_uses_the_same_names() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         create(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_entries_in_a_shared_run_directory_are_kept() {
+    fn foreign_entries_in_a_shared_run_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let run_dir = home.path().join("run");
         let foreign = ["containerd/containerd.sock", "cni/dhcp.sock"];
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_files_in_a_shared_directory_are_kept() {
+    fn foreign_files_in_a_shared_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let (own, shared) = (home.path().join("kybern"), home.path().join("data"));
         for directory in [&own, &shared] {

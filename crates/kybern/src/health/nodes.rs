@@ -47,8 +47,8 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
             problem(&format!("is not Ready: {message}"), "see `journalctl -u kybern-agent` there")
         }];
     }
-    let has_pressure = |name: &str| condition(node, name).is_some_and(|found| found["status"] == "True");
-    let pressures = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_pressure(name));
+    let has_condition = |name: &str| condition(node, name).is_some_and(|found| found["status"] == "True");
+    let pressures = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_condition(name));
     let mut problems: Vec<Problem> = pressures.map(|(_, cause, remedy)| problem(cause, remedy)).collect();
     if let Some(seconds) = clock_seconds_ahead(name, state) {
         let cause = format!("has a clock that is {seconds} s ahead of the servers'");

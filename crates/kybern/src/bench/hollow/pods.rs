@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_pod_is_started_once_and_deleted_once() {
         use EventType::{Added, Deleted, Modified};
-        let (mut t, none) = (table(), || json!({}));
+        let (mut t, no_fields) = (table(), || json!({}));
         assert_eq!(apply_and_describe(&mut t, Added, pod("a", "1", none())), "10.0.1.2");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});

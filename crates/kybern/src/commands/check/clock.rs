@@ -36,7 +36,7 @@ pub(super) fn check_synchronization() -> Finding {
 pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: bool) -> Finding {
     let address = url.trim_start_matches("https://").trim_end_matches('/');
     let problem = match tokio::time::timeout(TIMEOUT, send_request(address, token)).await {
-        Ok(Ok(response)) => return evaluate(address, &response, has_joined, SystemClock::default().now()),
+        Ok(Ok(response)) => return evaluate_response(address, &response, has_joined, SystemClock::default().now()),
         Ok(Err(e)) if !e.root_cause().is::<std::io::Error>() => {
             return Finding::new("server", Outcome::Failed, crate::format_error(&e));
         }
@@ -48,7 +48,7 @@ pub(super) async fn check_server(url: &str, token: Option<&str>, has_joined: boo
 }
 
 /// Evaluates the server's HTTP response. `response` is empty if there was no token, because then no request was sent.
-fn evaluate(address: &str, response: &str, has_joined: bool, now: Timestamp) -> Finding {
+fn evaluate_response(address: &str, response: &str, has_joined: bool, now: Timestamp) -> Finding {
     let is_rejected = response.split(' ').nth(1) == Some("401");
     // A machine that has already joined no longer needs its token, so the token may have expired.
     if is_rejected && !has_joined {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_token_is_a_failure_before_the_machine_joins() {
+    fn rejected_token_fails_the_check_only_before_the_machine_joins() {
         let now: Timestamp = "2026-12-22T07:56:41Z".parse().unwrap();
         let response = |status: &str| format!("HTTP/1.1 {status}\r\ndate: Tue, 22 Dec 2026 07:56:40 GMT\r\n\r\n");
         for (status, has_joined, outcome) in [
@@ -135,14 +135,14 @@ mod tests {
             ("401 Unauthorized", true, Outcome::Passed),
             ("403 Forbidden", false, Outcome::Passed),
         ] {
-            let finding = evaluate("10.0.0.1:6443", &response(status), has_joined, now);
+            let finding = evaluate_response("10.0.0.1:6443", &response(status), has_joined, now);
             assert_eq!(finding.outcome, outcome, "{status}: {finding}");
         }
-        assert_eq!(evaluate("10.0.0.1:6443", "", false, now).text, "10.0.0.1:6443 can be reached");
+        assert_eq!(evaluate_response("10.0.0.1:6443", "", false, now).text, "10.0.0.1:6443 can be reached");
     }
 
     #[tokio::test]
-    async fn an_unreachable_server_is_a_failure_with_its_remedy() {
+    async fn unreachable_server_fails_the_check_and_a_fix_is_suggested() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         assert_eq!(check_server(&url, None, false).await.outcome, Outcome::Passed);
