@@ -45,7 +45,7 @@ pub(crate) struct Upstream {
 pub(crate) struct UpstreamRequest<'a> {
     pub(crate) target: &'a Target,
     pub(crate) head: request::Parts,
-    /// The host as the client sent it, for the headers.
+    /// The host as the client sent it. It is forwarded in `Host` and `X-Forwarded-Host`.
     pub(crate) host: String,
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
@@ -233,7 +233,7 @@ async fn with_idle_timeout<T>(
     }
 }
 
-/// Returns the name of a target's session cookie. Each Service behind a host gets a different name.
+/// Returns the name of a target's session cookie. Each Service in an Ingress gets a different name.
 fn cookie_name(target: &Target) -> String {
     let key = format!("{} {:?}", target.route.ingress, target.service);
     format!("kybern-{}", hex::encode(&Sha256::digest(key)[..4]))

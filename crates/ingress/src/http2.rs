@@ -1,5 +1,4 @@
-//! HTTP/2 connections to endpoints, with and without TLS. Each endpoint has one connection for all its
-//! requests.
+//! HTTP/2 connections to endpoints, with and without TLS. All requests to an endpoint share one connection.
 //!
 //! An ordinary pool does not work here, because it connects to the authority in the request's URI. That authority must
 //! be the host that the client requested, not the endpoint's address.
@@ -48,7 +47,7 @@ impl Error {
     }
 }
 
-/// The HTTP/2 connections, by endpoint.
+/// The HTTP/2 connections, keyed by endpoint and by whether they use TLS.
 pub(crate) struct Http2Pool {
     connect_timeout: Duration,
     tls: TlsConnector,

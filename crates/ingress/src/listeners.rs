@@ -73,7 +73,7 @@ impl Listeners {
     pub fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
         Ok((self.http.local_addr()?, self.https.local_addr()?))
     }
-    /// Serves until `cancel` is cancelled, then completes the requests in progress.
+    /// Serves until `cancel` is cancelled, then waits for the requests in progress to complete.
     pub async fn serve(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
         let shared = Shared {
             proxy,

@@ -77,7 +77,7 @@ impl Metrics {
         self.requests.get_or_create(&RequestLabels::for_route(route, code)).inc();
     }
 
-    /// Removes the metrics of routes that no longer exist.
+    /// Removes the metrics for routes that are in `old` but not in `new`.
     pub(crate) fn remove_stale_routes<'a>(&self, old: impl Iterator<Item = &'a Route>, new: &HashSet<&Route>) {
         for route in old.filter(|route| !new.contains(*route)) {
             self.durations.remove(route);

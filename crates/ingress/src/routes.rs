@@ -24,7 +24,7 @@ pub struct Target {
     pub service: ServiceRef,
     /// The Service's endpoints.
     pub backend: Arc<Backend>,
-    /// The settings from the Ingress' annotations.
+    /// The settings from the annotations on the Ingress.
     pub settings: Arc<Settings>,
 }
 
@@ -68,7 +68,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// Builds the table from these Ingresses, which must be sorted by [`kybern_api::ingress::compare_age`].
+    /// Builds the table from `ingresses`, which must be sorted by [`kybern_api::ingress::compare_age`].
     /// `backend_for` returns the backend for a Service port in a namespace.
     pub fn new(ingresses: &[Ingress], mut backend_for: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
         let (mut table, mut ownership) = (Self::default(), HostOwnership::default());

@@ -23,7 +23,7 @@ pub(crate) struct SecretWatches {
 
 struct Entry {
     informer: Arc<Informer>,
-    /// The revision of the Secret that was last decoded.
+    /// The Secret's revision when it was last decoded.
     decoded_revision: u64,
     /// The newest valid certificate.
     certificate: Option<Arc<CertifiedKey>>,
@@ -40,7 +40,7 @@ impl SecretWatches {
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
-    /// Watches exactly these Secrets.
+    /// Watches the Secrets in `names`, and stops watching all others.
     pub(crate) fn watch(&mut self, names: BTreeSet<NamespacedName>) {
         self.entries.retain(|name, _| names.contains(name));
         for name in names {

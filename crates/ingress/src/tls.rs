@@ -92,10 +92,10 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// Returns the server's TLS configuration, which offers rustls' default TLS versions, and HTTP/2 and HTTP/1.1.
+/// Returns the server's TLS configuration. It offers the default TLS versions of rustls, and both HTTP/2 and HTTP/1.1.
 ///
 /// # Errors
-/// If the provider does not support these versions.
+/// If the provider does not support those TLS versions.
 pub fn server(
     certificates: Arc<Certificates>,
     provider: Arc<CryptoProvider>,

@@ -3,7 +3,7 @@
 //! Tests shift this clock to cover features that take hours (CronJobs, time limits, expiry) or a year (certificates).
 //! Builds with debug assertions or the `moved-clock` feature add the offset from [`OFFSET_VARIABLE`]; other builds
 //! ignore the variable. The machine's clock is not changed. The servers' own certificates use the machine's time even
-//! when this clock is shifted, because the programs that verify them use it too.
+//! when this clock is shifted, because the programs that verify them also use the machine's time.
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;

@@ -39,7 +39,7 @@ use std::path::{Path, PathBuf};
 /// The configuration of a server.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
-    /// URL of the cluster to join. If None, the server creates a new cluster.
+    /// URL of the cluster to join. If `None`, the server creates a new cluster.
     pub join_url: Option<String>,
     /// True if this server is a witness, which votes and stores the Raft log but no objects.
     pub is_witness: bool,
@@ -58,7 +58,7 @@ pub struct ServerConfig {
     pub api_port: u16,
     /// Port for replication traffic.
     pub peer_port: u16,
-    /// Listen address of the etcd API. None turns the API off.
+    /// Listen address of the etcd API. If `None`, the etcd API is off.
     pub etcd_listen: Option<SocketAddr>,
     /// Additional names for the server's certificate.
     pub sans: Vec<String>,
@@ -70,7 +70,7 @@ pub struct ServerConfig {
     pub service_cidr: ClusterCidrs,
     /// Path of the administrator's kubeconfig.
     pub kubeconfig: PathBuf,
-    /// File mode of the kubeconfig. If None, an existing file keeps its mode, and a new file gets mode 600.
+    /// File mode of the kubeconfig. If `None`, an existing file keeps its mode, and a new file gets mode 600.
     pub kubeconfig_mode: Option<u32>,
     /// The scheduler's profiles.
     pub scheduler: kybern_scheduler::Settings,
@@ -78,21 +78,21 @@ pub struct ServerConfig {
     pub admission: kybern_admission::ChainOptions,
     /// External authentication, authorization and audit webhooks.
     pub external: ExternalConfig,
-    /// How the cluster's keys are encrypted on disk. None keeps the current encryption.
+    /// How the cluster's keys are encrypted on disk. If `None`, their current encryption is left unchanged.
     pub encryption_provider: Option<EncryptionProvider>,
-    /// Audit policy and log settings. None if auditing is disabled.
+    /// Audit policy and log settings, or `None` if auditing is disabled.
     pub audit: Option<(Policy, LogSettings)>,
-    /// Scheduled snapshots. None if they are turned off.
+    /// Settings for scheduled snapshots, or `None` if they are turned off.
     pub snapshots: Option<SnapshotConfig>,
     /// Disabled components.
     pub disabled: Vec<Component>,
     /// Names of the disabled files in the manifests directory.
     pub disabled_manifests: Vec<String>,
-    /// The web console. None if it is turned off.
+    /// The web console, or `None` if it is turned off.
     pub console: Option<kybern_console::Console>,
     /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
-    /// Port for metrics in the format of kube-state-metrics. None turns the port off.
+    /// Port for metrics in the kube-state-metrics format. If `None`, these metrics are not served.
     pub kube_state_metrics_port: Option<u16>,
     /// Logging and tracing settings.
     pub telemetry: TelemetryConfig,
@@ -134,7 +134,7 @@ pub struct AgentConfig {
     pub cgroup_root: String,
     /// Socket of an external container runtime.
     pub runtime_endpoint: Option<PathBuf>,
-    /// DNS servers for names outside the cluster. With None, the machine's resolvers are used. With an empty list,
+    /// DNS servers for names outside the cluster. If `None`, the machine's resolvers are used. If the list is empty,
     /// queries for such names are rejected.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// File with registry settings.
@@ -151,20 +151,20 @@ pub struct AgentConfig {
     pub eviction_hard: Vec<String>,
     /// The high and low thresholds for image garbage collection, as disk usage in percent.
     pub image_gc: (u8, u8),
-    /// The policy for verifying the pull credentials for images that are already on the node, and the policy's
-    /// allowlist. None stands for the default policy.
+    /// The policy for verifying pull credentials when an image is already on the node, and the policy's allowlist. If
+    /// the policy is `None`, the default applies.
     pub image_verification: (Option<String>, Vec<String>),
     /// True if pods are restarted after a reboot even if no server can be reached.
     pub offline_restart: bool,
-    /// Range of pod addresses of the whole cluster.
+    /// The whole cluster's range of pod addresses.
     pub cluster_cidr: ClusterCidrs,
     /// Range of Service addresses.
     pub service_cidr: ClusterCidrs,
     /// The HTTP and HTTPS ports of the Ingress proxy.
     pub ingress_ports: (u16, u16),
-    /// Port of the kubelet's HTTPS API. None turns it off.
+    /// Port of the kubelet's HTTPS API. If `None`, that API is off.
     pub kubelet_port: Option<u16>,
-    /// Port of kube-proxy's health check. None turns it off.
+    /// Port of kube-proxy's health check. If `None`, the health check is off.
     pub kube_proxy_healthz_port: Option<u16>,
     /// Disabled components.
     pub disabled: Vec<Component>,
@@ -246,7 +246,8 @@ impl AgentConfig {
         Self::from_args(args, true)
     }
 
-    /// Like `resolve`, for a machine that may not have joined a cluster yet. In that case, `server` is empty.
+    /// Like `resolve`, but for a machine that may not have joined a cluster yet: `--server` is optional, and `server`
+    /// is empty without it.
     ///
     /// # Errors
     /// Fails if a setting is invalid. The error names the setting and the problem.

@@ -102,7 +102,7 @@ impl KeyStore {
         self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
     }
 
-    /// Encrypts the stored keys with the current key of `kms`, unless they are already encrypted with it.
+    /// Encrypts the stored keys with the current key of `kms`, unless they are already encrypted with that key.
     ///
     /// # Errors
     /// Fails if the service or the file system returns an error.

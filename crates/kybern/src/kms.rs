@@ -110,7 +110,8 @@ impl Kms {
 /// # Errors
 /// Fails if the service cannot decrypt the key.
 pub fn decrypt_data_key_blocking(wrapped: &WrappedKey) -> Result<Vec<u8>> {
-    // Use a separate thread, because the current one may belong to a runtime, which must not be blocked.
+    // Use a separate thread, because the current one may belong to an async runtime, and one runtime cannot be run
+    // inside another.
     let decrypt = || {
         let runtime = AsyncRuntime::current_thread()?;
         runtime.block_on(async { Kms::new(&wrapped.endpoint, TIMEOUT)?.decrypt_data_key(wrapped).await })

@@ -126,8 +126,8 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     Ok(true)
 }
 
-/// Appends `.old` to the name of a kubeconfig that is left over from a previous cluster, which means that it has this
-/// server's URL but an unknown CA. If both the CA and the URL differ, only logs a warning.
+/// Appends `.old` to the kubeconfig's file name if the file is left over from a previous cluster, that is, if it has
+/// this server's URL but an unknown CA. If both the CA and the URL differ, only logs a warning.
 ///
 /// # Errors
 /// Fails if the file cannot be read or renamed.
@@ -197,7 +197,7 @@ fn needs_renewal(chain: &str, keys: &ClusterKeys, now: Timestamp) -> bool {
     let Ok(list) = pki::certificates(chain) else { return false };
     let signed_by_current_ca = list.last().is_some_and(|ca| ca == keys.client_ca.der());
     let validity = list.first().and_then(|leaf| pki::validity(leaf).ok());
-    // The clock may have been set back since the certificate was issued.
+    // `now` is before `from` if the clock has been set back since the certificate was issued.
     !signed_by_current_ca || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
 }
 

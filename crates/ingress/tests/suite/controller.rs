@@ -1,5 +1,4 @@
-//! Tests that the proxy follows the cluster: it listens while there is an Ingress to serve, and applies
-//! changes.
+//! Tests that the proxy reacts to changes in the cluster, and that it listens only while there is an Ingress to serve.
 
 use crate::support::{certificate, connect_tls, get, ingress, provider, send, unused_address};
 use kybern_client::informer::Informer;
@@ -75,7 +74,7 @@ impl Cluster {
     async fn is_listening(&self) -> bool {
         TcpStream::connect(self.http).await.is_ok()
     }
-    /// Waits for a response with this status.
+    /// Waits until the proxy responds with `status`.
     async fn wait_for_status(&self, status: u16) {
         eventually(&format!("a response with status {status}"), async || {
             self.is_listening().await && send(self.http, get("/")).await.status.as_u16() == status

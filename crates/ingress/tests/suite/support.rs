@@ -58,7 +58,7 @@ pub fn decode_ingress(ingress_json: &Value) -> Ingress {
 }
 
 impl TestProxy {
-    /// Serves an Ingress whose Services have these endpoints.
+    /// Starts a proxy for one Ingress. `services` lists each Service's name, endpoint addresses and protocol.
     pub async fn start(ingress_json: Value, services: &[(&str, &[SocketAddr], Protocol)]) -> Self {
         let backends: HashMap<&str, Arc<Backend>> = services
             .iter()
@@ -233,7 +233,7 @@ pub fn certified_key(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
     Arc::new(tls::certificate(&object, &provider()).expect("a certificate"))
 }
 
-/// Opens a TLS connection that trusts only this certificate.
+/// Opens a TLS connection that trusts only the certificate `trusted`.
 pub async fn connect_tls(
     address: SocketAddr,
     host: &str,

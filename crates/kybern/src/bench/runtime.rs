@@ -96,7 +96,7 @@ impl RuntimeClient {
         Ok(serde_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } }))?)
     }
 
-    /// Starts a pod. Returns its sandbox and the duration of each call.
+    /// Starts a pod. Returns its sandbox ID and the duration of each of the three CRI calls.
     async fn start(&self, name: &str) -> Result<(String, [Duration; 3])> {
         let (pod, paths, seccomp) = (self.pod(name)?, self.config.paths(), security::seccomp_supported());
         let (_, _, uid) = config::identity(&pod);

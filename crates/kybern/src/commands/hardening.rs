@@ -51,7 +51,7 @@ struct Finding {
     /// The check's section numbers in the CIS benchmark, or `-` if it has none.
     id: &'static str,
     description: &'static str,
-    /// None if the check passed, otherwise the problem and its remedy.
+    /// `None` if the check passed, otherwise the problem and how to fix it.
     failure: Option<String>,
 }
 
@@ -85,7 +85,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
         expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
         anonymous_status: anonymous_status(kubeconfig, &keys)?,
         excessive_permissions,
-        admins: bindings.iter().flat_map(admins).collect(),
+        admins: bindings.iter().flat_map(admin_subjects).collect(),
     })
 }
 
@@ -104,7 +104,7 @@ fn key_file_permissions(data_dir: &Path, kubeconfig: &Path) -> Result<Vec<(PathB
         .collect()
 }
 
-/// Returns a pair of binding name and subject name for each subject, if the binding grants the cluster-admin role.
+/// If `binding` grants the cluster-admin role, returns a (binding name, subject name) pair for each of its subjects.
 fn admin_subjects(binding: &Value) -> Vec<(String, String)> {
     if binding["roleRef"]["name"] != "cluster-admin" {
         return Vec::new();

@@ -149,8 +149,8 @@ fn read_snapshots(
     Ok(states)
 }
 
-/// Returns the `recent` states from the API server, followed by those `older` snapshot states that predate them. The
-/// result is sorted newest first.
+/// Returns the `recent` states (from the API server), followed by the states in `older` (from snapshots) that predate
+/// them. The result is sorted newest first.
 fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Prefix of the user and group names that have all permissions, or those of a cluster component. A certificate for
-/// such a name keeps its permissions until it is revoked.
+/// Prefix of reserved user and group names, which grant either all permissions or the permissions of a cluster
+/// component. A certificate for such a name keeps its permissions until it is revoked.
 const RESERVED_PREFIX: &str = "system:";
 
 /// Runs a `kybern kubeconfig` command.
@@ -235,12 +235,12 @@ pub(super) fn is_allowed(
         == true)
 }
 
-/// Returns all objects of a resource.
+/// Lists all objects of the given resource type.
 pub(super) fn list(kubeconfig: &KubeconfigPaths, resource: &Resource) -> Result<Vec<Value>> {
     list_selected(kubeconfig, resource, &Selection::default())
 }
 
-/// Returns the selected objects of a resource.
+/// Lists the objects of the given resource type that match `selection`.
 pub(super) fn list_selected(
     kubeconfig: &KubeconfigPaths,
     resource: &Resource,

@@ -15,10 +15,10 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A node with its containerd.
+/// A node, and how to reach its containerd.
 struct Node {
     name: String,
-    /// Socket of its containerd.
+    /// The socket of the node's containerd.
     socket: PathBuf,
     /// The agent's last error, if known.
     last_error: Option<String>,

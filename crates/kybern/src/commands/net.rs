@@ -1,6 +1,6 @@
-//! `kybern net check`: checks the pod network on every node. Each agent creates a test network namespace that is set up
-//! like a pod's. From there it connects to the other nodes' test namespaces, to Services, to DNS and to external
-//! addresses. This module plans the checks and reports the results.
+//! `kybern net check`: checks the pod network on every node. Each agent creates a network namespace for testing (a
+//! "test namespace") that is set up like a pod's. From there it connects to the other nodes' test namespaces, to
+//! Services, to DNS and to external addresses. This module plans the checks and reports the results.
 
 use super::identity::{list, with_client};
 use crate::cli::NetCommand;
@@ -79,7 +79,8 @@ struct Check {
     remedy: String,
 }
 
-/// The results of a node's checks: for each one, `None` if it passed or else its error. `Err` if they could not be run.
+/// The results of a node's checks: `None` for each check that passed, and the error for each that failed. `Err` if the
+/// checks could not be run at all.
 type Outcome = Result<Vec<Option<String>>, String>;
 
 fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
@@ -245,7 +246,8 @@ fn describe_failure(check: &Check) -> String {
     }
 }
 
-/// Returns the remedy for a failed check. If the agent on either node found problems, the advice is to fix those first.
+/// Returns the remedy for a failed check. If the agent on the source or target node found problems, the advice is to
+/// fix those first.
 fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode]) -> String {
     let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|p| p.node == *to));
     match [Some(from), to].into_iter().flatten().find(|checked| !checked.problems.is_empty()) {

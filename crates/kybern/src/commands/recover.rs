@@ -99,7 +99,8 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
     addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
-/// Fails if the data belongs to another cluster. Terms and indexes are only comparable within a cluster.
+/// Fails if the data in the directory `other` belongs to another cluster. Raft terms and indexes are only comparable
+/// within a cluster.
 fn check_same_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
     if other_cluster != own_cluster {
         bail!(
@@ -133,7 +134,8 @@ fn describe_data_age(last: LogPosition, renewed: Option<Timestamp>, now: Timesta
     format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(renew_time))
 }
 
-/// Returns the time of the latest Lease renewal. Nodes renew their Leases constantly, so it shows how old the data is.
+/// Returns the time of the latest Lease renewal. Nodes renew their Leases constantly, so this time shows how old the
+/// data is.
 fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
     let keys = Keys::new("coordination.k8s.io", "leases", true);
     let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), 0);

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// Runs a `kybern secrets-encrypt` command.
 ///
 /// # Errors
-/// Fails if the rotation cannot be requested or followed to its end.
+/// Fails if the rotation cannot be requested, or if waiting for it to complete fails.
 pub(super) fn secrets(command: &SecretsEncryptCommand) -> Result<()> {
     let SecretsEncryptCommand::RotateKeys { pause, args } = command;
     run(args, RotationKind::Sealing, Some(pause))
@@ -30,7 +30,7 @@ pub(super) fn secrets(command: &SecretsEncryptCommand) -> Result<()> {
 /// Runs a rotation. `pause` is the minimum duration of each step, or `None` for a rotation with a single step.
 ///
 /// # Errors
-/// Fails if the rotation cannot be requested or followed to its end.
+/// Fails if the rotation cannot be requested, or if waiting for it to complete fails.
 pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) -> Result<()> {
     let pause = pause.map_or(Ok(SignedDuration::ZERO), parse_lifetime)?;
     // Check this first: without access to the keys, the kubeconfig could not be renewed later.

@@ -1,5 +1,5 @@
 //! The systemd services `kybern-server` and `kybern-agent`. `install.sh` stores their flags and variables in
-//! environment files, where other commands can read how this machine runs Kybern.
+//! environment files. Other commands read those files to learn how Kybern is configured on this machine.
 
 use crate::cli::{AgentArgs, Cli, Command, ServerArgs, ServerCommand};
 use anyhow::{Context, Result, anyhow, bail};
@@ -73,7 +73,7 @@ fn is_enabled(role: &str) -> bool {
 /// Parses a command line without the name of the program: `server` or `agent`, and its flags.
 ///
 /// # Errors
-/// Fails if it is another command, or if a flag is invalid.
+/// Fails if the command is neither `server` nor `agent`, or if a flag is invalid.
 pub fn parse(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<RoleArgs> {
     let line = std::iter::once(OsString::from("kybern")).chain(command.into_iter().map(Into::into));
     let parsed = Cli::try_parse_from(line.collect::<Vec<OsString>>()).map_err(|error| {
@@ -112,7 +112,7 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
     args
 }
 
-/// Splits text into words as systemd does. Whitespace inside quotes does not split.
+/// Splits text into words as systemd does. Whitespace inside quotes does not separate words.
 fn split_words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     for c in text.chars() {

@@ -212,7 +212,7 @@ fn print_list(entries: Vec<Entry>) {
     }
 }
 
-/// Verifies a snapshot's checksums and, if there is a secret, its content. Returns the message to print.
+/// Verifies a snapshot's checksums and, if a passphrase or key is given, its content. Returns the message to print.
 fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
     let header = SnapshotFile::open(file)?.check()?;
     let Some(secret) = secret else {

@@ -81,8 +81,8 @@ fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<
     Ok(changed)
 }
 
-/// Returns true if there is a quorum and there are no problems. Pods that are still starting, such as a CronJob's,
-/// don't count as problems.
+/// Returns true if there is a quorum and there are no problems. Pods that are still starting, such as those that a
+/// CronJob has just created, don't count as problems.
 fn is_healthy(state: &ClusterState, problems: &[Problem]) -> bool {
     state.has_quorum && problems.is_empty()
 }

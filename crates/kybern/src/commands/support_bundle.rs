@@ -115,7 +115,8 @@ struct Bundle<W: Write> {
 }
 
 impl<W: Write> Bundle<W> {
-    /// Adds a file and redacts secrets from it, unless it holds API objects, which the caller has already redacted.
+    /// Adds a file to the archive. Secrets in its text are redacted here, except in files of API objects, which the
+    /// caller has already redacted.
     fn add(&mut self, file: &str, content: &str) -> Result<()> {
         let is_redacted = file.ends_with(OBJECTS_SUFFIX);
         let content = if is_redacted { Cow::Borrowed(content) } else { redact_text(content).into() };

@@ -91,7 +91,7 @@ fn token_id(token: &str) -> &str {
     bearer.split('.').next().unwrap_or(bearer)
 }
 
-/// A line of `kybern token list`.
+/// One row in the output of `kybern token list`.
 #[derive(Debug, PartialEq, Eq)]
 struct TokenInfo {
     id: String,
@@ -127,8 +127,8 @@ impl TokenInfo {
         Some(Self { id: text("token-id")?, role, expires, description: text("description").unwrap_or_default() })
     }
 
-    /// Returns the flag on the first server that this token came from, if any. Such tokens are recognised by never
-    /// expiring, whereas tokens from `kybern token create` always expire.
+    /// If this token was configured with a flag on the first server, returns that flag. Such tokens can be recognised
+    /// because they never expire, whereas tokens from `kybern token create` always do.
     fn server_flag(&self) -> Option<&'static str> {
         match (self.role, self.expires.as_str()) {
             ("server", NEVER) => Some("--token"),

@@ -281,7 +281,7 @@ mod tests {
         }
     }
 
-    /// Uninstalls from a data directory, and returns the names of the entries that are left.
+    /// Removes Kybern's files from a data directory, and returns the names of the entries that are left.
     fn remove_and_list(directory: &Path) -> String {
         remove_directory(directory, false).unwrap();
         let entries = fs::read_dir(directory).into_iter().flatten();

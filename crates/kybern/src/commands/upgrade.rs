@@ -115,8 +115,8 @@ impl Release {
         }
     }
 
-    /// Returns a host's entry for the upgrade plan. `known_problem` is a problem that the caller already found, or
-    /// empty.
+    /// Returns a host's entry for the upgrade plan. `known_problem` describes a problem that the caller already found,
+    /// and is empty if there is none.
     fn host_entry(&self, name: &str, role: HostRole, status: Result<HostStatus>, known_problem: &str) -> Host {
         let name = name.to_owned();
         match status {
@@ -151,7 +151,7 @@ enum HostProgress {
     Running,
 }
 
-/// An upgrade of a cluster.
+/// A cluster upgrade: the release to install, and the connections to the servers.
 struct Upgrade {
     release: Release,
     /// A connection to each individual server, by name.
@@ -344,7 +344,7 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Raises the feature level to the highest one that all servers and the witness support.
+    /// Raises the cluster's feature level to the highest one that all servers and the witness support.
     async fn raise_feature_level(&self) -> Result<()> {
         let members = self.members().await?;
         let supported_level = members.iter().map(|member| member.level).min().unwrap_or(1);
@@ -384,8 +384,8 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
     }
 }
 
-/// Fails unless a node's agent has reported Ready since it started. Until it has, the Node still has the status that
-/// the old agent reported. `started` is the agent's start time, as a Unix timestamp in seconds.
+/// Fails unless the node's agent has reported Ready since the agent started. Until then, the Node still has the status
+/// that the old agent reported. `started` is the agent's start time, as a Unix timestamp in seconds.
 fn check_ready_since(node: &Value, started: i64) -> Result<()> {
     if !is_ready(node) {
         bail!("it is not Ready");
@@ -417,8 +417,9 @@ fn nodes_resource() -> Resource {
     Resource::new("", "v1", "nodes")
 }
 
-/// Returns true if a host runs the binary from its Debian package. The package manager reports the new version as soon
-/// as it is installed, even if the old binary is still running or has been restored.
+/// Returns true if a host runs the binary from its Debian package. The package version alone does not show this: the
+/// package manager reports the new version as soon as it is installed, even if the old binary is still running or has
+/// been restored.
 fn runs_packaged_binary(status: &HostStatus) -> bool {
     is_same_version(&status.version, &status.package) && status.failure.is_empty()
 }
@@ -428,8 +429,8 @@ fn is_unsupported(error: &anyhow::Error) -> bool {
     error.downcast_ref::<Status>().is_some_and(|status| status.reason == Reason::NotFound)
 }
 
-/// Checks that a witness that is too old for upgrade requests is reachable. It must be, because one server needs the
-/// witness's vote while the other server restarts. Such a witness is upgraded by hand.
+/// Handles a witness that is too old to support upgrade requests and must be upgraded by hand. Only checks that the
+/// witness is reachable, because one server needs its vote while the other server restarts.
 async fn check_old_witness(member: &ServerEntry) -> Host {
     let connect_result = tokio::time::timeout(WITNESS_TIMEOUT, TcpStream::connect(&member.address)).await;
     let problem = match connect_result {

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, bail};
 use kybern_apiserver::audit::{LogSettings, Policy};
 use std::path::Path;
 
-/// Returns the audit policy and the log settings, or None for `--audit-log-path none`. The limits cannot be set to 0,
-/// so the total size of the log is always bounded.
+/// Returns the audit policy and the log settings, or `None` for `--audit-log-path none`. The limits on age, size and
+/// number of backups cannot be set to 0, so the total size of the log is always bounded.
 pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Policy, LogSettings)>> {
     let policy = match &args.audit_policy_file {
         None => Policy::standard()?,

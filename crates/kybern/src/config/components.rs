@@ -77,7 +77,7 @@ pub(super) fn split_components_and_manifests(
     })
 }
 
-/// Returns a warning for each name that has no effect.
+/// Returns a warning for each of `names` that is listed in `NAMES_WITHOUT_EFFECT`.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
     let warning = |name: &String| {
         let (_, warning) = NAMES_WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;

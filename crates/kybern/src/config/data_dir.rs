@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 /// The files and subdirectories that one role (server or agent) creates in a directory.
 pub struct RoleEntries {
     role: &'static str,
-    /// A path whose existence shows that the role has used a directory. Needed because older releases did not write the
-    /// record file, which lists the entries that belong to the role.
+    /// A path whose existence shows that the role has used a directory. It is needed because older releases did not
+    /// write the record file (the list of entries that belong to the role).
     marker: &'static str,
     /// The names of the entries. The entry that contains the marker comes last, so that an interrupted removal can be
     /// repeated.
@@ -76,7 +76,8 @@ impl RoleEntries {
         directory.join(self.marker).exists()
     }
 
-    /// Returns the names listed in the record file. Without one, returns all names if the role has used the directory.
+    /// Returns the names listed in the record file. If there is no record file, returns all of the role's names if the
+    /// role has used the directory, and none otherwise.
     fn owned_names(&self, directory: &Path) -> Vec<&'static str> {
         let names = self.names.iter().copied();
         match fs::read_to_string(directory.join(self.record_name())) {

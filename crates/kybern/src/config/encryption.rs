@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<EncryptionProvider> {
     if resources.resources != ["secrets"] {
         bail!("resources[0].resources: must be [secrets]");
     }
-    // Only the first provider is used, for encryption. In Kubernetes, the others serve for decryption. Here they are
-    // not needed, because the stored keys record which service encrypted them.
+    // Only the first provider is used. Kubernetes uses the others for decryption, but they are not needed here, because
+    // the stored keys record which service encrypted them.
     match resources.providers.first() {
         Some(ProviderConfiguration { kms: Some(service), identity: None }) => service.provider(),
         Some(ProviderConfiguration { kms: None, identity: Some(_) }) => Ok(EncryptionProvider::Identity),

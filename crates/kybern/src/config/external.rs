@@ -49,8 +49,8 @@ fn parse_duration(flag: &str, text: &str) -> Result<Duration> {
     Duration::try_from(parsed).map_err(|_| anyhow!("--{flag} {text}: must not be negative"))
 }
 
-/// Returns the authorizers. As in Kubernetes, a webhook that is configured by a flag comes last, and its decision
-/// counts as "no opinion" if it does not respond.
+/// Returns the authorizers. As in Kubernetes, a webhook that is configured by a flag comes last, and a failure to
+/// respond counts as "no opinion".
 fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>> {
     let mut chain = vec![AuthorizerKind::Node, AuthorizerKind::Rbac];
     match (args.authorization_config.clone(), args.authorization_webhook_config_file.clone()) {

@@ -54,7 +54,7 @@ pub enum Source {
     Default,
 }
 
-/// A setting.
+/// One setting, with its value and where that value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
     /// Its key in the configuration file.
@@ -87,9 +87,9 @@ pub struct SettingsRecord(BTreeMap<String, Vec<String>>);
 pub struct SettingChange {
     /// Its key.
     pub key: String,
-    /// The values in use. None if the default is in use.
+    /// The values in use, or `None` if the default is in use.
     pub from: Option<Vec<String>>,
-    /// The configured values. None if the setting is now unset, so that the default applies.
+    /// The configured values, or `None` if the setting is now unset, so that the default applies.
     pub to: Option<Vec<String>>,
     /// True if a reload applies the change, so that no restart is needed.
     pub is_reloadable: bool,
@@ -174,7 +174,7 @@ impl RoleSettings {
     }
 }
 
-/// Returns the settings that differ between two records of a role.
+/// Returns the settings that differ between a role's running and configured records.
 pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> Vec<SettingChange> {
     let reloadable_keys =
         RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();

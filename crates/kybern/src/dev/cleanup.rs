@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Maximum number of attempts to kill all processes, with a short pause after each.
 const MAX_ATTEMPTS: u32 = 50;
 
-/// Kills all processes of the cluster: those in its network namespaces and cgroups, and those that are recognised by
-/// their command line. The command line is checked because the namespaces may already have been deleted.
+/// Kills all of the cluster's processes: those in its network namespaces and cgroups, and those that are recognised by
+/// their command line. Command lines are checked too because the namespaces may already have been deleted.
 ///
 /// # Errors
 /// Fails if a process survives SIGKILL.

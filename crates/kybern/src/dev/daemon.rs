@@ -44,7 +44,8 @@ pub enum Op {
 pub struct Request {
     /// The operation.
     pub op: Op,
-    /// The host's name. None means all hosts, except for `Op::Stop`, where it means the daemon itself.
+    /// The host's name. If `None`, the request applies to all hosts, except that `Op::Stop` then stops the daemon
+    /// itself.
     pub host: Option<String>,
     /// Offset by which to shift the clock of a program that this request starts, such as `2h30m`. Only some builds
     /// support it.
@@ -60,7 +61,7 @@ pub struct Response {
     /// Number of consecutive failures by host name, for programs that have failed recently.
     #[serde(default)]
     pub failures: BTreeMap<String, u32>,
-    /// The error, or empty.
+    /// The error message, or an empty string on success.
     #[serde(default)]
     pub error: String,
 }
@@ -85,7 +86,7 @@ impl Failures {
 /// An operation, the offset for the host's clock, and the channel on which the program's PID is sent back.
 type HostCommand = (Op, Option<String>, oneshot::Sender<u32>);
 
-/// Runs until it is stopped by a request or SIGTERM.
+/// Runs the daemon until a request or SIGTERM stops it.
 ///
 /// # Errors
 /// Fails if the socket or the load balancer's port cannot be bound.

@@ -48,8 +48,8 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             flag("cgroup-root", cluster.cgroup(host));
             // The hosts have no access to other networks: queries to outside servers could only time out.
             flag("upstream-dns", "none".into());
-            // The disk is shared with the rest of the machine, so high disk usage must not cause pods to be evicted, or
-            // images that were imported from archives to be removed.
+            // The disk is shared with the rest of the machine, so high disk usage must neither evict pods nor remove
+            // images that were imported from archives.
             flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
             flag("image-gc-high-threshold", "100".into());
             flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());

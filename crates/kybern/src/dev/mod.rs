@@ -91,7 +91,8 @@ fn stop(name: &str) -> Result<()> {
     let cluster = Cluster::existing(name)?;
     runtime()?.block_on(daemon::send_request(&cluster, Op::Stop, None))?;
     wait_for_daemon_exit(&cluster.daemon_socket());
-    // A daemon removes its socket last. If the socket is still there, the daemon died before it had stopped all hosts.
+    // Removing the socket is the daemon's last step, so if the socket is still there, the daemon died before it had
+    // stopped all hosts.
     if cluster.daemon_socket().exists() { cleanup::kill_orphans(&cluster) } else { Ok(()) }
 }
 

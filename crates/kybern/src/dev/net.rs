@@ -82,7 +82,8 @@ fn port_name(host: &str) -> String {
     format!("p-{host}")
 }
 
-/// Creates the link between the bridge and a host (None: the machine itself) if it does not exist, and configures it.
+/// Creates the link between the bridge and a host if it does not exist, and configures it. If `host` is `None`, the
+/// link connects the real machine.
 fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let port = port_name(name);
     let bridge = cluster.bridge_netns();

@@ -37,7 +37,8 @@ fn check_api_service(service: &Value) -> Option<Problem> {
     ))
 }
 
-/// Returns the Service of a webhook with `failurePolicy: Fail`, if that Service has no ready pods.
+/// Returns the webhook's Service as `namespace/name` if the webhook has `failurePolicy: Fail` and that Service has no
+/// ready pods.
 fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
     let service = Some(&webhook["clientConfig"]["service"]).filter(|service| !service.is_null())?;
     let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));

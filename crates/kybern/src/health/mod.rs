@@ -60,7 +60,7 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
     finders.iter().flat_map(|find| find(state)).collect()
 }
 
-/// Returns a JSON string, or an empty string for any other value.
+/// Returns the content of a JSON string, or an empty string for any other value.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }

@@ -20,7 +20,7 @@ const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
     ("untolerated taint", "give it a toleration, or remove a taint with `kubectl taint`"),
     ("nodes are available", "see `kubectl describe nodes`"),
 ];
-/// The `state.waiting.reason` values which mean that a container's image is missing.
+/// Values of `state.waiting.reason` that mean a container's image is missing.
 const IMAGE_REASONS: [&str; 6] = [
     "ErrImagePull",
     "ImagePullBackOff",
@@ -208,7 +208,8 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
         let cause = format!("has a container {container} that needs more memory than its limit");
         return failing(cause, "raise resources.limits.memory, or reduce the program's memory use");
     }
-    // The first letters are left out so that both upper and lower case match.
+    // The first letters of "Liveness" and "Startup" are left out so that the words match whether or not they are
+    // capitalized.
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
     if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
         let cause = format!("has a container {container} that keeps restarting: {}", shorten(warning));

@@ -24,8 +24,8 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Reports servers that have different data, if it is unknown which copy is damaged. The administrator has to compare
-/// their snapshots.
+/// Reports servers whose data differs when it is unknown which copy is damaged. The administrator then has to compare
+/// the servers' snapshots.
 fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
     let differing = servers.iter().filter(|server| server.entry.disk == DIFFERS);
     let names: Vec<&str> = differing.map(|server| server.entry.name.as_str()).collect();

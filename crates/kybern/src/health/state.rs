@@ -119,7 +119,7 @@ impl ClusterState {
         self.logs = lines.into_iter().filter(|(_, line)| !line.is_empty()).collect();
     }
 
-    /// Returns the objects of the resource with this plural name.
+    /// Returns the loaded objects of one resource, such as `pods`.
     pub fn list(&self, plural: &str) -> &[Value] {
         self.objects.get(plural).map(Vec::as_slice).unwrap_or_default()
     }

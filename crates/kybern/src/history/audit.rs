@@ -25,7 +25,7 @@ struct AuditedWrite {
 /// match and all are from the same user, adds only the user. `changes` must be sorted newest first.
 pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
     let mut writes: Vec<AuditedWrite> = log_files(log).iter().flat_map(|file| read_writes(file, id)).collect();
-    // Match the changes that have a timestamp first. For a change without one, the request must lie between the
+    // First match the changes that have a timestamp. For a change without one, the request's time must lie between the
     // timestamps of the neighbouring changes.
     for has_time in [true, false] {
         for index in 0..changes.len() {

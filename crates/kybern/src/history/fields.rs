@@ -13,15 +13,15 @@ const ITEM_KEYS: [&str; 5] = ["name", "type", "uid", "key", "ip"];
 pub struct FieldChange {
     /// Path of the field, for example `spec.containers[name="web"].image`.
     pub path: String,
-    /// The previous value. None if the field was absent, or if the value is not known.
+    /// The previous value, or `None` if the field was absent or its value is not known.
     #[serde(rename = "from", skip_serializing_if = "Option::is_none")]
     pub old: Option<Value>,
-    /// The new value. None if the field was removed, or if it is not known.
+    /// The new value, or `None` if the field was removed or its value is not known.
     #[serde(rename = "to", skip_serializing_if = "Option::is_none")]
     pub new: Option<Value>,
 }
 
-/// Returns the changed fields. The values of a Secret are hidden.
+/// Returns the fields that differ between `old` and `new`. If `is_secret` is set, values outside `metadata` are hidden.
 pub(super) fn changed_fields(old: &Value, new: &Value, is_secret: bool) -> Vec<FieldChange> {
     let (mut old, mut new, mut changes) = (old.clone(), new.clone(), Vec::new());
     remove_noise(&mut old);
@@ -71,7 +71,8 @@ fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), change
     }
 }
 
-/// Returns a field whose value uniquely identifies each item, in both lists, or None if there is no such field.
+/// Returns a field that uniquely identifies the items within each of the two lists, or `None` if there is no such
+/// field.
 fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
     let is_unique = |items: &[Value], key: &str| {
         let ids: Vec<&str> = items.iter().filter_map(|item| item.get(key)?.as_str()).collect();

@@ -15,7 +15,7 @@ use kybern_apiserver::managed_fields::{FieldSet, ManagedFieldsEntry, Operation, 
 use serde::Serialize;
 use serde_json::Value;
 
-/// A state of an object.
+/// An object's state during a range of revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PastState {
     /// The revision of the write that produced this state. If the object did not exist, a revision at which it was

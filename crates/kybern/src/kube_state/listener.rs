@@ -150,7 +150,7 @@ impl KubeStateListener {
         response
     }
 
-    /// Checks with a SelfSubjectAccessReview, sent with the client's token, whether the client may read the metrics.
+    /// Checks whether the client may read the metrics, by sending a SelfSubjectAccessReview with the client's token.
     async fn check_access(&self, token: Option<&HeaderValue>) -> StatusCode {
         let Some(token) = token else { return StatusCode::UNAUTHORIZED };
         let attributes = json!({"verb": "get", "path": RBAC_PATH});

@@ -81,7 +81,7 @@ fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
     (kind.add_others)(object, &mut samples);
 }
 
-/// Returns a JSON string, or an empty string for any other value.
+/// Returns the content of a JSON string, or an empty string for any other value.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }

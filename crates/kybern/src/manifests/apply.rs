@@ -1,4 +1,4 @@
-//! Applies the objects of a manifest with server-side apply, and deletes those that are no longer in it.
+//! Applies the objects in a manifest with server-side apply, and deletes those that are no longer in it.
 
 use super::objects::{ManifestObject, ObjectId, ServedKind, creation_rank, find_kind};
 use anyhow::{Context, Result, anyhow, bail};
@@ -18,8 +18,8 @@ use tokio::time::Instant;
 const OWNER_ANNOTATION: &str = "kybern.io/manifest";
 /// The field manager name for all writes on behalf of manifests.
 pub const MANAGER: &str = "kybern-manifests";
-/// How long to wait for the API server to start serving a kind, whose CustomResourceDefinition may be in the same
-/// manifest.
+/// How long to wait for the API server to start serving a kind. The wait is needed because the kind's
+/// CustomResourceDefinition may be in the same manifest.
 const KIND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of attempts to delete an object that other clients are modifying concurrently.
 const DELETE_ATTEMPTS: usize = 10;
@@ -39,7 +39,7 @@ impl Applier<'_> {
     /// Applies all objects. Continues after an error.
     ///
     /// # Errors
-    /// Fails if any object cannot be applied. The message has the first error and the number of additional errors.
+    /// Fails if any object cannot be applied. The message contains the first error and the number of additional errors.
     pub async fn apply(&self, file: &str, objects: Vec<ManifestObject>) -> Result<()> {
         let deadline = Instant::now() + KIND_TIMEOUT;
         let mut errors = Vec::new();
@@ -106,7 +106,7 @@ impl Applier<'_> {
         tokio::time::timeout_at(deadline, wait).await.map_err(|_| unknown_kind())
     }
 
-    /// Deletes the given objects if this file created them. Continues after an error.
+    /// Deletes those of `objects` that the manifest `file` created. Continues after an error.
     ///
     /// # Errors
     /// Fails with the first error.

@@ -1,4 +1,4 @@
-//! The manifests directory of a server.
+//! Reads a server's manifests directory, whose manifests and Helm charts are applied to the cluster automatically.
 
 use super::helm::release_name;
 use crate::config::SKIP_SUFFIX;
@@ -16,7 +16,7 @@ use std::time::UNIX_EPOCH;
 const MAX_SIZE: u64 = 32 << 20;
 /// Maximum number of files in the directory.
 const MAX_FILES: usize = 10_000;
-/// Maximum depth of subdirectories, which also stops symlink loops.
+/// Maximum depth of subdirectories. The limit also stops symlink loops.
 const MAX_DEPTH: usize = 8;
 /// File name suffix of a chart's values file, which is in the same directory as the chart.
 const VALUES_SUFFIX: &str = ".values.yaml";
@@ -209,9 +209,9 @@ impl FileDigest {
     }
 }
 
-/// Creates the manifests directory if it is missing, and returns its ID, a random UID that is stored next to it. A
-/// newly created directory gets a new ID. That way, if the old directory was lost (for example in a disk failure), its
-/// files do not count as deliberately removed, and their objects are kept.
+/// Creates the manifests directory if it is missing, and returns the directory's ID, a random UID that is stored in a
+/// file next to the directory. A newly created directory gets a new ID. That way, if the old directory was lost (for
+/// example in a disk failure), its files do not count as deliberately removed, and their objects are kept.
 ///
 /// # Errors
 /// Fails if the file system returns an error.

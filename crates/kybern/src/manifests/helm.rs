@@ -50,7 +50,7 @@ pub struct ChartRelease {
     pub repo: String,
     /// Version of the chart, or empty for the latest.
     pub version: String,
-    /// File with values.
+    /// A file with values for the chart.
     pub values_file: Option<PathBuf>,
     /// Additional values as YAML.
     pub values: String,

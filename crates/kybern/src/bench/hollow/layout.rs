@@ -59,12 +59,12 @@ impl Layout {
         Ipv4Addr::from(self.base_address + (node << 8) + 1)
     }
 
-    /// Returns the address of the pod with this index on a node.
+    /// Returns the pod address at `index` in a node's pod network.
     pub(super) fn pod_address(self, node: u32, index: u32) -> Ipv4Addr {
         Ipv4Addr::from(self.base_address + (node << 8) + 2 + index)
     }
 
-    /// Returns the index of the pod that has `address`, or None if the address is not one of the node's pod addresses.
+    /// Returns the index of `address` among the node's pod addresses, or `None` if it is not one of them.
     pub(super) fn pod_index(self, node: u32, address: &str) -> Option<u32> {
         let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
         address.checked_sub(self.base_address + (node << 8) + 2).filter(|index| *index < PODS_PER_NODE)

@@ -34,8 +34,8 @@ const QUEUE_CAPACITY: usize = 1_024;
 /// Delay before a failed watch is reopened.
 const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Simulates the nodes until the process is stopped. Afterwards they stay registered, and become NotReady like any node
-/// that stops responding.
+/// Simulates the nodes until the process is stopped. After that, the nodes stay registered and become NotReady, like
+/// any node that stops responding.
 ///
 /// # Errors
 /// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.

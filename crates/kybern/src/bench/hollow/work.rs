@@ -27,14 +27,14 @@ use tokio_stream::wrappers::ReceiverStream;
 /// Delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A task for a pod.
+/// An API write that a simulated node must make for a pod.
 #[derive(Debug)]
 pub(super) enum PodTask {
     /// Report the pod as running.
     ReportRunning {
         /// The pod.
         object: Object,
-        /// Its node's address.
+        /// The address of the pod's node.
         node: Ipv4Addr,
         /// The pod's address.
         address: Ipv4Addr,
@@ -43,7 +43,7 @@ pub(super) enum PodTask {
     Delete {
         /// The pod's name.
         name: NamespacedName,
-        /// Its uid.
+        /// The pod's UID.
         uid: SmolStr,
     },
 }

@@ -23,7 +23,8 @@ pub(super) fn run(netns: &Path) -> Result<()> {
         for line in io::stdin().lock().lines() {
             let address: SocketAddr = line?.trim().parse().map_err(io::Error::other)?;
             while TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).is_err() {}
-            // Report success at once: the process that reads this output times how long the rule took to take effect.
+            // Report success at once: the process that reads this output measures how long it took for the rule to
+            // apply.
             print_line("there")?;
             let mut times = Vec::new();
             for _ in 0..CONNECTIONS {

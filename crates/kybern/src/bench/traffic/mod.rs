@@ -27,7 +27,7 @@ pub fn run(command: TrafficCommand) -> Result<()> {
     }
 }
 
-/// Returns the quantile `q` in microseconds.
+/// Returns the `q` quantile of `times`, in microseconds.
 fn quantile(times: &mut [Duration], q: f64) -> f64 {
     times.sort_unstable();
     let index = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));

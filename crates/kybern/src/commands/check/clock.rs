@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Maximum clock skew. Certificates are backdated by five minutes, so with a larger skew a new one is not yet valid.
+/// Maximum clock skew. Certificates are backdated by five minutes, so with a larger skew a newly issued certificate
+/// would not be valid yet.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of response bytes to read. A normal response is much smaller.

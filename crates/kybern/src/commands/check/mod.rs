@@ -52,7 +52,7 @@ enum Outcome {
     Skipped,
 }
 
-/// The result of a check. If it found a problem, the text also says how to fix it.
+/// The result of a check. If the check found a problem, `text` also says how to fix it.
 #[derive(Debug, PartialEq, Eq)]
 struct Finding {
     subject: &'static str,
@@ -243,7 +243,8 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
         let remedy = format!("stop that program, or choose another port with {flag}");
         ports.push(Port { protocol: Protocol::Tcp, address: wildcard(port), purpose, remedy });
     }
-    // If the overlay device exists, an agent created it (it outlives the agent), so the port belongs to Kybern.
+    // If the overlay device exists, a Kybern agent created it (the device outlives the agent), so the overlay port is
+    // in use by Kybern itself and needs no check.
     if !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
         let remedy = "remove the other pod network, such as Flannel's".into();
         let address = wildcard(cni::OVERLAY_PORT);
