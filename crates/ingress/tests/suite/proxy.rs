@@ -334,7 +334,7 @@ async fn serve_grpc(stream: TcpStream) {
 
 #[tokio::test]
 async fn grpc_is_forwarded_with_trailers() {
-    let backend = raw_backend(grpc).await;
+    let backend = raw_backend(serve_grpc).await;
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "rpc")]), &[("rpc", &[backend], H2c)]).await;
     let (secret, der) = certificate("a.example.com");
     proxy.certificates.set(HashMap::from([("a.example.com".into(), certified_key(&secret))]));

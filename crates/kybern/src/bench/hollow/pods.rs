@@ -188,16 +188,20 @@ mod tests {
     fn a_pod_is_started_once_and_deleted_once() {
         use EventType::{Added, Deleted, Modified};
         let (mut t, no_fields) = (table(), || json!({}));
-        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "1", none())), "10.0.1.2");
+        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "1", no_fields())), "10.0.1.2");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "delete");
         assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "-");
-        assert_eq!(apply_and_describe(&mut t, Added, pod("b", "2", none())), "10.0.1.3", "a's address is still in use");
-        assert_eq!(apply_and_describe(&mut t, Deleted, pod("a", "1", none())), "-");
-        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "3", none())), "10.0.1.2");
         assert_eq!(
-            apply_and_describe(&mut t, Added, pod("a", "4", none())),
+            apply_and_describe(&mut t, Added, pod("b", "2", no_fields())),
+            "10.0.1.3",
+            "a's address is still in use"
+        );
+        assert_eq!(apply_and_describe(&mut t, Deleted, pod("a", "1", no_fields())), "-");
+        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "3", no_fields())), "10.0.1.2");
+        assert_eq!(
+            apply_and_describe(&mut t, Added, pod("a", "4", no_fields())),
             "10.0.1.2",
             "a new pod with the same name"
         );
