@@ -158,12 +158,12 @@ impl ManifestController {
 
     async fn watch_and_reconcile(&self, records: &Arc<Informer>) -> Result<()> {
         records.wait_for_sync().await;
-        let (mut progress, mut files) = (Progress::default(), FileEvents::new()?);
+        let (mut progress, mut file_events) = (Progress::default(), FileEvents::new()?);
         let mut changes = records.subscribe();
         let (mut kinds, mut members) = (self.custom_kinds.clone(), self.members.clone());
         let mut leadership = self.leadership.clone();
         loop {
-            let next_due = match self.reconcile(records, &mut files, &mut progress).await {
+            let next_due = match self.reconcile(records, &mut file_events, &mut progress).await {
                 Ok(next_due) => next_due,
                 Err(error) => {
                     tracing::warn!("cannot apply the manifests: {error:#}; retrying");
@@ -177,7 +177,7 @@ impl ManifestController {
                 }
             };
             tokio::select! {
-                events = files.next() => {
+                events = file_events.next() => {
                     events?;
                     tokio::time::sleep(DEBOUNCE).await;
                 }
@@ -198,7 +198,7 @@ impl ManifestController {
     async fn reconcile<'a>(
         &'a self,
         records: &Informer,
-        files: &mut FileEvents,
+        file_events: &mut FileEvents,
         progress: &mut Progress<'a>,
     ) -> Result<Option<Instant>> {
         let root = directory(&self.data_dir);
@@ -212,13 +212,13 @@ impl ManifestController {
             | AddWatchFlags::IN_DELETE
             | AddWatchFlags::IN_CREATE;
         for directory in &read().await??.directories {
-            files.watch(directory, flags).with_context(|| format!("cannot watch {}", directory.display()))?;
+            file_events.watch(directory, flags).with_context(|| format!("cannot watch {}", directory.display()))?;
         }
         // Read the directory again: inotify does not report files that were written before the watches were added.
         let mut content = read().await??;
         content.files.retain(|file, _| !self.disabled.iter().any(|name| matches_disable_name(file, name)));
         self.publish(records, &content, &directory_id).await?;
-        let (due_tasks, mut next) = self.find_due_tasks(records, &content, progress);
+        let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
         let start_tasks =
             futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
@@ -232,11 +232,11 @@ impl ManifestController {
         for task in results {
             match progress.handle_result(task) {
                 Ok(record_revision) => revision = revision.max(record_revision),
-                Err(retry) => next = Some(next.map_or(retry, |next| next.min(retry))),
+                Err(retry) => next_due = Some(next_due.map_or(retry, |next_due| next_due.min(retry))),
             }
         }
         records.wait_until(|store| store.revision() >= revision).await;
-        Ok(next)
+        Ok(next_due)
     }
 
     /// Adds this server's copy of each file (its hash and modification time) to the file's record, and withdraws the
@@ -545,10 +545,10 @@ impl ManifestController {
 impl StartedTask {
     /// Returns true if `helm` has to install or uninstall something.
     fn has_charts(&self) -> bool {
-        !self.releases().is_empty()
+        !self.release_ids().is_empty()
     }
 
-    fn releases(&self) -> BTreeSet<ObjectId> {
+    fn release_ids(&self) -> BTreeSet<ObjectId> {
         let mut releases: BTreeSet<ObjectId> = self.recorded.iter().filter(|id| is_release(id)).cloned().collect();
         if let Ok(applied) = &self.applied {
             releases.extend(applied.releases.iter().map(ChartRelease::id));
@@ -571,7 +571,7 @@ impl<'a> Progress<'a> {
     /// the task for a later pass if too many such tasks are running, or if a running task works on the same release,
     /// because `helm` cannot run two operations on one release at the same time.
     fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
-        let releases = task.releases();
+        let releases = task.release_ids();
         let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));
         if has_no_conflict && self.releases.len() < MAX_CONCURRENT {
             self.releases.insert(task.task.record.file.clone(), releases);

@@ -116,8 +116,8 @@ impl ManifestRecord {
 
     /// Returns the servers whose copies differ from the newest one.
     pub fn outdated_servers(&self, servers: &BTreeSet<String>) -> Vec<&str> {
-        let Some(current) = self.newest_copy(servers) else { return Vec::new() };
-        let copies = self.copies.values().filter(|copy| servers.contains(&copy.server) && copy.hash != current.hash);
+        let Some(newest) = self.newest_copy(servers) else { return Vec::new() };
+        let copies = self.copies.values().filter(|copy| servers.contains(&copy.server) && copy.hash != newest.hash);
         copies.map(|copy| copy.server.as_str()).collect()
     }
 
@@ -132,14 +132,14 @@ impl ManifestRecord {
 
     /// Returns the action that a server has to take. Only the leader prunes.
     pub fn action_for(&self, server: &str, servers: &BTreeSet<String>, is_leader: bool) -> ManifestAction {
-        let Some(current) = self.newest_copy(servers) else {
+        let Some(newest) = self.newest_copy(servers) else {
             // If the only copies are on servers that were removed from the cluster, the objects are kept.
             return if is_leader && self.copies.is_empty() { ManifestAction::Prune } else { ManifestAction::None };
         };
-        if self.has_applied(current) {
+        if self.has_applied(newest) {
             return ManifestAction::None;
         }
-        let holders = self.copies.values().filter(|copy| copy.hash == current.hash && servers.contains(&copy.server));
+        let holders = self.copies.values().filter(|copy| copy.hash == newest.hash && servers.contains(&copy.server));
         let rank = holders.map(|copy| copy.server.as_str()).position(|holder| holder == server);
         rank.and_then(|rank| u32::try_from(rank).ok())
             .map_or(ManifestAction::None, |rank| ManifestAction::Apply(TAKEOVER_DELAY * rank))

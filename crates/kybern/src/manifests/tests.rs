@@ -93,12 +93,12 @@ impl Fixture {
     /// has been applied successfully.
     async fn wait_for_result(&self, file: &str, error: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
-        let has_error = |store: &Store| {
+        let has_expected_result = |store: &Store| {
             let record = store.get(&name).and_then(|item| item.object.tree().ok());
             let result = record.map(|record| ManifestRecord::parse(&record).result).unwrap_or_default();
             !result.hash.is_empty() && result.error.contains(error) && result.error.is_empty() == error.is_empty()
         };
-        self.wait_until(ManifestRecord::resource(), has_error).await;
+        self.wait_until(ManifestRecord::resource(), has_expected_result).await;
     }
 
     /// Waits until the record of a file lists the objects that are about to be created.

@@ -158,7 +158,7 @@ impl<'a> Importer<'a> {
             return Ok(());
         }
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
-        let Some(object) = self.decode(def, kv).with_context(|| import_error(kv))? else { return Ok(()) };
+        let Some(object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
         if is_service {
             self.selection.add_service(&object);
         } else if is_default_service_cidr {
@@ -184,7 +184,7 @@ impl<'a> Importer<'a> {
                 continue;
             };
             let resource = resource_name(etcd_key.group, etcd_key.plural);
-            match self.convert(&kv, etcd_key).with_context(|| import_error(&kv))? {
+            match self.convert(&kv, etcd_key).with_context(|| error_context(&kv))? {
                 Ok(entries) => {
                     entries.into_iter().try_for_each(&mut *add)?;
                     self.report.record_migrated(&resource);
@@ -289,7 +289,7 @@ fn store_entry(kv: &EtcdKeyValue, key: Bytes, value: Bytes, revision_offset: Opt
     })
 }
 
-fn import_error(kv: &EtcdKeyValue) -> String {
+fn error_context(kv: &EtcdKeyValue) -> String {
     format!("cannot import {}", String::from_utf8_lossy(&kv.key))
 }
 

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_the_old_cluster_are_replaced() {
+    fn tokens_from_the_old_cluster_are_dropped_unless_they_stay_valid() {
         let data = json!({"token": "eA==", "ca.crt": "eA==", "namespace": "eA=="});
         let secret = |secret_type: &str| json!({"type": secret_type, "data": data});
         let token = secret("kubernetes.io/service-account-token");

@@ -277,7 +277,7 @@ fn a_failed_import_changes_nothing() {
 }
 
 #[test]
-fn a_dry_run_only_reports() {
+fn a_dry_run_returns_a_report_and_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
     let node = codec::etcd_value("v1", "Node", br#"{"metadata":{"name":"n"}}"#).unwrap();

@@ -86,7 +86,7 @@ fn webhook_client(path: &Path) -> Result<(String, Fetcher)> {
 }
 
 fn issuer_client(ca_pem: &str) -> Result<Arc<dyn HttpClient>> {
-    let (trust, problem) = match ca_pem {
+    let (trust, error_context) = match ca_pem {
         "" => (
             TrustSource::System,
             "this machine has no CAs; install ca-certificates, or set the issuer's certificateAuthority",
@@ -94,6 +94,6 @@ fn issuer_client(ca_pem: &str) -> Result<Arc<dyn HttpClient>> {
         pem => (TrustSource::Pem(pem.as_bytes()), "certificateAuthority is invalid"),
     };
     let protocols: [&[u8]; 2] = [b"h2", b"http/1.1"];
-    let tls = tls_config_with_trust(trust, &protocols).context(problem)?;
+    let tls = tls_config_with_trust(trust, &protocols).context(error_context)?;
     Ok(Arc::new(Fetcher::new(tls, None)))
 }

@@ -86,16 +86,17 @@ pub fn compare(
     mut report: impl FnMut(Difference<'_>) -> Result<()>,
 ) -> Result<()> {
     let (mut old, mut new) = (Objects::new(old), Objects::new(new));
-    let (mut before, mut after) = (old.advance()?, new.advance()?);
+    let (mut next_old, mut next_new) = (old.advance()?, new.advance()?);
     loop {
-        let order = match (&before, &after) {
-            (Some(before), Some(after)) => before.key.cmp(&after.key),
+        let order = match (&next_old, &next_new) {
+            (Some(next_old), Some(next_new)) => next_old.key.cmp(&next_new.key),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return Ok(()),
         };
-        let old_entry = if order == Ordering::Greater { None } else { std::mem::replace(&mut before, old.advance()?) };
-        let new_entry = if order == Ordering::Less { None } else { std::mem::replace(&mut after, new.advance()?) };
+        let old_entry =
+            if order == Ordering::Greater { None } else { std::mem::replace(&mut next_old, old.advance()?) };
+        let new_entry = if order == Ordering::Less { None } else { std::mem::replace(&mut next_new, new.advance()?) };
         let Some(key) = old_entry.as_ref().or(new_entry.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
         let Some(id) = ObjectId::from_key(&key).filter(|id| options.selects(id)) else { continue };
         if let (Some(old_entry), Some(new_entry)) = (&old_entry, &new_entry)

@@ -42,10 +42,10 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Creates a snapshot of a store that has `keys` entries of 3 KB each.
-    pub async fn new(keys: usize) -> Self {
+    /// Creates a snapshot of a store that has `entry_count` entries of 3 KB each.
+    pub async fn new(entry_count: usize) -> Self {
         let store = MemoryStore::with_retention(Retention::default());
-        for n in 0..keys {
+        for n in 0..entry_count {
             let (key, value) = (format!("/registry/core/configmaps/default/c{n}"), Bytes::from(vec![b'x'; 3_000]));
             let op = Op::Put { key: key.into(), value, revision_offset: Some(0), lease: 0, ttl: None };
             store.txn(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();

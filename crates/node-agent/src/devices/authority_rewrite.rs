@@ -188,8 +188,8 @@ impl AuthorityRewriter {
 
 /// Replaces the authority in a HEADERS frame, if there is one. The length is preserved, so nothing else has to change.
 fn replace_authority(frame: &mut [u8]) -> Option<()> {
-    let (head, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
-    let skipped = usize::from(head[4] & PADDED != 0) + if head[4] & PRIORITY != 0 { 5 } else { 0 };
+    let (frame_header, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
+    let skipped = usize::from(frame_header[4] & PADDED != 0) + if frame_header[4] & PRIORITY != 0 { 5 } else { 0 };
     let (mut offset, headers) = (0, headers.get_mut(skipped..)?);
     while let Some(&first) = headers.get(offset) {
         // See section 6 of RFC 7541.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// The `kind` and `apiVersion` of a custom resource's objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct CustomNames {
+struct CustomTypeMeta {
     kind: String,
     /// The `apiVersion` of objects that are stored without one.
     implicit_api_version: String,
@@ -28,9 +28,9 @@ pub(super) struct StoredObjects {
     encryptor: Arc<dyn Encryptor>,
     /// Finds the definitions of custom resources.
     lister: Arc<dyn Lister>,
-    /// Maps the name of a CustomResourceDefinition to its revision and `CustomNames`. Entries outlive the definition,
+    /// Maps the name of a CustomResourceDefinition to its revision and `CustomTypeMeta`. Entries outlive the definition,
     /// because watches may still report its objects.
-    custom: Mutex<HashMap<String, (u64, CustomNames)>>,
+    custom: Mutex<HashMap<String, (u64, CustomTypeMeta)>>,
 }
 
 impl StoredObjects {
@@ -40,22 +40,22 @@ impl StoredObjects {
 
     /// Returns the `kind` and `apiVersion` of a custom resource, or `None` if its CustomResourceDefinition has never
     /// been seen.
-    fn custom_names(&self, group: &str, plural: &str) -> Option<CustomNames> {
+    fn custom_type_meta(&self, group: &str, plural: &str) -> Option<CustomTypeMeta> {
         let name = format!("{plural}.{group}");
         let cached = || self.custom.lock().get(&name).cloned();
         let Some(definition) = self.lister.get(custom_resources::GROUP, custom_resources::PLURAL, "", &name) else {
-            return cached().map(|(_, names)| names);
+            return cached().map(|(_, type_meta)| type_meta);
         };
-        if let Some((_, names)) = cached().filter(|(revision, _)| *revision == definition.revision) {
-            return Some(names);
+        if let Some((_, type_meta)) = cached().filter(|(revision, _)| *revision == definition.revision) {
+            return Some(type_meta);
         }
         let format = custom_kind(&definition.bytes).ok()??.storage;
-        let names = CustomNames {
+        let type_meta = CustomTypeMeta {
             kind: format.def.kind.to_string(),
             implicit_api_version: format.implicit_api_version.clone(),
         };
-        self.custom.lock().insert(name, (definition.revision, names.clone()));
-        Some(names)
+        self.custom.lock().insert(name, (definition.revision, type_meta.clone()));
+        Some(type_meta)
     }
 }
 
@@ -89,9 +89,10 @@ impl Objects for StoredObjects {
                 }
             }
             None => {
-                let names = self.custom_names(group, plural).ok_or("its CustomResourceDefinition is missing")?;
-                let version = api_version(&entry.value).unwrap_or(&names.implicit_api_version);
-                codec::etcd_value(version, &names.kind, &entry.value)
+                let type_meta =
+                    self.custom_type_meta(group, plural).ok_or("its CustomResourceDefinition is missing")?;
+                let version = api_version(&entry.value).unwrap_or(&type_meta.implicit_api_version);
+                codec::etcd_value(version, &type_meta.kind, &entry.value)
             }
         };
         value.map(Bytes::from).map_err(|status| status.message)

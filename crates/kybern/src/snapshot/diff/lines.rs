@@ -22,12 +22,12 @@ pub(super) fn differences(old: &str, new: &str) -> String {
     let lines = compare(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
     let is_changed = |line: &Line<'_>| !matches!(line, Line::Unchanged(_));
     let changed: Vec<usize> = (0..lines.len()).filter(|index| is_changed(&lines[*index])).collect();
-    let (mut text, mut path, mut next, mut was_shown) = (String::new(), FieldPath::default(), 0, false);
+    let (mut text, mut path, mut next_change, mut was_shown) = (String::new(), FieldPath::default(), 0, false);
     for (index, line) in lines.iter().enumerate() {
-        while changed.get(next).is_some_and(|at| at + CONTEXT < index) {
-            next += 1;
+        while changed.get(next_change).is_some_and(|at| at + CONTEXT < index) {
+            next_change += 1;
         }
-        let is_shown = changed.get(next).is_some_and(|at| *at <= index + CONTEXT);
+        let is_shown = changed.get(next_change).is_some_and(|at| *at <= index + CONTEXT);
         let (sign, content) = match line {
             Line::Unchanged(content) => (' ', content),
             Line::Removed(content) => ('-', content),
@@ -47,12 +47,12 @@ pub(super) fn differences(old: &str, new: &str) -> String {
 }
 
 fn compare<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
-    let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let (old_rest, new_rest) = (&old[start..], &new[start..]);
-    let end = old_rest.iter().rev().zip(new_rest.iter().rev()).take_while(|(a, b)| a == b).count();
-    let (old_middle, old_end) = old_rest.split_at(old_rest.len() - end);
-    let mut lines: Vec<Line<'a>> = old[..start].iter().copied().map(Line::Unchanged).collect();
-    compare_middle(old_middle, &new_rest[..new_rest.len() - end], &mut lines);
+    let prefix_len = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let (old_rest, new_rest) = (&old[prefix_len..], &new[prefix_len..]);
+    let suffix_len = old_rest.iter().rev().zip(new_rest.iter().rev()).take_while(|(a, b)| a == b).count();
+    let (old_middle, old_end) = old_rest.split_at(old_rest.len() - suffix_len);
+    let mut lines: Vec<Line<'a>> = old[..prefix_len].iter().copied().map(Line::Unchanged).collect();
+    compare_middle(old_middle, &new_rest[..new_rest.len() - suffix_len], &mut lines);
     lines.extend(old_end.iter().copied().map(Line::Unchanged));
     lines
 }

@@ -57,7 +57,7 @@ mod tests {
 
     /// The "GET Bucket (List Objects)" example from the S3 API reference.
     #[test]
-    fn a_snapshot_request_is_signed_as_in_the_reference() {
+    fn signature_matches_the_example_in_the_s3_reference() {
         let credentials = Credentials {
             access_key: "AKIAIOSFODNN7EXAMPLE",
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn health_is_unknown_without_reports() {
+    async fn health_becomes_unknown_when_a_report_expires() {
         use pb::HealthStatus::{Healthy, Unhealthy};
         let (mut records, start) = (DriverHealth::default(), Instant::now());
         let key = |device: &str| ("n".to_owned(), device.to_owned());
