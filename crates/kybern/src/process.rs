@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// Maximum length of an error message, in characters.
+/// Maximum number of characters from a program's standard error that are quoted in an error message.
 const MAX_ERROR_LENGTH: usize = 500;
 
 /// Runs a program to completion and returns its standard output.

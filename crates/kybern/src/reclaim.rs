@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 /// its certificate, its container runtime and its images. The release is therefore repeated, and the interval doubles
 /// each time.
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest interval. Releases continue at this rate to free code that ran only once. A release usually takes a
-/// millisecond or two, or 20 ms if the process uses 800 MB.
+/// The longest interval between releases. They continue at this rate to free code that ran only once. A release usually
+/// takes a millisecond or two, or 20 ms if the process uses 800 MB.
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Spawns a task that releases the startup code, and afterwards periodically releases code that is no longer used.
@@ -44,7 +44,7 @@ fn reclaim_code() {
 }
 
 /// Returns the start and length of each file mapping that is not writable and has never been written to. This excludes
-/// relocated constants, which the loader has written.
+/// mappings with relocated constants, because the loader has written to them.
 fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
     let (mut mappings, mut mapping) = (Vec::new(), None);
     for line in maps.lines() {

@@ -1,4 +1,4 @@
-//! Removes secrets from text and objects, so that they can be shared.
+//! Removes secrets from text and objects, so that the result is safe to share.
 
 use regex::Regex;
 use serde_json::{Map, Value};
@@ -12,8 +12,8 @@ const DATA_KEYS: [&str; 3] = ["data", "stringData", "binaryData"];
 const NAME: &str = "(?i:pass(?:word|wd|phrase|code)?|pwd|token|secret|credentials?|\
     (?:secret|api|access|private|signing|encryption|client|master|ssh|app)[-_.]?key(?:[-_.]?data)?)";
 
-/// Patterns of secrets in text, and their replacements. `NAME` in a pattern stands for the constant above. A secret may
-/// contain any character, so it extends to its closing quote, or else to the next space.
+/// Patterns that match secrets in text, and their replacements. `NAME` in a pattern stands for the constant above. A
+/// secret may contain any character, so it extends to its closing quote, or else to the next space.
 const SECRETS: [(&str, &str); 11] = [
     // PEM private keys, even if they are quoted on one line. A truncated key extends to the end of the text.
     (r"(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY.*?(?:-----END [A-Z0-9 ]*-----|\z)", "(hidden)"),
@@ -45,7 +45,7 @@ static PATTERNS: LazyLock<Vec<(Regex, &str)>> =
     LazyLock::new(|| SECRETS.into_iter().map(|(pattern, replacement)| (compile(pattern), replacement)).collect());
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| compile("NAME$"));
 
-/// Compiles one of the patterns above, which are all valid.
+/// Compiles one of the patterns above. They are all valid, so this never panics.
 fn compile(pattern: &str) -> Regex {
     Regex::new(&pattern.replace("NAME", NAME)).expect("a valid pattern")
 }

@@ -17,7 +17,7 @@ const PAGE: &str = "../../docs/configuration.md";
 const MARKER: &str = "<!-- Generated from the definitions of the command line. Do not edit below this line. -->\n";
 /// When this environment variable is set, the test rewrites the page instead of checking it.
 const UPDATE: &str = "KYBERN_UPDATE_DOCS";
-/// The commands whose flags are also keys of the configuration file.
+/// The commands whose flags are also keys in the configuration file.
 const ROLES: [&str; 2] = ["server", "agent"];
 /// A copy of the default for `--eviction-hard`, which is defined in the node agent.
 const DEFAULT_EVICTION_HARD: [&str; 4] =
@@ -46,7 +46,7 @@ fn agent_defaults() -> Defaults {
     ])
 }
 
-/// Returns the type of an argument's value in words.
+/// Describes the type of an argument's value in plain words, such as "IP address".
 fn type_of(arg: &Arg) -> String {
     if !arg.get_action().takes_values() {
         return "boolean".into();
@@ -87,7 +87,7 @@ fn describe(arg: &Arg, defaults: &Defaults) -> (String, String) {
         .or(clap_default)
         .or_else(|| defaults.get(arg.get_id().as_str().replace('_', "-").as_str()).cloned());
     let default = default.filter(|value| !value.is_empty());
-    // A default of several words is a description, not a literal value.
+    // A default that contains spaces is a description, not a literal value, so it gets no backticks.
     let default = default.map(|value| if value.contains(' ') { value } else { format!("`{value}`") });
     let variable = arg.get_env().map(|name| format!(" Environment variable: `{}`.", name.to_string_lossy()));
     (format!("{text}.{}", variable.unwrap_or_default()), default.unwrap_or_default())

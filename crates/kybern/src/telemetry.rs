@@ -52,7 +52,7 @@ fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
 }
 
 /// Starts logging. `KYBERN_LOG` is the filter (default `info,openraft=warn,hickory_server=warn`). The format is JSON if
-/// `KYBERN_LOG_FORMAT` is `json`. Must run inside a tokio runtime if an endpoint is given.
+/// `KYBERN_LOG_FORMAT` is `json`. Must be called inside a Tokio runtime if an OTLP endpoint is configured.
 ///
 /// # Errors
 /// Fails if the filter or the endpoint is invalid.

@@ -1,4 +1,4 @@
-//! Tests of the program as users and scripts run it.
+//! Tests that run the `kybern` binary the way users and scripts do.
 
 use std::io::PipeWriter;
 use std::os::unix::fs::PermissionsExt;

@@ -293,8 +293,8 @@ impl Agent {
         }
     }
 
-    /// Starts the tasks that renew the certificate before it expires and perform the node's part of a cluster CA
-    /// rotation.
+    /// Starts two tasks. One renews the node's certificate before it expires, and the other carries out the node's
+    /// steps when the cluster's CAs are rotated.
     fn start_certificate_tasks(
         &self,
         credential: Credential,
@@ -351,7 +351,7 @@ struct Components {
     registry_credentials: Registries,
     /// Records which credentials were used to pull each image on the node.
     pull_records: Arc<PullRecords>,
-    /// The node's resource usage.
+    /// Reports the node's resource usage.
     stats: Arc<StatsProvider>,
     /// The node's CSI volumes.
     csi: Arc<CsiVolumes>,

@@ -40,16 +40,16 @@ pub enum SwapControl {
     /// Swap cannot be limited.
     #[default]
     None,
-    /// One limit applies to memory and swap together (version 1).
+    /// One limit applies to memory and swap together (cgroup v1).
     WithMemory,
-    /// Swap has a separate limit (version 2).
+    /// Swap has a separate limit (cgroup v2).
     Separate,
 }
 
 /// The memory settings that a cgroup supports besides the memory limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryControl {
-    /// True if an OOM kill can terminate all processes of a container together (version 2).
+    /// True if an OOM kill can terminate all processes in a container together (cgroup v2).
     pub oom_group: bool,
     /// The kind of swap limit.
     pub swap: SwapControl,
@@ -110,7 +110,7 @@ fn can_create_cgroups(hierarchy: &Path) -> bool {
     let probe = hierarchy.join(format!("kybern-probe-{}", std::process::id()));
     let result = std::fs::create_dir(&probe);
     let _ = std::fs::remove_dir(&probe);
-    // Another process may run the same check at the same time.
+    // `AlreadyExists` counts as success, because the same check may be running concurrently.
     result.map_or_else(|e| e.kind() == std::io::ErrorKind::AlreadyExists, |()| true)
 }
 
@@ -145,7 +145,7 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Returns the tree below `root` (`/kybern/n1`) in every mounted hierarchy.
+    /// Returns the tree below `root` (for example `/kybern/n1`) in every mounted hierarchy.
     pub fn new(root: &str) -> Self {
         Self::with_mount(Path::new(CGROUP_MOUNT), root)
     }
@@ -484,7 +484,7 @@ mod tests {
         assert_eq!(read("memory/kybern/n1/kubepods/burstable/podu1/memory.limit_in_bytes"), "1048576");
         assert_eq!(read("hugetlb/kybern/n1/kubepods/burstable/podu1/hugetlb.2MB.limit_in_bytes"), "4194304");
         assert_eq!(read("hugetlb/kybern/n1/kubepods/burstable/podu1/hugetlb.1GB.limit_in_bytes"), "0");
-        assert!(!mount.path().join("pids/kybern").exists(), "no limit, no directory");
+        assert!(!mount.path().join("pids/kybern").exists(), "a controller without a limit gets no directory");
         std::fs::write(mount.path().join("memory").join(&pod[1..]).join("memory.usage_in_bytes"), "4096\n").unwrap();
         assert_eq!((cgroups.memory_limit(&pod), cgroups.memory_usage(&pod)), (Some(1 << 20), Some(4096)));
         assert_eq!(cgroups.limits(&pod).quota, Some(50_000));

@@ -77,9 +77,10 @@ pub struct Config {
     pub eviction_thresholds: Thresholds,
     /// Image garbage collection starts when disk usage exceeds the first percentage and stops below the second.
     pub image_gc_thresholds: (u8, u8),
-    /// Determines which of the images already on the node a pod may use only after its pull credentials are verified.
+    /// Determines when a pod's pull credentials must be verified before it may use an image that is already on the
+    /// node.
     pub image_verification: VerificationPolicy,
-    /// True if pods start again after a reboot while no server can be reached.
+    /// True if pods are restarted after a reboot even if no server can be reached.
     pub offline_restart: bool,
     /// True if the node exchanges image content with other nodes.
     pub share_images: bool,
@@ -303,7 +304,8 @@ impl Paths {
     pub fn pki(&self) -> PathBuf {
         self.data_dir.join("pki")
     }
-    /// The persistent volumes on this node's disk, by name. The directory contains nothing else.
+    /// The directory with one entry for each persistent volume on this node's disk, named after the volume. It contains
+    /// nothing else.
     pub fn storage(&self) -> PathBuf {
         self.data_dir.join("storage")
     }
@@ -315,11 +317,11 @@ impl Paths {
     pub fn pod_checkpoints(&self) -> PathBuf {
         self.data_dir.join("offline")
     }
-    /// The directories of all pods, by uid.
+    /// The directory with one subdirectory per pod, named after the pod's uid.
     pub fn pods(&self) -> PathBuf {
         self.data_dir.join("pods")
     }
-    /// The directory of a pod.
+    /// A pod's directory.
     pub fn pod(&self, uid: &str) -> PathBuf {
         self.pods().join(uid)
     }

@@ -1,11 +1,11 @@
 //! Applies the manifests and Helm charts in each server's manifests directory.
 //!
-//! Each server publishes which files it has in a record, which is one Secret per file ([`record`]). If the servers'
-//! copies of a file differ, the newest copy wins, and one of the servers with that copy applies it. A file can
-//! therefore be placed on one server, on several or on all. When the last server has removed a file, the leader prunes
-//! (deletes) the objects that came from it, unless they are in another file now. If a server is removed from the
-//! cluster or loses its disk, the objects from its files are kept. Invalid manifests are retried with exponential
-//! backoff and are reported in the record, in an event and in the log.
+//! Each file has a record, a Secret in which every server that has the file describes its copy ([`record`]). If the
+//! copies differ, the newest copy wins, and one of the servers with that copy applies it. A file can therefore be
+//! placed on one server, on several or on all. When the last server has removed a file, the leader prunes (deletes) the
+//! objects that came from it, unless they are in another file now. If a server is removed from the cluster or loses its
+//! disk, the objects from its files are kept. Invalid manifests are retried with exponential backoff and are reported
+//! in the record, in an event and in the log.
 
 mod apply;
 mod directory;
@@ -107,8 +107,8 @@ struct Failure {
 /// Work that is due for one file: applying it, or pruning its objects.
 struct DueTask {
     record: ManifestRecord,
-    /// This server's copy of the file, which is to be applied. None means that the file was removed and its objects are
-    /// to be pruned.
+    /// This server's copy of the file, which is to be applied. If `None`, the file was removed and its objects are to
+    /// be pruned.
     file: Option<ManifestFile>,
 }
 
@@ -343,7 +343,7 @@ impl ManifestController {
         file: &ManifestFile,
         recorded: &mut BTreeSet<ObjectId>,
     ) -> Result<AppliedFile> {
-        let (objects, releases) = self.read(file)?;
+        let (objects, releases) = self.read_objects(file)?;
         let mut ids: BTreeSet<ObjectId> = objects.iter().map(|object| object.id.clone()).collect();
         for release in &releases {
             let id = release.id();
@@ -429,7 +429,7 @@ impl ManifestController {
     }
 
     /// Returns the objects and Helm releases in a file.
-    fn read(&self, file: &ManifestFile) -> Result<(Vec<ManifestObject>, Vec<ChartRelease>)> {
+    fn read_objects(&self, file: &ManifestFile) -> Result<(Vec<ManifestObject>, Vec<ChartRelease>)> {
         if file.is_chart {
             return Ok((Vec::new(), vec![ChartRelease::from_file(&file.path, file.values.clone())]));
         }
@@ -480,7 +480,8 @@ impl ManifestController {
         applier.prune(file, objects).await
     }
 
-    /// Returns the objects and releases in all other files that are still on a server, each mapped to its file.
+    /// Returns the objects and releases in all files other than `file`, each mapped to the file that contains it. Files
+    /// that no server has any more are ignored.
     async fn objects_in_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
         let records = self.load_records().await?;
         let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());

@@ -111,7 +111,7 @@ pub fn creation_rank(kind: &str) -> u8 {
     match kind {
         "Namespace" => 0,
         "CustomResourceDefinition" => 1,
-        // These may depend on pods from the same file.
+        // These come last, because they may call pods that the same file creates.
         "APIService" | "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => 3,
         _ => 2,
     }

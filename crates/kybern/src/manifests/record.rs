@@ -2,8 +2,8 @@
 //! server that has the file writes an entry that describes its copy, and the server that applies the manifest writes
 //! the result.
 //!
-//! The servers use full permissions to delete the objects that a record lists, so nobody but administrators may be
-//! allowed to change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
+//! The servers use full permissions to delete the objects that a record lists, so only administrators must be able to
+//! change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
 
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -27,8 +27,8 @@ const RESULT_KEY: &str = "result";
 /// itself may be too long for a key.
 const COPY_KEY_PREFIX: &str = "copy.";
 
-/// The servers that have the newest copy of a manifest take turns. Each waits this much longer than the previous one
-/// before it applies the manifest, in case nobody has applied it yet.
+/// The servers that have the newest copy of a manifest try to apply it one after another. Each waits this much longer
+/// than the previous one, and then applies the manifest only if no other server has done so.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(30);
 
 /// Describes a server's copy of a file.
@@ -91,7 +91,7 @@ impl ManifestRecord {
         Selection { namespace: NAMESPACE.into(), labels: LABEL.into(), ..Selection::default() }
     }
 
-    /// Returns the name of a file's Secret.
+    /// Returns the name of the Secret that holds the record for `file`.
     pub fn name(file: &str) -> String {
         format!("manifest-{}", hash(file))
     }

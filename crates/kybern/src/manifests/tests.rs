@@ -68,7 +68,7 @@ impl Fixture {
         result.unwrap_or_else(|_| panic!("the objects are {:?}", informer.list()));
     }
 
-    /// Waits until a ConfigMap has this value or, if `value` is None, until it does not exist.
+    /// Waits until the ConfigMap called `name` holds `value` or, if `value` is `None`, until it does not exist.
     async fn wait_for(&self, name: &str, value: Option<&str>) {
         let name = NamespacedName::new("default", name);
         let stored_value = |store: &Store| Some(store.get(&name)?.object.tree().ok()?["data"]["key"].clone());
@@ -76,7 +76,7 @@ impl Fixture {
             .await;
     }
 
-    /// Waits until the objects of a removed file are deleted.
+    /// Waits until the objects from a removed file are deleted.
     async fn wait_until_pruned(&self, file: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         self.wait_until(ManifestRecord::resource(), |store| store.get(&name).is_none()).await;
@@ -210,8 +210,8 @@ async fn charts_are_installed_after_an_import_from_k3s() {
         "metadata": {"name": "helmcharts.helm.cattle.io"},
         "spec": {"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": versions}});
     assert_eq!(fixture.test_server.call("POST", path, &definition).await.code, 201);
-    // A controller normally accepts a CRD's names and marks it as established. It does not run here, so the test does
-    // that.
+    // A controller normally accepts a CRD's names and marks the CRD as established. That controller does not run here,
+    // so the test sets the status itself.
     let condition = |name: &str| {
         let time = "2026-01-01T00:00:00Z";
         json!({"type": name, "status": "True", "reason": "T", "message": "", "lastTransitionTime": time})

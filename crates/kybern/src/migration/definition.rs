@@ -3,7 +3,8 @@
 
 use serde_json::{Map, Value, json};
 
-/// Top-level fields of v1beta1 that move into each version in v1, with their new names.
+/// Fields that v1beta1 has at the top level of the spec and v1 has in each entry of `versions`: the old name and the
+/// new name.
 const SHARED_FIELDS: [(&str, &str); 4] = [
     ("validation", "schema"),
     ("subresources", "subresources"),

@@ -129,8 +129,8 @@ impl Decryptor {
             ),
             _ => bail!("it is encrypted by an unknown provider"),
         };
-        // Try every key with this name: the configuration may use the same name for different keys, for different
-        // resources.
+        // Try every key with this name, because different resources in the configuration may use the same name for
+        // different keys.
         let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == name);
         let plain = keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plain| is_object(plain));
         plain.map(Cow::Owned).context(if self.keys.is_empty() {

@@ -53,7 +53,7 @@ pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_
     Ok(exporter.report)
 }
 
-/// Calls `visit` for each store entry in a snapshot, and passes it the cluster's encryption keys as well.
+/// Calls `visit` with the cluster's encryption keys and each row (store entry) in a snapshot.
 fn for_each_row(
     reader: &mut SnapshotReader,
     mut visit: impl FnMut(&ClusterKeys, &KeyValue) -> Result<()>,
@@ -92,7 +92,7 @@ impl Exporter {
         Ok(())
     }
 
-    /// Returns an object as etcd stores it, or None if it is not exported.
+    /// Converts the object in `row` to the form in which etcd stores it. Returns `None` if the object is not exported.
     fn convert(&mut self, keys: &ClusterKeys, row: &KeyValue) -> Result<Option<EtcdKeyValue>> {
         let Some((group, plural, name)) = parse_object_key(&row.key) else { return Ok(None) };
         let resource = resource_name(group, plural);

@@ -19,7 +19,7 @@ pub fn create(path: &Path) -> Result<File> {
 pub struct TemporaryPath(PathBuf);
 
 impl TemporaryPath {
-    /// Returns an unused path in the directory of a file.
+    /// Returns an unused path in the directory that contains `path`.
     pub fn beside(path: &Path) -> Self {
         Self::within(directory_of(path))
     }

@@ -41,7 +41,7 @@ const INTERNAL_PREFIXES: [&str; 3] = ["/registry/masterleases/", "/registry/peer
 /// Prefix of the keys in which kube-apiserver tracks the IP and node port ranges for Services, and what is allocated
 /// from them.
 const RANGES_PREFIX: &str = "/registry/ranges/";
-/// The key that holds the Service IP range. Used for clusters without ServiceCIDRs.
+/// The key that holds the Service IP range. It is used if the old cluster has no ServiceCIDR objects.
 const SERVICE_IPS_KEY: &str = "/registry/ranges/serviceips";
 
 /// The old cluster's keys: for decrypting its values, and for keeping its tokens and client certificates valid.
@@ -63,8 +63,8 @@ pub struct Imported {
     pub service_cidrs: Vec<String>,
 }
 
-/// Imports the objects in a snapshot into a data directory that holds no cluster yet. Changes nothing if it fails. If
-/// `data_dir` is None, this is a dry run.
+/// Imports a snapshot's objects into a data directory that holds no cluster yet. Changes nothing if it fails. If
+/// `data_dir` is `None`, this is a dry run.
 ///
 /// # Errors
 /// Fails if the directory holds a cluster, if the snapshot, one of its objects or a key in `options` cannot be read, or
@@ -84,7 +84,7 @@ pub fn import<F: Read + Seek>(
         return Ok(importer.finish());
     };
     create_server_data(data_dir, |dir| {
-        // This also creates the parent directory, with mode 700.
+        // Saving the keys also creates `dir`, with mode 700.
         importer.keys.save(&dir.join("tls"), None)?;
         let store = dir.join("store");
         let mut builder = StoreBuilder::create(&store, revision_raise(now, now))?;
@@ -95,7 +95,8 @@ pub fn import<F: Read + Seek>(
     })
 }
 
-/// Creates the keys of the new cluster, and adds the old cluster's keys that it should accept.
+/// Creates the new cluster's keys, and adds the old cluster's keys from `options` so that existing tokens and client
+/// certificates stay valid.
 fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> {
     let mut keys = ClusterKeys::create(now)?;
     if let Some(key) = &options.service_account_key {
@@ -107,7 +108,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
             authorities.contains("-----BEGIN CERTIFICATE-----"),
             "cannot use the certificate authority: no certificate"
         );
-        // Only the first CA in the bundle issues certificates.
+        // Only the first CA in the bundle issues certificates, so the new CA goes first. The old ones are only trusted.
         let trusted = keys.client_ca.certificate_pem() + authorities;
         let client_ca = Authority::from_pem(&trusted, &keys.client_ca.key_pem());
         keys.client_ca = client_ca.context("cannot use the certificate authority")?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The most skipped objects that are listed by name for one resource and reason. If there are more, only their number
-/// is shown.
+/// The maximum number of skipped objects that are listed by name for one resource and reason. If there are more, only
+/// their number is shown.
 const MAX_NAMES: usize = 3;
 
 /// The report of a migration.

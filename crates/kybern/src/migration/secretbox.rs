@@ -109,7 +109,7 @@ fn multiply(a: &[u64; 5], b: &[u64; 5]) -> [u64; 5] {
             product[(i + j) % 5] += a * b * if i + j < 5 { 1 } else { 5 };
         }
     }
-    // The second pass can carry at most 5 into the first digit.
+    // Propagate the carries. Two passes are enough, because the second can carry at most 5 into the first digit.
     for _ in 0..2 {
         for digit in 0..5 {
             let carry = product[digit] >> 26;
@@ -165,7 +165,7 @@ pub(super) mod tests {
 
     #[test]
     fn go_test_vector_is_decrypted() {
-        // From secretbox_test.go of golang.org/x/crypto.
+        // From secretbox_test.go in golang.org/x/crypto.
         let sealed: [u8; 80] = hex(concat!(
             "8442bc313f4626f1359e3b50122b6ce6fe66ddfe7d39d14e637eb4fd5b45bead",
             "ab55198df6ab5368439792a23c87db70acb6156dc5ef957ac04f6276cf6093b8",

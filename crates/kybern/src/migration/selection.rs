@@ -36,7 +36,7 @@ const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
     ("", "configmaps", "kube-system/extension-apiserver-authentication", RECREATED),
     ("", "configmaps", "kube-system/kybern-certificates", RECREATED),
     ("", "secrets", "kube-system/k3s-serving", "it is the certificate of an old server"),
-    // With the old keys, the new cluster could not replace its certificates.
+    // If the old keys were copied, the new cluster could not replace its certificates.
     ("", "secrets", "kube-system/kybern-cluster-keys", "it has the keys of the old cluster"),
     ("", "secrets", "kube-system/kybern-feature-level", RECREATED),
     ("", "secrets", "kube-system/kybern-snapshot-key", "it opens the snapshots of the old cluster"),
@@ -69,7 +69,7 @@ const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
 /// The controllers that recreate their EndpointSlices in the new cluster.
 const SLICE_CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
-/// Decides which objects one migration includes, and adapts them to the new cluster.
+/// Decides which objects a migration includes, and adapts them to the new cluster.
 pub(super) struct Selection {
     direction: Direction,
     /// True if the service account tokens in Secrets stay valid in the new cluster.
@@ -159,7 +159,7 @@ impl Selection {
     }
 }
 
-/// If all objects of a resource are skipped, returns the reason.
+/// If a resource is skipped entirely, returns the reason.
 pub(super) fn resource_skip_reason(group: &str, plural: &str) -> Option<&'static str> {
     SKIPPED_RESOURCES.iter().find(|(g, p, _)| (*g, *p) == (group, plural)).map(|(.., reason)| *reason)
 }
@@ -201,7 +201,8 @@ fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
 mod tests {
     use super::*;
 
-    /// Prepares an object for a migration from a cluster with three Services.
+    /// Prepares an object for migration, assuming that the old cluster has three Services: `manual`, `web` and
+    /// `kubernetes`.
     fn prepare(direction: Direction, resource: (&str, &str), object: &Value) -> Result<Value, &'static str> {
         let mut selection = Selection::new(direction, false);
         for (name, selector) in [("manual", json!(null)), ("web", json!({"app": "web"})), ("kubernetes", json!(null))] {

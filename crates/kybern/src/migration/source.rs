@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The download counts as stalled if etcd sends nothing for this long. The whole download may take longer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The gRPC method that streams a member's database, followed by its SHA-256.
+/// The gRPC method that streams an etcd member's database, followed by the database's SHA-256 hash.
 const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Magic bytes of files that are easily mistaken for a snapshot, each with a message that tells the user what to do.
@@ -43,8 +43,8 @@ pub struct Credentials {
     pub cacert: Option<PathBuf>,
 }
 
-/// Opens a snapshot file, or downloads a snapshot from the etcd at a URL. A download is stored in an unlinked file in
-/// the directory `scratch`.
+/// Opens the snapshot file at `source` or, if `source` is a URL, downloads a snapshot from that etcd. A download is
+/// stored in an unlinked file in the directory `scratch`.
 ///
 /// # Errors
 /// Fails if the file is not a snapshot, or if the download fails.
@@ -128,7 +128,7 @@ async fn connect(url: &str, credentials: &Credentials) -> Result<Channel> {
         _ => None,
     };
     let tls = tls_config(&ca, identity.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice())))?;
-    // The scheme is http because the connector handles TLS, not tonic.
+    // Use the http scheme so that tonic does not add TLS: the connector already does.
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT_TIMEOUT);
     Ok(endpoint.connect_with_connector(Connector::new(tls)).await?)
 }

@@ -69,7 +69,7 @@ async fn get(server: &TestServer, collection: &str, name: &str) -> Value {
     server.call("GET", &format!("{collection}/{name}"), &Value::Null).await.json()
 }
 
-/// Starts a server on a store with the [`objects`], a node and a custom resource.
+/// Starts an API server whose store contains the [`objects`], a node and a custom resource.
 async fn start_old_cluster(keys: &ClusterKeys) -> (TestServer, Arc<MemoryStore>) {
     let store = MemoryStore::with_retention(Retention::default());
     let sealer = Arc::new(keys.sealing.clone());

@@ -1,6 +1,6 @@
-//! Tests that released names keep working, if only as hidden aliases. These are the names that people use in scripts
-//! and configuration files: commands, flags, arguments, environment variables and configuration keys. `names.txt` lists
-//! them all.
+//! Tests that the names published in earlier releases keep working, if only as hidden aliases. These are the names that
+//! people use in scripts and configuration files: commands, flags, arguments, environment variables and configuration
+//! keys. `names.txt` lists them all.
 
 mod sources;
 

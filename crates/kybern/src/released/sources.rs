@@ -1,6 +1,7 @@
-//! Tests that released routes, metrics and event reasons still appear in the source code. Otherwise they could only be
-//! checked in a running cluster. They are listed in the text files in this directory. The API server's tests check the
-//! entries that are marked `served` there, and all of `resources.txt`.
+//! Tests that the routes, metrics and event reasons published in earlier releases still appear in the source code. Any
+//! other way of checking them would need a running cluster. They are listed in the text files in this directory.
+//! Entries that are marked `served` in those files, and all of `resources.txt`, are checked by the API server's tests
+//! instead.
 
 use std::path::Path;
 

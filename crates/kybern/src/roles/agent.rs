@@ -36,7 +36,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs a node until the process is stopped. Its containers continue to run.
+/// Runs a node until the process is stopped. The node's containers keep running afterwards.
 ///
 /// # Errors
 /// Returns an error that states the cause and how to fix it.
@@ -65,8 +65,8 @@ pub fn run(args: AgentArgs) -> Result<()> {
     result
 }
 
-/// Records which entries of the run directory belong to Kybern. Creates the directory first, because writing the record
-/// would create it with mode 700.
+/// Records which entries in the run directory belong to Kybern. Creates the directory first, because writing the record
+/// would otherwise create it with the restrictive mode 700.
 fn record_run_entries(run_dir: &Path) -> Result<()> {
     std::fs::create_dir_all(run_dir)?;
     RUN_ENTRIES.record(run_dir)
@@ -169,7 +169,7 @@ fn parse_taint(text: &str) -> Result<Taint> {
     Ok(Taint { key: key.into(), value: value.into(), effect: effect.into() })
 }
 
-/// Returns the path of the file in which a node stores the CAs that it uses to verify servers.
+/// Returns the path to the file in which a node stores the CAs that it uses to verify servers.
 fn ca_path(data_dir: &Path) -> PathBuf {
     data_dir.join("agent/server-ca.crt")
 }
@@ -218,8 +218,9 @@ fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Fails if the data directory belongs to a different cluster than the server and the token. A different CA hash in the
-/// token does not prove this by itself, because the token may predate the cluster's current CA.
+/// Fails if the data directory belongs to a different cluster than the server and the token. It is not enough that the
+/// token's CA hash matches no stored CA, because the token may predate the cluster's current CA. The check therefore
+/// fails only if the server also presents the token's CA.
 async fn check_same_cluster(data_dir: &Path, stored_ca: &str, address: &str, token: &JoinToken) -> Result<()> {
     let certificates = pki::certificates(stored_ca)?;
     let hash = hex::encode(token.ca_hash);

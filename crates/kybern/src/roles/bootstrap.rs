@@ -58,8 +58,8 @@ pub(super) fn ingress_account() -> Value {
     })
 }
 
-/// Annotation on the kube-system namespace that lists the default classes that have already been created. They are not
-/// created again, so users can change, replace and delete them.
+/// Annotation on the kube-system namespace that lists the default classes (StorageClass and IngressClass) that have
+/// already been created. They are not created again, so users can change, replace and delete them.
 const DEFAULT_CLASSES_ANNOTATION: &str = "kybern.io/default-classes";
 
 /// Creates each default class once in the lifetime of the cluster.

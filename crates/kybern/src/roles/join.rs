@@ -1,5 +1,5 @@
-//! Joining a cluster: a new server gets the cluster's keys and the addresses of the members from an existing server,
-//! which it verifies against the CA hash in its token. This module has both the client and the server side.
+//! Joining a cluster: a new server gets the cluster's keys and the members' addresses from an existing server, which it
+//! verifies against the CA hash in the join token. This module has both the client and the server side.
 
 use super::certificates::CertificateManager;
 use crate::config::ServerConfig;
@@ -30,7 +30,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts while the server does not respond.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum size of the response in bytes.
+/// Maximum size of a `JoinResponse` in bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The response to a joining server.

@@ -16,7 +16,8 @@ pub(super) const READYZ_CHECK: &str = "kms-providers";
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps the keys on disk encrypted with the current key of a key management service, and reports its health.
+/// Keeps the cluster's keys on disk encrypted with a key management service's current key, and reports whether that
+/// service is healthy.
 #[derive(Clone)]
 pub(super) struct KeyEncryptor {
     key_store: Arc<KeyStore>,
@@ -25,8 +26,8 @@ pub(super) struct KeyEncryptor {
 }
 
 impl KeyEncryptor {
-    /// Encrypts or decrypts the keys on disk, as configured. This must happen before anything else is written to disk.
-    /// Returns None if no key management service is used.
+    /// Encrypts or decrypts the keys on disk, depending on `provider`. This must happen before anything else is written
+    /// to disk. Returns `None` if no key management service is used.
     ///
     /// # Errors
     /// Fails if the service or the file system returns an error.

@@ -46,11 +46,11 @@ pub(super) struct LeaderTasks {
     pub(super) tokens: Vec<(Role, JoinToken)>,
     /// Disabled components.
     pub(super) disabled: Vec<Component>,
-    /// Metrics of the controllers, of the scheduler and of their requests.
+    /// Metrics for the controllers, the scheduler and their API requests.
     pub(super) metrics: LeaderMetrics,
 }
 
-/// The metrics of the leader's tasks, with the same names as in the Kubernetes components.
+/// The metrics for the leader's tasks, with the same names as in the Kubernetes components.
 #[derive(Clone, Default)]
 pub(super) struct LeaderMetrics {
     controllers: ControllerMetrics,
@@ -174,15 +174,16 @@ impl LeaderTasks {
 
     async fn bootstrap(self) {
         let api = self.api.own_transport();
-        // Retries until the API server has created the namespaces of these objects.
+        // Retry until the API server has created the namespaces that the default objects go into.
         while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled).await {
             tracing::debug!("cannot create all default objects yet: {e}");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Returns a factory that creates API transports. Components are authorized like other clients: shared informers
-    /// act as their component's user, and each controller as its own service account.
+    /// Returns a factory that creates API transports. Their requests are authorized like any other client's: shared
+    /// informers act as their component's user (such as `system:kube-scheduler`), and each controller acts as its own
+    /// service account.
     fn transports(&self) -> TransportFactory {
         let (api, metrics) = (self.api.clone(), self.metrics.requests.clone());
         Arc::new(move |name| Arc::new(metrics.measure(Arc::new(api.transport(component_user(name), name)))))

@@ -124,7 +124,7 @@ pub(super) async fn run_snapshots(
     }
 }
 
-/// Waits for the next change of a setting.
+/// Waits until a setting changes. Never returns if the sender has been dropped.
 pub(super) async fn wait_for_change<T>(settings: &mut watch::Receiver<T>) {
     if settings.changed().await.is_err() {
         std::future::pending::<()>().await;

@@ -19,7 +19,7 @@ pub(crate) const PATH: &str = "/kybern/v1/servers";
 pub(crate) struct ServersRequest {
     /// ID of a server to remove permanently.
     pub(crate) remove: Option<u64>,
-    /// True if an outdated list is acceptable. Without a quorum, only such a list is available.
+    /// True if the client accepts a list that may be outdated. Without a quorum, only such a list is available.
     #[serde(default)]
     pub(crate) is_stale: bool,
 }
@@ -53,7 +53,7 @@ pub(crate) struct ServerEntry {
     pub(crate) level: u32,
 }
 
-/// The states of all members.
+/// The cluster-wide state from which each member's role, disk state and log description are derived.
 struct MemberStates {
     leader: Option<u64>,
     members_with_full_disk: Vec<u64>,

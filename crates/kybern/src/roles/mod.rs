@@ -26,7 +26,7 @@ use crate::runtime::AsyncRuntime;
 use anyhow::Result;
 use tokio_util::sync::CancellationToken;
 
-/// Returns a token that SIGTERM or SIGINT cancels.
+/// Returns a token that is cancelled when the process receives SIGTERM or SIGINT.
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.

@@ -29,7 +29,7 @@ impl Reloader {
         Ok(Self { requests, in_use })
     }
 
-    /// Waits for the next request.
+    /// Waits for the next reload request.
     pub(super) async fn requested(&mut self) {
         // `recv` should never return None, because the signal handler stays installed until the process exits.
         if self.requests.recv().await.is_none() {

@@ -1,4 +1,4 @@
-//! Metrics for the API requests of the controllers and the scheduler, with the same names as in client-go.
+//! Metrics for the API requests that the controllers and the scheduler send, with the same names as in client-go.
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// Upper bounds of the duration histogram's buckets, in seconds, as in Kubernetes.
 const BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
 
-/// The metrics of all requests.
+/// The request counters and duration histograms, which all measured transports share.
 #[derive(Debug, Clone)]
 pub(super) struct RequestMetrics {
     requests: Family<ResultLabels, Counter>,

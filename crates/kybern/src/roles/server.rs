@@ -56,7 +56,7 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
     // Client requests run on a separate runtime, so that a flood of them cannot starve the store, the controllers or
-    // the renewal of their Leases.
+    // Lease renewals.
     let clients = super::runtime()?;
     super::runtime()?.block_on(async {
         let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
@@ -99,8 +99,9 @@ async fn serve(
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     let api_task = server.serve_api(listener, clients, &stop)?;
-    // After `kybern server recover`, a server has no peers to join either. But its `--token` is the one that it once
-    // joined with, so it must not store that token as if it were creating the cluster.
+    // Having no peers is not enough to mean that this server creates the cluster: that is also the case after `kybern
+    // server recover`. A recovered server's `--token` is the one that it once joined with, and must not be stored as a
+    // new cluster's token.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
@@ -265,8 +266,8 @@ impl Server {
         }
     }
 
-    /// Runs the tasks of a member until `stop` is cancelled. Then waits for them and for `started_tasks`, and closes
-    /// the store.
+    /// Runs the tasks that require cluster membership until `stop` is cancelled. Then waits for them and for
+    /// `started_tasks`, and closes the store.
     ///
     /// # Errors
     /// Stops and fails if this server's data turns out to be damaged, because the server must not keep serving what it
@@ -340,7 +341,7 @@ async fn follow_keys(
     tokio::join!(receiver.run(stop.clone()), stop.run_until_cancelled(reconnect));
 }
 
-/// Binds a port. The error suggests changing the port with `flag`.
+/// Binds a port. `flag` is the command-line flag that sets the port, which the error message mentions.
 async fn listen(port: u16, flag: &str) -> Result<TcpListener> {
     let result = TcpListener::bind(("0.0.0.0", port)).await;
     let remedy = "find the program that uses it with `ss -ltnp`, or choose another port";
@@ -446,8 +447,8 @@ fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64)
     Ok(GrpcPeers::new(store_id, api.servers(), Arc::new(connect)))
 }
 
-/// Returns the names for this server's certificates, and the paths of its files. The DNS names of the `kubernetes`
-/// Service are added later.
+/// Returns the configuration for this server's certificates and the administrator's kubeconfig. The DNS names of the
+/// `kubernetes` Service are added when the serving certificate is issued.
 pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
     let service = config.service_cidr.addresses_at(1).map(|a| a.to_string());
     let own_names = [config.name.clone(), config.address.to_string()];

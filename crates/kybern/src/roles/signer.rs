@@ -1,4 +1,5 @@
-//! Signs certificates for controllers with the cluster's client CA, and tokens with its service account key.
+//! Signs on behalf of the controllers: certificates with the cluster's client CA, and tokens with the cluster's service
+//! account key.
 
 use super::certificates::CertificateManager;
 use super::members::name_of;
@@ -112,7 +113,7 @@ mod tests {
             ("worker", "worker", false),
         ] {
             let is_elsewhere = is_server_elsewhere(&members, host == vip, host, node);
-            assert_eq!(is_elsewhere, expected, "{host} of {node}");
+            assert_eq!(is_elsewhere, expected, "{host} requested by {node}");
         }
     }
 }

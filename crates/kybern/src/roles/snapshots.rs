@@ -39,7 +39,7 @@ const START_DELAY: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 /// Minimum time between two snapshots.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum sleep, so that a change of the clock is noticed within this time.
+/// Maximum time to sleep at once, so that a change to the system clock is noticed within this time.
 const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Creates snapshots from a server's state.
@@ -106,7 +106,7 @@ pub(super) struct SnapshotScheduler {
     api: Arc<dyn Transport>,
     config: SnapshotConfig,
     bucket: Option<Bucket>,
-    /// Selects the scheduled snapshots of this server.
+    /// Identifies which scheduled snapshots belong to this server.
     owner: SnapshotOwner,
     /// The metric for the time of the last snapshot, as a Unix timestamp in seconds.
     last_snapshot_time: Gauge,

@@ -1,4 +1,5 @@
-//! Starts the store member of a server or a witness, which creates a cluster, joins one, or resumes its membership.
+//! Starts the store member on a server or a witness. The member creates a cluster, joins one, or resumes its
+//! membership.
 
 use super::certificates::CertificateManager;
 use super::key_encryption::KeyEncryptor;
@@ -77,7 +78,8 @@ async fn start_store(
     raft_config.advertise.meta.extend(etcd::metadata(config));
     let result = RaftStore::start(raft_config, metrics).await;
     let store = result.map_err(|error| with_remedy(config, error))?;
-    // The parent directory is private too, but its mode may be changed, and the store may be copied.
+    // The parent directory is already private, but protect the store itself as well: someone may change the parent's
+    // mode or copy the store elsewhere.
     std::fs::set_permissions(store_dir(config), std::fs::Permissions::from_mode(0o700))?;
     Ok(store)
 }
@@ -91,7 +93,8 @@ struct Membership {
     peers: Option<Vec<String>>,
 }
 
-/// Decides whether to restart, to join or to create a cluster. The data directory takes precedence over the flags.
+/// Decides whether to resume an existing membership, join a cluster or create one. The state in the data directory
+/// takes precedence over the flags.
 async fn resolve_membership(
     config: &ServerConfig,
     key_store: &KeyStore,
@@ -168,7 +171,7 @@ pub(super) async fn ensure_member(config: &ServerConfig, store: &RaftStore, peer
     }
 }
 
-/// If the store is damaged, adds advice on how to recover to the error.
+/// If the error says that the store is damaged, appends advice on how to recover.
 fn with_remedy(config: &ServerConfig, error: StartError) -> anyhow::Error {
     match error {
         StartError::Damaged { .. } => anyhow!(

@@ -14,7 +14,7 @@ use kybern_wire::node::Http;
 use kybern_wire::node::open::StreamTarget;
 use std::sync::{Arc, OnceLock, Weak};
 
-/// Maximum size of a node's response in bytes. It only contains a status.
+/// Maximum size of a node's response in bytes. The limit is low because the response only contains a status.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Handles upgrade requests for this server, and forwards those for nodes.

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-/// Delay before announcing is retried after an error.
+/// Delay before a failed announcement is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Announces `vip` on the interface that has the address `node_ip` whenever this server is the leader. Returns once

@@ -12,7 +12,7 @@ use kybern_raftstore::model::KeyValue;
 use serde_json::Value;
 use std::cmp::Ordering;
 
-/// Resources that change all the time. They are only compared if they are selected.
+/// Resources that change all the time. They are only compared if they are selected explicitly.
 const VOLATILE: [(&str, &str); 2] = [("", "events"), ("coordination.k8s.io", "leases")];
 
 /// Selects which objects and fields to compare.

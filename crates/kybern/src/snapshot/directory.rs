@@ -13,8 +13,8 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The name of the snapshot directory in a server's data directory. It is not inside `server`, which is removed when a
-/// server rejoins.
+/// The name of the snapshot directory in a server's data directory. It is deliberately outside the `server`
+/// subdirectory, which is removed when a server rejoins.
 pub const NAME: &str = "snapshots";
 /// The default path of that directory.
 pub const DEFAULT_PATH: &str = "/var/lib/kybern/snapshots";
@@ -41,7 +41,7 @@ pub fn spare_space(dir: &Path) -> Result<u64> {
     Ok(DiskReserve::default().spare(disk))
 }
 
-/// Creates a directory that only its owner can read, if it does not exist.
+/// Creates `dir` so that only its owner can read it. Does nothing if it already exists.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
@@ -93,8 +93,8 @@ impl UnfinishedSnapshot {
         self.file.write_all(piece).with_context(error_context)
     }
 
-    /// Syncs and verifies the file, and renames it to the name that `name` returns for its header. Returns the new path
-    /// and the header.
+    /// Syncs and verifies the file, and renames it. The `name` function derives the new name from the file's header.
+    /// Returns the new path and the header.
     ///
     /// # Errors
     /// Fails if the snapshot is incomplete, or if the file system returns an error.
@@ -152,8 +152,8 @@ pub fn list(dir: &Path) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Deletes all but the newest snapshots (see [`outdated`]), and files that interrupted processes left behind. Returns
-/// the names of the deleted snapshots.
+/// Deletes the snapshots that [`outdated`] selects, and any files that interrupted processes left behind. Returns the
+/// names of the deleted snapshots.
 ///
 /// # Errors
 /// Fails if the file system returns an error.

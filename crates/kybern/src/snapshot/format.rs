@@ -156,7 +156,8 @@ impl BlockCipher {
     }
 }
 
-/// A snapshot file that is being read. Error messages refer to the file as "it", so the caller must add its name.
+/// A snapshot file that is being read. Error messages refer to the file as "it", so the caller must add the file's name
+/// as context.
 pub struct SnapshotFile {
     input: Box<dyn Read + Send>,
     /// Offset of the next block.
@@ -182,7 +183,7 @@ impl SnapshotFile {
         Self::from_reader(BufReader::new(File::open(path)?))
     }
 
-    /// Reads the header of a snapshot. At most [`MAX_START`] bytes are needed for it.
+    /// Reads a snapshot's header, which takes at most [`MAX_START`] bytes from `input`.
     ///
     /// # Errors
     /// Fails like [`Self::open`].
@@ -298,7 +299,7 @@ impl SnapshotReader {
         &self.file.header
     }
 
-    /// Returns the next chunk of the store, or None at the end.
+    /// Returns the next chunk of the store's rows, or `None` at the end.
     ///
     /// # Errors
     /// Fails if the file is incomplete, damaged or was tampered with.

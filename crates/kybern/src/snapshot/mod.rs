@@ -1,9 +1,10 @@
 //! Snapshots of a cluster: all objects at one revision, with the cluster's CAs and keys, in an encrypted file.
 //!
-//! [`mod@format`] reads and writes the file, [`secret`] derives its key. [`directory`] replaces files atomically, lists and
-//! prunes them, [`s3`] does the same in a bucket, and [`retention`] selects what is deleted. [`restore`] creates the data
-//! directory of a new cluster. [`objects`] reads single objects, which [`extract`] prints and [`diff`] compares. Servers
-//! create snapshots in `roles::snapshots`, and [`local`] creates them from the data of a single server.
+//! [`mod@format`] reads and writes the file, and [`secret`] derives its key. [`directory`] saves, lists and prunes
+//! snapshots in a directory, [`s3`] does the same in a bucket, and [`retention`] selects what is deleted. [`restore`]
+//! creates the data directory for a new cluster. [`objects`] reads single objects, which [`extract`] prints and
+//! [`diff`] compares. Servers create snapshots in `roles::snapshots`, and [`local`] creates them from a single server's
+//! data.
 
 pub mod diff;
 pub mod directory;

@@ -51,7 +51,8 @@ impl fmt::Display for ObjectId<'_> {
     }
 }
 
-/// Returns the resource under which a resource's objects are stored: two API groups may share the same objects.
+/// Returns the group and plural name under which a resource's objects are stored. They can differ from the arguments,
+/// because two API groups may share the same objects.
 pub fn storage_resource<'a>(group: &'a str, plural: &'a str) -> (&'a str, &'a str) {
     let stored = kinds::find(group, plural).and_then(|def| def.storage_resource.as_ref());
     stored.map_or((group, plural), |(group, plural)| (group.as_str(), plural.as_str()))

@@ -56,7 +56,7 @@ pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
     Ok(get(api).await?.map(|key| SnapshotSecret::Key(key.into_bytes())))
 }
 
-/// Returns the recovery key from the data of a single server, if the cluster has one.
+/// Reads the recovery key from a single server's data. Returns `None` if the cluster has no recovery key.
 ///
 /// # Errors
 /// Fails if the Secret cannot be decrypted or is malformed.

@@ -25,8 +25,8 @@ use std::path::{Path, PathBuf};
 const MIN_REVISION_RAISE: u64 = 1_000_000_000;
 const WRITES_PER_SECOND: u64 = 10_000;
 
-/// The subdirectories that make a server a member of a cluster, in the order in which they are created. A server
-/// refuses to start if it has only the store, so an interrupted restore is detected.
+/// The subdirectories that make a server a member of a cluster, in the order in which they are moved into place. A
+/// server refuses to start if it has `store` but no `tls`, so an interrupted restore is detected.
 const PARTS: [&str; 2] = ["store", "tls"];
 
 /// The result of a restore.
@@ -51,8 +51,9 @@ pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, no
     create_server_data(data_dir, |dir| fill(dir, reader, now).with_context(error_context))
 }
 
-/// Creates the data of a new cluster's first server in a data directory that holds no cluster yet. `fill` writes the
-/// store and the keys to the subdirectories `store` and `tls` of a temporary directory. Changes nothing if it fails.
+/// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `fill` is passed a
+/// temporary directory, and must write the store to its `store` subdirectory and the keys to `tls`. Changes nothing if
+/// it fails.
 ///
 /// # Errors
 /// Fails if the data directory holds a cluster, if `fill` fails, or if the file system returns an error.
@@ -60,8 +61,8 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
     let server = data_dir.join("server");
     directory::create(&server)?;
     let error_context = || format!("cannot write {}", server.display());
-    // Take a lock, because two concurrent restores would mix their files. Other locking errors are ignored, because
-    // some file systems do not support locks.
+    // Take a lock, because two concurrent restores would mix their files. Only a lock held by someone else is an error:
+    // other locking failures are ignored, because some file systems do not support locks.
     let lock = File::open(&server).with_context(error_context)?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
@@ -130,7 +131,7 @@ pub fn open_checked(file: &Path, secret: Option<&SnapshotSecret>) -> Result<Snap
 }
 
 fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Restored> {
-    // This also creates the parent directory, with mode 700.
+    // Saving the keys also creates `staging`, with mode 700.
     reader.keys.save(&staging.join("tls"), None)?;
     let header = reader.header().clone();
     let store = staging.join("store");
@@ -263,7 +264,7 @@ mod tests {
         assert_eq!(store.get(&lease), None, "the old servers are gone");
         let test_server = Builder::default().store(store.clone()).encryptor(sealer).start().await;
         let after = objects(&test_server).await;
-        // The toleration period of the node's pods starts again.
+        // The restore resets the taint's time, so the `tolerationSeconds` of the node's pods start over.
         before[2].0["spec"]["taints"][0]["timeAdded"] = rfc3339(now()).into();
         for ((old_object, old), (new_object, new)) in before.iter().zip(&after) {
             assert_eq!(new_object, old_object);

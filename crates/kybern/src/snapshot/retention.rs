@@ -1,8 +1,8 @@
 //! Finds a server's last scheduled snapshot, and selects the snapshots that are old enough to be deleted.
 //!
 //! Snapshots are ordered by revision, which only increases, and not by time, since clocks may be set back. Clusters may
-//! share a directory or a bucket, and may even have servers of the same name, so the header of a snapshot determines
-//! its owner.
+//! share a directory or a bucket, and may even have servers with the same name, so a snapshot's owner is determined
+//! from its header, not from its file name.
 
 use super::directory::{Entry, SCHEDULED_PREFIX};
 use super::format::Header;

@@ -11,7 +11,7 @@ use std::io::Read;
 use std::num::NonZeroU32;
 use std::path::Path;
 
-/// Iterations of PBKDF2 for new files, as OWASP recommends for HMAC-SHA-256.
+/// Number of PBKDF2 iterations for new files, as OWASP recommends for HMAC-SHA-256.
 const ITERATIONS: u32 = 600_000;
 /// Maximum number of iterations that a file's header may specify: a few seconds of work.
 const MAX_ITERATIONS: u32 = 10_000_000;
@@ -21,7 +21,7 @@ const MIN_KEY_BYTES: usize = 16;
 const MAX_SECRET_BYTES: u64 = 64 << 10;
 const SALT_BYTES: usize = 16;
 
-/// A passphrase, or the content of a key file. It has no `Debug`, because it is secret.
+/// A passphrase, or the content of a key file. It does not implement `Debug`, so that it cannot end up in a log.
 pub enum SnapshotSecret {
     /// A passphrase of any strength.
     Passphrase(Vec<u8>),
@@ -58,8 +58,8 @@ impl fmt::Display for KeyDerivation {
     }
 }
 
-/// The key that encrypts one snapshot file. It is serialized and sent to the server that encrypts the snapshot. It has
-/// no `Debug`, because it is secret.
+/// The key that encrypts one snapshot file. It is serialized and sent to the server that encrypts the snapshot. It does
+/// not implement `Debug`, so that it cannot end up in a log.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileKey {

@@ -102,7 +102,7 @@ pub async fn put_json(store: &Arc<MemoryStore>, key: &str, object: &Value) {
     store.txn(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();
 }
 
-/// Starts the store of a cluster's first server in a directory that a restore has created.
+/// Starts the store for a cluster's first server, in a directory that a restore has created.
 pub async fn start_store(data_dir: &Path, keys: &ClusterKeys) -> Arc<RaftStore> {
     tls::provider().as_ref().clone().install_default().ok();
     let identity = Identity::new(&keys.peer_certificate("a", &[San::host("127.0.0.1")], now()).unwrap()).unwrap();

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
 const MAX_UPLOAD_BYTES: u64 = 1 << 30;
-/// Prefix of the names of uploaded files.
+/// File name prefix for uploaded files.
 const UPLOAD_PREFIX: &str = "upload-";
 
 /// The state of a trial.
@@ -41,7 +41,7 @@ pub struct FailureRecord {
     pub program: FileHash,
 }
 
-/// The upgrade files of one role, such as server or agent.
+/// The files that an upgrade uses for one role, such as server or agent.
 #[derive(Debug, Clone)]
 pub struct ProgramFiles {
     /// The directory that holds all of these files except the program.
@@ -143,7 +143,7 @@ impl ProgramFiles {
         }
     }
 
-    /// Records that the running program has started, if it is on trial. Returns true if it is.
+    /// Counts a start of the running program, if that program is on trial. Returns true if it is on trial.
     ///
     /// # Errors
     /// Restores the old program and fails if the new one has exited too often.

@@ -49,7 +49,8 @@ struct Inner {
     /// Start time of this process, as Unix time in seconds.
     started: i64,
     is_installing: AtomicBool,
-    /// True once the trial has timed out. The lock keeps a confirmation and a rollback from overlapping.
+    /// True once the trial has timed out and the old program has been restored. The lock keeps a confirmation and a
+    /// rollback from overlapping.
     is_rolled_back: Mutex<bool>,
     /// Cancelled when the new version is confirmed.
     confirmed: CancellationToken,
@@ -58,7 +59,8 @@ struct Inner {
 }
 
 impl HostProgram {
-    /// Starts the trial of this program if it is new. Cancelling `stop` shuts down this process.
+    /// Creates the handler for upgrade requests, and starts this program's trial if it was just installed. Cancelling
+    /// `stop` shuts down this process.
     ///
     /// # Errors
     /// Restores the old program and fails if the new one has been started too often without being confirmed.
@@ -259,7 +261,7 @@ fn installed_program() -> Result<PathBuf> {
     }
     let path = std::env::current_exe().context("cannot find the path of this program")?;
     let text = path.to_string_lossy();
-    // Linux adds this text after the file has been replaced.
+    // Linux appends " (deleted)" to the path once the file has been replaced.
     Ok(text.strip_suffix(" (deleted)").map_or_else(|| path.clone(), PathBuf::from))
 }
 
@@ -308,8 +310,8 @@ fn install_package(package: OsString) -> Result<()> {
 fn package_tool(program: &str, arguments: &[OsString]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments);
-    // The package must not restart services: this process exits by itself, and others, such as this machine's agent,
-    // are upgraded later.
+    // The package must not restart services: this process exits by itself, and other services, such as this machine's
+    // agent, are upgraded later.
     let variables = [("KYBERN_SKIP_RESTART", "1"), ("NEEDRESTART_SUSPEND", "1"), ("DEBIAN_FRONTEND", "noninteractive")];
     command.envs(variables);
     command

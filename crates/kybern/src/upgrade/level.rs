@@ -1,6 +1,6 @@
-//! The feature level that a cluster has agreed on. Stored data and messages that older versions cannot read require a
-//! higher level. `kybern upgrade` raises it only after all servers have the new version, because until then each of
-//! them may have to roll back.
+//! The feature level that a cluster has agreed on. Servers may only write data or send messages that older versions
+//! cannot read once the level has been raised. `kybern upgrade` raises it only after all servers have the new version,
+//! because until then any of them may have to roll back.
 
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -1,9 +1,10 @@
 //! Replaces the `kybern` executable on all servers and nodes, for `kybern upgrade`.
 //!
-//! The command upgrades one host after another. It reaches servers through their API, nodes through their connection to
-//! a server, and the witness through a server and its peer port. A host installs the new version and exits, and systemd
-//! restarts it. The new version is on trial until the command has verified that it works. If it exits several times, or
-//! if the command does not confirm it in time, the host rolls back to its old program.
+//! The command upgrades one host after another. It reaches a server through that server's API, a node through the
+//! node's connection to a server, and the witness through a server that forwards the request to the witness's peer
+//! port. A host installs the new version and exits, and systemd restarts it. The new version is on trial until the
+//! command has verified that it works. If the new version exits several times, or if the command does not confirm it in
+//! time, the host rolls back to its old program.
 
 mod files;
 mod host;
@@ -31,7 +32,7 @@ pub const PART_SIZE: usize = 1 << 20;
 /// A request to a host. With [`HostAction::Upload`], a part of the file follows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostRequest {
-    /// The node that the server forwards the request to. None for the server itself.
+    /// The node that the server forwards the request to. If `None`, the request is for the server itself.
     #[serde(default)]
     pub node: Option<String>,
     /// What the host should do.

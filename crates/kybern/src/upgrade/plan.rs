@@ -45,7 +45,7 @@ impl Host {
     }
 }
 
-/// Returns the next host to upgrade to `version`. None if all hosts have it, apart from nodes with a problem.
+/// Returns the next host to upgrade to `version`. Returns `None` if every host is either done or a node with a problem.
 ///
 /// # Errors
 /// Fails if a server or the witness has a problem, or if a host cannot be upgraded to this version.
@@ -89,7 +89,7 @@ pub fn is_same_version(a: &str, b: &str) -> bool {
     parse_version(a) == parse_version(b)
 }
 
-/// Returns the numbers of a version such as `1.2.3`, or of a package version such as `1.2.3-1`.
+/// Returns the major, minor and patch numbers in a version such as `1.2.3`, or in a package version such as `1.2.3-1`.
 fn parse_version(text: &str) -> Option<[u32; 3]> {
     let numbers: Vec<u32> = text.split(['.', '-', '+', '~']).map_while(|part| part.parse().ok()).take(3).collect();
     numbers.try_into().ok()

@@ -46,10 +46,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// The capacity of the queue of container events. The runtime may buffer more.
+/// The capacity of the container event queue. The runtime may buffer more events.
 const EVENT_QUEUE_SIZE: usize = 256;
 
-/// The capacity of the queue of commands for the pod workers.
+/// The capacity of the pod workers' command queue.
 const COMMAND_QUEUE_SIZE: usize = 16;
 
 /// How long to wait for the runtime to load its containers after it has started.
@@ -81,7 +81,8 @@ impl NodeState {
     }
 }
 
-/// The channels that connect the shutdown manager and the housekeeper to the rest of the agent.
+/// The channels that connect the shutdown manager and the housekeeper (eviction and garbage collection) to the rest of
+/// the agent.
 struct ManagerChannels {
     /// Sends commands to the pod workers.
     commands: mpsc::Sender<Command>,
@@ -350,7 +351,7 @@ impl Agent {
         }
     }
 
-    /// Returns the state that all pods share.
+    /// Returns the state that all pod workers share.
     fn pod_context(
         &self,
         components: Components,

@@ -1,4 +1,4 @@
-//! Starts the managers of the node's devices, CPUs and memory.
+//! Starts the managers for the node's devices, CPUs and memory.
 
 use super::tasks::AgentTasks;
 use super::{Agent, Components};

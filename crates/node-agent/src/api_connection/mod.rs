@@ -135,10 +135,12 @@ impl ApiConnection {
     }
     /// Records whether this node can reach the server at `address` (`host:port`).
     pub(crate) fn set_reachable(&self, address: &str, reachable: bool) {
-        // The Service proxy compares the unreachable servers with endpoint IP addresses, so host names are ignored.
+        // Ignore a server that is addressed by host name: the Service proxy compares the unreachable servers with
+        // endpoint IP addresses.
         let Some(ip) = server_ip(address) else { return };
         self.state.unreachable.send_if_modified(|unreachable| {
-            // The stream to a removed server may still report its failure.
+            // Only mark known servers as unreachable: the stream to a server that was removed may still report a
+            // failure.
             if reachable { unreachable.remove(&ip) } else { self.is_known_server(ip) && unreachable.insert(ip) }
         });
     }
@@ -212,7 +214,7 @@ impl ConnectionState {
     }
 }
 
-/// Returns the IP address in `host:port`. None for a host name.
+/// Returns the IP address in `host:port`, or `None` if the host is a name.
 fn server_ip(address: &str) -> Option<IpAddr> {
     address.parse::<SocketAddr>().ok().map(|address| address.ip())
 }

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 
 /// The time limit for a server to start the feed, the stream that carries all of the node's watches.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial and maximum delay after all servers have failed.
+/// The initial and maximum delay before the next round of attempts, after connecting has failed for every server.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 impl ApiConnection {

@@ -38,7 +38,7 @@ struct Subscription {
 impl SubscriptionTable {
     fn send_request(&self, request: feed_request::Request) {
         if let Some(server) = &self.server {
-            // A closed channel means that the server is being replaced. The next one gets all subscriptions.
+            // A closed channel means that the connection is moving to another server, which will get all subscriptions.
             server.send(FeedRequest { request: Some(request) }).ok();
         }
     }

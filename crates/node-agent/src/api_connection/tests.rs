@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Streaming};
 
-/// A server that responds to every subscription with one object at the next revision, and keeps the stream open.
+/// A server that responds to every subscription with one object, whose revision is one higher than the requested one,
+/// and keeps the stream open.
 #[derive(Clone)]
 struct FakeServer {
     name: &'static str,

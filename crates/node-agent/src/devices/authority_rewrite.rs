@@ -25,7 +25,7 @@ const PREFACE_LENGTH: usize = 24;
 const FRAME_HEADER_LENGTH: usize = 9;
 /// The longest payload that the server accepts.
 const MAX_PAYLOAD_LENGTH: usize = 16_384;
-/// The type of the frames that begin requests.
+/// The frame type of HEADERS frames, which begin requests.
 const HEADERS: u8 = 1;
 /// The HEADERS flag for padding. The pad length precedes the headers.
 const PADDED: u8 = 0x8;
@@ -192,7 +192,8 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
     let skipped = usize::from(frame_header[4] & PADDED != 0) + if frame_header[4] & PRIORITY != 0 { 5 } else { 0 };
     let (mut offset, headers) = (0, headers.get_mut(skipped..)?);
     while let Some(&first) = headers.get(offset) {
-        // See section 6 of RFC 7541.
+        // The high bits of the first byte select the representation, and with it the width of the integer prefix. See
+        // section 6 of RFC 7541.
         let (prefix, has_value) = match first {
             0x80.. => (7, false),
             0x40.. => (6, true),

@@ -1,6 +1,6 @@
 //! Emulates the Container Device Interface (CDI) for runtimes that lack it, such as Debian 12's containerd. Looks up
-//! devices in the specifications that drivers write, and applies their edits to containers as far as CRI can express
-//! them.
+//! devices in the specifications that drivers write, and applies the container edits in those specifications
+//! (environment variables, mounts and device nodes) as far as CRI can express them.
 
 use super::edits::{ContainerEdits, DeviceFile, MountEdit};
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! The leader's part of a rotation of certificates or keys: executes the steps that the `plan` module chooses, one at a
+//! The leader's role in rotating certificates or keys: executes the steps that the `plan` module chooses, one at a
 //! time.
 
 use super::manager::CertificateManager;
@@ -23,10 +23,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Default minimum duration of a step.
 const DEFAULT_PAUSE: SignedDuration = SignedDuration::from_mins(10);
-/// Maximum time between two checks, in case the machine's clock is changed.
+/// Maximum time between two checks for the next step, so that a change to the machine's clock is eventually noticed.
 const MAX_WAIT: Duration = Duration::from_secs(86_400);
 
-/// Executes the steps of rotations while this server is the leader.
+/// Executes rotation steps while this server is the leader.
 pub(in crate::roles) struct RotationController {
     pub(in crate::roles) manager: Arc<CertificateManager>,
     /// Transport to this server's API.
@@ -78,7 +78,7 @@ impl RotationController {
         }
         let (mut generation, mut nodes) = (self.manager.watch_generation(), None);
         loop {
-            // Later changes are processed in the next iteration.
+            // `reconcile` sees all key changes so far. Only changes after this point trigger another iteration.
             generation.mark_unchanged();
             let result = cancel.run_until_cancelled(self.reconcile(&informers, &mut nodes)).await;
             let wait = match result {
@@ -101,7 +101,7 @@ impl RotationController {
         }
     }
 
-    /// Executes the next step. Returns how long to wait if nothing changes.
+    /// Executes the next step. Returns how long to wait before the next call, unless something changes earlier.
     async fn reconcile(&mut self, informers: &RotationInformers, nodes: &mut Option<NodeWatch>) -> Result<Duration> {
         let (keys, now) = (self.manager.keys(), self.clock.now());
         let stored_keys = informers.keys();
@@ -173,7 +173,8 @@ impl RotationController {
         Ok(())
     }
 
-    /// Writes a set of keys to the Secret. Fails if the Secret has changed since `revision`.
+    /// Writes a set of keys to the Secret. Fails if the Secret has changed since `revision`. If `revision` is `None`,
+    /// creates the Secret.
     async fn write_keys(&self, keys: &ClusterKeys, revision: Option<u64>) -> Result<()> {
         let body = rotation_state::keys_to_secret(keys, revision)?.to_string().into();
         let secret = Target { term: self.term, ..secret_target() };

@@ -23,7 +23,7 @@ const LIFETIME: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24
 /// be changed at any time, for example soon after boot.
 const CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 /// Certificates are reissued if the clock is set back by more than this. They are backdated by five minutes, but part
-/// of that margin is needed for other machines' slow clocks.
+/// of that margin is reserved for other machines whose clocks are behind.
 const MAX_CLOCK_ROLLBACK: jiff::SignedDuration = jiff::SignedDuration::from_mins(1);
 
 /// The names in a server's certificates, and the paths of its files.
@@ -47,7 +47,8 @@ pub(in crate::roles) struct CertificateConfig {
     pub(in crate::roles) kubeconfig_mode: Option<u32>,
 }
 
-/// Holds the keys. The TLS configurations and authenticators that it creates always use the current set of keys.
+/// Holds the cluster's keys and issues this server's certificates. The TLS configurations and authenticators that it
+/// creates always use the current set of keys.
 pub(in crate::roles) struct CertificateManager {
     config: CertificateConfig,
     /// The current names and addresses of the API. `config` has the initial ones.
@@ -62,7 +63,7 @@ pub(in crate::roles) struct CertificateManager {
     pub(in crate::roles) serving: Arc<Identity>,
     /// The certificate for connections between servers, and the CAs that verify the other servers' certificates.
     pub(in crate::roles) peer: (Arc<Identity>, Arc<TrustStore>),
-    /// The client certificate for the APIs of other servers, and the CAs that verify them.
+    /// The client certificate for calling other servers' APIs, and the CAs that verify those APIs' certificates.
     pub(in crate::roles) relay: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for extension API servers, and the CAs that those servers must trust.
     front_proxy: (Arc<Identity>, watch::Sender<Arc<ClientAuthorities>>),
@@ -143,7 +144,7 @@ impl CertificateManager {
         &self.config.name
     }
 
-    /// Returns true if this name or address is among the current names of this server's API.
+    /// Returns true if `host` is one of the names or addresses in this server's API certificate.
     pub(in crate::roles) fn serves(&self, host: &str) -> bool {
         let requested = San::host(host);
         self.sans.lock().iter().any(|san| match (san, &requested) {
@@ -152,7 +153,7 @@ impl CertificateManager {
         })
     }
 
-    /// Returns the identity for extension API servers.
+    /// Returns the identity that this server presents to extension API servers.
     pub(in crate::roles) fn front_proxy(&self) -> FrontProxy {
         FrontProxy { identity: self.front_proxy.0.clone(), authorities: self.front_proxy.1.subscribe() }
     }

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use kybern_authn::pki::{ClusterKeys, RotationPhase};
 use std::fmt::Write;
 
-/// Maximum number of names in a message.
+/// Maximum number of server or node names that a status message lists.
 const MAX_NAMES: usize = 5;
 
 /// The state that determines the next step.
@@ -20,16 +20,16 @@ pub(super) struct PlanInput<'a> {
     pub(super) nodes: Option<&'a [(String, u64)]>,
 }
 
-/// A step of a rotation.
+/// A step in a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RotationStep {
     /// Nothing to do until this time.
     Idle(Timestamp),
     /// Request new CAs, because the current ones are about to expire.
     RequestRenewal,
-    /// Publish the CAs and the generation that the servers have installed, so that the nodes follow.
+    /// Publish the CAs and the generation that the servers have installed, so that the nodes install them too.
     Publish,
-    /// Start watching the nodes.
+    /// Start watching the nodes, to learn which generation each has installed.
     WatchNodes,
     /// Wait for servers or nodes that have not completed the current step. Holds a status message that names them.
     Wait(String),

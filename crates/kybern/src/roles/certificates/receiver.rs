@@ -1,4 +1,4 @@
-//! Each server's part of a key rotation: installs every set of keys that the leader writes, and reports which
+//! Each server's role in a key rotation: installs every set of keys that the leader writes, and reports which
 //! generation it has installed.
 
 use super::manager::CertificateManager;
@@ -38,17 +38,17 @@ impl RotationInformers {
 
     pub(super) fn state(&self) -> RotationState {
         self.config_map
-            .get(&name(&config_map_target()))
+            .get(&namespaced_name(&config_map_target()))
             .map(|i| RotationState::from_object(&i.object))
             .unwrap_or_default()
     }
 
     pub(super) fn keys(&self) -> Option<kybern_client::store::Item> {
-        self.secret.get(&name(&secret_target()))
+        self.secret.get(&namespaced_name(&secret_target()))
     }
 }
 
-fn name(target: &Target) -> NamespacedName {
+fn namespaced_name(target: &Target) -> NamespacedName {
     NamespacedName::new(target.namespace.as_str(), target.name.as_str())
 }
 

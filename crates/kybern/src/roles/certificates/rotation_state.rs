@@ -47,7 +47,7 @@ pub(crate) struct RotationRequest {
     pub(crate) kind: RotationKind,
     /// Distinguishes requests of the same kind.
     pub(crate) id: String,
-    /// Minimum duration of each step, for clients that read the CAs only occasionally.
+    /// Minimum duration of each step, so that clients that read the CAs only occasionally have time to pick them up.
     pub(crate) pause: SignedDuration,
 }
 

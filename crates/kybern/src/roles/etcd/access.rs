@@ -62,8 +62,8 @@ impl ClusterAccess {
         decisions.insert(key, Decision { user: user.clone(), is_allowed, expiry: now + CACHE_TTL });
     }
 
-    /// Sends a SubjectAccessReview to the API server. Before it answers, the server waits until its store has caught up
-    /// with the cluster.
+    /// Sends a SubjectAccessReview to the API server. The API server answers only once its store has caught up with the
+    /// cluster.
     async fn review(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
         let (verb, resource) = permission.rule();
         let review = json!({

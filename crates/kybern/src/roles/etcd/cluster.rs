@@ -12,13 +12,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Upper estimate of how many times larger the store's data is in an uncompressed file than in the compressed store.
+/// Upper estimate of how many times larger the data becomes when it is written from the compressed store to an
+/// uncompressed file.
 const MAX_EXPANSION_FACTOR: u64 = 8;
 
 /// Presents the members of the Raft store as an etcd cluster.
 pub(super) struct StoreCluster {
     pub(super) store: Arc<RaftStore>,
-    /// The directory that contains the store's directory and temporary files.
+    /// The directory that contains the `store` subdirectory. Temporary files are created here too.
     pub(super) dir: PathBuf,
 }
 

@@ -52,7 +52,7 @@ pub(super) struct EtcdServer {
     pub(super) store: Arc<RaftStore>,
     pub(super) api: ApiServer,
     pub(super) clock: SystemClock,
-    /// The server's data directory, which holds the store and temporary files.
+    /// The `server` subdirectory of the data directory, which holds the store and temporary files.
     pub(super) dir: PathBuf,
 }
 

@@ -28,8 +28,8 @@ pub(super) struct StoredObjects {
     encryptor: Arc<dyn Encryptor>,
     /// Finds the definitions of custom resources.
     lister: Arc<dyn Lister>,
-    /// Maps the name of a CustomResourceDefinition to its revision and `CustomTypeMeta`. Entries outlive the definition,
-    /// because watches may still report its objects.
+    /// Maps the name of a CustomResourceDefinition to its revision and `CustomTypeMeta`. An entry is kept after the
+    /// definition is deleted, because watches may still report the custom resource's objects.
     custom: Mutex<HashMap<String, (u64, CustomTypeMeta)>>,
 }
 

@@ -5,8 +5,8 @@ const CONTEXT: usize = 3;
 /// Maximum number of line pairs to compare. Comparing this many takes a few milliseconds. Above this limit, all lines
 /// between the first and the last difference count as changed.
 const MAX_PAIRS: usize = 4 << 20;
-/// A path identifies a list item by its first line, as in `containers[name: a]`. That text is cut to this many
-/// characters.
+/// In a hunk's field path, a list item is identified by its first line, as in `containers[name: a]`. That line is
+/// truncated to this many characters.
 const MAX_ITEM_LENGTH: usize = 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +96,7 @@ impl FieldPath {
     /// Updates the path for the next line.
     fn enter(&mut self, line: &str) {
         let content = line.trim_start();
-        // A list item may have the same indentation as the field that contains it, so a leading `-` also counts as
-        // deeper.
+        // A list item may have the same indentation as the field that contains it, so a leading `-` adds to the depth.
         let depth = 2 * (line.len() - content.len()) + usize::from(content.starts_with('-'));
         while self.0.last().is_some_and(|(parent_depth, _)| *parent_depth >= depth) {
             self.0.pop();

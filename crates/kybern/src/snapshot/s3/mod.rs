@@ -36,7 +36,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3_600);
 const CONCURRENT_READS: usize = 8;
 /// Maximum size in bytes of an XML response: a bucket listing or an error message.
 const MAX_DOCUMENT_BYTES: usize = 4 << 20;
-/// The offered ALPN protocols.
+/// The ALPN protocols that the client offers.
 const PROTOCOLS: [&[u8]; 1] = [b"http/1.1"];
 /// Size of the parts in which a file is read.
 const PART_BYTES: usize = 128 << 10;
@@ -106,9 +106,9 @@ struct S3Request<'a> {
     method: Method,
     /// The object's key, or empty for a request to the bucket itself.
     key: &'a str,
-    /// The encoded parameters in alphabetical order.
+    /// The query string, percent-encoded and with its parameters in alphabetical order.
     query: &'a str,
-    /// Number of bytes to return from the beginning of the object. None returns all.
+    /// Number of bytes to return from the beginning of the object. If `None`, the whole object is returned.
     first_bytes: Option<usize>,
 }
 

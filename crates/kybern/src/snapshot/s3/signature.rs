@@ -6,7 +6,7 @@ use aws_lc_rs::hmac;
 /// The value of `x-amz-content-sha256` for a body that is not signed. Snapshots have checksums of their own.
 pub(super) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
-/// The signed headers.
+/// The names of the headers that the signature covers.
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 /// The credentials that sign a request.

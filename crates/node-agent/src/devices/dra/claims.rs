@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PreparedDevice {
-    /// The claim's requests that this device satisfies. Empty means all of them.
+    /// The requests in the claim that this device satisfies. Empty means all of them.
     pub requests: Vec<String>,
     /// The pool that the device belongs to.
     pub pool: String,
@@ -42,8 +42,8 @@ pub struct ClaimState {
     pub pods: BTreeSet<String>,
     /// The prepared devices by driver name. Has an entry for every driver in the claim's allocation.
     pub drivers: BTreeMap<String, Vec<PreparedDevice>>,
-    /// True if this agent process has prepared the claim. The flag is not stored, because the machine may reboot. After
-    /// a restart, the agent therefore prepares the claim again before it creates a new sandbox.
+    /// True if this agent process has prepared the claim. The flag is not saved to disk, because a reboot may undo the
+    /// preparation. After a restart, the agent therefore prepares the claim again before it creates a new sandbox.
     #[serde(skip)]
     pub is_prepared: bool,
 }

@@ -1,4 +1,4 @@
-//! The gRPC client of a Dynamic Resource Allocation (DRA) driver.
+//! The gRPC client for a Dynamic Resource Allocation (DRA) driver.
 
 use super::claims::PreparedDevice;
 use crate::error::{Error, Result};
@@ -42,7 +42,7 @@ pub(super) struct DriverClient {
     service: &'static str,
 }
 
-/// Returns the gRPC name of the first offered service that the agent supports.
+/// Returns the full gRPC name of the first service in `offered` that the agent supports.
 ///
 /// # Errors
 /// When the agent supports none of them.

@@ -176,8 +176,8 @@ impl Drivers {
     }
 }
 
-/// Deletes the node's ResourceSlices that also match `selector`, which returns field selector terms that each start
-/// with a comma. Retries until it succeeds.
+/// Deletes this node's ResourceSlices that match `selector`. `selector` returns extra field selector terms, each with a
+/// leading comma. Retries until the deletion succeeds.
 async fn delete_resource_slices(drivers: Weak<Drivers>, selector: impl Fn() -> String) {
     let mut backoff = MIN_BACKOFF;
     while let Some(drivers) = drivers.upgrade() {
