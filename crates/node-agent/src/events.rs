@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_names_the_field_path() {
+    fn object_reference_has_a_field_path_only_if_it_is_set() {
         let pod = InvolvedObject { kind: "Pod", name: "p".into(), ..InvolvedObject::default() };
         assert_eq!(object_reference(&pod).field_path, None);
         let web = InvolvedObject { field_path: "spec.containers{web}".into(), ..pod };

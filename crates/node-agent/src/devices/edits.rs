@@ -47,14 +47,14 @@ pub struct ContainerEdits {
 impl ContainerEdits {
     /// Converts a device plugin's response to an Allocate call.
     pub fn from_response(response: device_plugin::ContainerAllocateResponse, paths: &Paths) -> Self {
-        let on_machine = |path: &str| paths.on_machine(Path::new(path)).display().to_string();
+        let to_machine_path = |path: &str| paths.on_machine(Path::new(path)).display().to_string();
         let mounts = response.mounts.into_iter().map(|mount| MountEdit {
-            host_path: on_machine(&mount.host_path),
+            host_path: to_machine_path(&mount.host_path),
             container_path: mount.container_path,
             read_only: mount.read_only,
         });
         let devices = response.devices.into_iter().map(|device| DeviceFile {
-            host_path: on_machine(&device.host_path),
+            host_path: to_machine_path(&device.host_path),
             container_path: device.container_path,
             permissions: device.permissions,
         });

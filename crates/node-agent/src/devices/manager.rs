@@ -30,7 +30,7 @@ const MAX_DEVICES: usize = 65_536;
 /// The part of the state that is saved to disk.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct StoredState {
+struct SavedState {
     /// Changes with every reboot of the machine.
     boot_id: String,
     /// The resources that had a plugin.
@@ -79,7 +79,7 @@ impl DeviceManager {
     /// have to prepare the devices again.
     pub fn new(paths: Paths, file: StateFile, pods: PodNotifier) -> Self {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned();
-        let mut stored: StoredState = file.load();
+        let mut stored: SavedState = file.load();
         if stored.boot_id != boot_id {
             stored.allocations.values_mut().flatten().for_each(|a| a.edits = None);
         }
@@ -382,7 +382,7 @@ impl DeviceManager {
     fn save(&self) {
         self.file.save(|| {
             let state = self.state.lock();
-            StoredState {
+            SavedState {
                 boot_id: self.boot_id.clone(),
                 resources: state.inventory.resources.keys().cloned().collect(),
                 allocations: state.inventory.allocations.clone(),

@@ -49,7 +49,7 @@ struct FakePlugin {
     /// The received calls, each with its device IDs.
     calls: Arc<Mutex<Vec<String>>>,
     /// Simulates a slow device reset: `Allocate` waits for a permit if the request includes the device `slow`.
-    resets: Arc<Semaphore>,
+    reset_permits: Arc<Semaphore>,
 }
 
 #[tonic::async_trait]
@@ -89,7 +89,7 @@ impl DevicePlugin for FakePlugin {
         let is_slow = requests.iter().flat_map(|request| &request.device_ids).any(|id| id == "slow");
         let container_responses = requests.into_iter().map(allocate).collect();
         if is_slow {
-            self.resets.acquire().await.unwrap().forget();
+            self.reset_permits.acquire().await.unwrap().forget();
         }
         Ok(Response::new(pb::AllocateResponse { container_responses }))
     }
@@ -107,7 +107,7 @@ struct RunningPlugin {
     devices: watch::Sender<Vec<pb::Device>>,
     interrupted: Arc<Notify>,
     calls: Arc<Mutex<Vec<String>>>,
-    resets: Arc<Semaphore>,
+    reset_permits: Arc<Semaphore>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -117,7 +117,7 @@ struct TestNode {
     manager: Arc<DeviceManager>,
     counts: watch::Receiver<DeviceCounts>,
     commands: mpsc::Receiver<Command>,
-    _manager: AbortOnDropHandle<()>,
+    _manager_task: AbortOnDropHandle<()>,
 }
 
 impl TestNode {
@@ -128,7 +128,7 @@ impl TestNode {
         let manager = Arc::new(DeviceManager::new(paths.clone(), file, PodNotifier::new(sender)));
         let task = tokio::spawn(manager.clone().run(CancellationToken::new()));
         let counts = manager.counts();
-        Self { paths, manager, counts, commands, _manager: AbortOnDropHandle::new(task) }
+        Self { paths, manager, counts, commands, _manager_task: AbortOnDropHandle::new(task) }
     }
 
     /// Sends a registration, retrying until the manager is listening.
@@ -154,12 +154,12 @@ impl TestNode {
         let listener = UnixListener::bind(self.paths.device_plugins().join("gpu.sock")).unwrap();
         let (sender, receiver) = watch::channel(devices.iter().map(|id| device(id, true)).collect());
         let (calls, interrupted) = (Arc::new(Mutex::default()), Arc::new(Notify::new()));
-        let resets = Arc::new(Semaphore::new(0));
+        let reset_permits = Arc::new(Semaphore::new(0));
         let plugin = FakePlugin {
             devices: receiver,
             interrupted: interrupted.clone(),
             calls: calls.clone(),
-            resets: resets.clone(),
+            reset_permits: reset_permits.clone(),
         };
         let task = tokio::spawn(async move {
             let (service, sockets) = (DevicePluginServer::new(plugin), UnixListenerStream::new(listener));
@@ -173,7 +173,7 @@ impl TestNode {
         };
         self.register(request).await.unwrap();
         self.wait_for_counts((devices.len(), devices.len())).await;
-        RunningPlugin { devices: sender, interrupted, calls, resets, _task: AbortOnDropHandle::new(task) }
+        RunningPlugin { devices: sender, interrupted, calls, reset_permits, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits until the node has the expected total and healthy device counts.
@@ -232,7 +232,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
 
 /// Another kubelet may be running, for example, when someone tries Kybern on a node that belongs to another cluster.
 #[tokio::test]
-async fn another_kubelets_sockets_are_kept_while_it_runs() {
+async fn sockets_of_a_running_kubelet_are_not_removed() {
     let dir = tempfile::tempdir().unwrap();
     let sockets = dir.path().join("k/device-plugins");
     std::fs::create_dir_all(&sockets).unwrap();
@@ -276,7 +276,7 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(3600)).await;
     assert!(!slow_allocation.is_finished());
-    plugin.resets.add_permits(1);
+    plugin.reset_permits.add_permits(1);
     slow_allocation.await.unwrap().unwrap();
 }
 
@@ -317,7 +317,7 @@ async fn devices_become_healthy_again_when_list_and_watch_reconnects() {
 }
 
 #[tokio::test]
-async fn deregistering_a_replaced_plugin_keeps_the_new_plugins_devices() {
+async fn deregistering_a_replaced_plugin_does_not_affect_its_successor() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
     let running_plugin = node.start_plugin(&["a"]).await;
@@ -378,12 +378,12 @@ async fn socket_path_is_accepted_as_the_request_authority() {
     let request = [frame(1, 0x4, &headers.concat()), frame(0, 0x1, &[0; 5])].concat();
     connection.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &request].concat()).await.unwrap();
     let frame_type = loop {
-        let mut head = [0; 9];
-        connection.read_exact(&mut head).await.unwrap();
-        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        let mut frame_header = [0; 9];
+        connection.read_exact(&mut frame_header).await.unwrap();
+        let length = u32::from_be_bytes([0, frame_header[0], frame_header[1], frame_header[2]]);
         connection.read_exact(&mut vec![0; usize::try_from(length).unwrap()]).await.unwrap();
-        if head[8] == 1 {
-            break head[3];
+        if frame_header[8] == 1 {
+            break frame_header[3];
         }
     };
     // The response is a HEADERS frame, not RST_STREAM.

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn mirrors_precede_the_registry_with_their_certificates() {
+    fn hosts_toml_lists_mirrors_with_their_tls_settings() {
         let settings = "
 mirrors:
   docker.io: {endpoint: ['https://m.example:5000', 'https://index.docker.io/v2']}

@@ -203,8 +203,8 @@ impl BlobFinder {
         let BlobLookup { digest, offset, .. } = lookup;
         let request = BlobRequest { node: node.into(), digest: digest.clone(), offset: *offset };
         let mut stream = NodeClient::new(channel).blob(request).await?.into_inner();
-        let head = stream.message().await?.ok_or_else(|| tonic::Status::internal("the response is empty"))?;
-        Ok((head.size, with_idle_timeout(head.bytes, stream)))
+        let first_chunk = stream.message().await?.ok_or_else(|| tonic::Status::internal("the response is empty"))?;
+        Ok((first_chunk.size, with_idle_timeout(first_chunk.bytes, stream)))
     }
 }
 

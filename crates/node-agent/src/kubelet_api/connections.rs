@@ -176,8 +176,8 @@ mod tests {
         for _ in 0..3 {
             let new = limit.admit().await;
             busy.push((respond(&new, StatusCode::OK), new));
-            let is_new = |i: &usize| connections[*i].close.is_cancelled() && !closed.contains(i);
-            let next: Vec<usize> = (0..connections.len()).filter(is_new).collect();
+            let is_newly_closed = |i: &usize| connections[*i].close.is_cancelled() && !closed.contains(i);
+            let next: Vec<usize> = (0..connections.len()).filter(is_newly_closed).collect();
             closed.extend(next);
         }
         assert_eq!(closed, [2, 3, 1], "unauthenticated clients first, and never a connection with an active request");

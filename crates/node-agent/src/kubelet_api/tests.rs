@@ -133,8 +133,8 @@ impl Fixture {
     /// Sends a request, and returns the response.
     async fn send(&self, request: &str, certificate: Option<&IssuedCertificate>, token: &str) -> String {
         let mut stream = self.connect(certificate).await;
-        let head = format!("authorization: Bearer {token}\r\nconnection: close\r\nhost: n1\r\n");
-        stream.write_all(format!("{request} HTTP/1.1\r\n{head}\r\n").as_bytes()).await.expect("write");
+        let headers = format!("authorization: Bearer {token}\r\nconnection: close\r\nhost: n1\r\n");
+        stream.write_all(format!("{request} HTTP/1.1\r\n{headers}\r\n").as_bytes()).await.expect("write");
         let mut response = String::new();
         stream.read_to_string(&mut response).await.expect("read");
         response

@@ -63,7 +63,7 @@ static COMMON_METRICS: [(Metric, Source, Source); 9] = [
 ];
 
 /// The metrics that only containers with a CPU limit have.
-static THROTTLING: [(Metric, Source, Source); 3] = [
+static THROTTLING_METRICS: [(Metric, Source, Source); 3] = [
     (
         ("container_cpu_cfs_periods_total", "counter", "Number of elapsed enforcement period intervals."),
         ("cpu.stat", "nr_periods", 1.0),
@@ -93,7 +93,7 @@ const CPU_PERIOD_LENGTH: Metric = ("container_spec_cpu_period", "gauge", "CPU pe
 const MEMORY_LIMIT: Metric = ("container_spec_memory_limit_bytes", "gauge", "Memory limit for the container.");
 
 /// The disk metrics, each with its key in `io.stat` (cgroup v2), and its file and key in cgroup v1.
-static DISK: [(Metric, &str, (&str, &str)); 4] = [
+static DISK_METRICS: [(Metric, &str, (&str, &str)); 4] = [
     (
         ("container_fs_reads_bytes_total", "counter", "Cumulative count of bytes read"),
         "rbytes",
@@ -117,7 +117,7 @@ static DISK: [(Metric, &str, (&str, &str)); 4] = [
 ];
 
 /// The pressure stall metrics (cgroup v2 only), each with its file and the first word of the line that holds its value.
-static PRESSURE: [(Metric, &str, &str); 6] = [
+static PRESSURE_METRICS: [(Metric, &str, &str); 6] = [
     (
         (
             "container_pressure_cpu_waiting_seconds_total",
@@ -179,7 +179,7 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     let files = CgroupFiles { cgroups, cgroup };
     let sample = |metric: Metric, value: f64| ContainerSample { metric, labels: Vec::new(), value };
     let limits = cgroups.limits(cgroup);
-    let throttling = THROTTLING.iter().filter(|_| limits.quota.is_some());
+    let throttling = THROTTLING_METRICS.iter().filter(|_| limits.quota.is_some());
     let values = COMMON_METRICS.iter().chain(throttling);
     let mut all: Vec<ContainerSample> =
         values.filter_map(|(metric, v2, v1)| Some(sample(*metric, files.value(*v2, *v1)?))).collect();
@@ -201,7 +201,9 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
         all.extend([sample(CPU_QUOTA, quota as f64), sample(CPU_PERIOD_LENGTH, CPU_PERIOD as f64)]);
     }
     all.extend(files.disk(Path::new(BLOCK_DEVICES)));
-    all.extend(PRESSURE.iter().filter_map(|(metric, file, line)| Some(sample(*metric, files.pressure(file, line)?))));
+    all.extend(
+        PRESSURE_METRICS.iter().filter_map(|(metric, file, line)| Some(sample(*metric, files.pressure(file, line)?))),
+    );
     all
 }
 
@@ -229,7 +231,7 @@ impl CgroupFiles<'_> {
     /// Returns the samples for each block device. `devices` is the directory that maps device numbers to names.
     fn disk(&self, devices: &Path) -> Vec<ContainerSample> {
         let mut all = Vec::new();
-        for (metric, key, (file, operation)) in &DISK {
+        for (metric, key, (file, operation)) in &DISK_METRICS {
             let text = self.read(if self.cgroups.is_version_2() { "io.stat" } else { file }).unwrap_or_default();
             for (device, counters) in text.lines().filter_map(|line| line.split_once(' ')) {
                 // Version 2: `8:0 rbytes=1 wbytes=2`. Version 1: `8:0 Read 1`.

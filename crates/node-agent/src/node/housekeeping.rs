@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_ended_containers_of_ended_pods_are_removed() {
+    async fn only_exited_containers_of_ended_pods_are_removed() {
         let runtime = FakeRuntime::default();
         let mut ids = Vec::new();
         for uid in ["ended", "ended", "running"] {

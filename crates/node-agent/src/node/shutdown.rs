@@ -171,7 +171,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn pods_own_grace_period_applies_if_it_is_shorter() {
+    fn pod_grace_period_applies_if_it_is_shorter() {
         let pod = |grace: i64, priority: i32| -> Pod {
             let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace, "priority": priority});
             serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()

@@ -58,7 +58,7 @@ struct Fixture {
     handler: Arc<RecordingHandler>,
     calls: mpsc::UnboundedReceiver<String>,
     commands: mpsc::Receiver<Command>,
-    _manager: AbortOnDropHandle<()>,
+    _manager_task: AbortOnDropHandle<()>,
 }
 
 impl Fixture {
@@ -73,7 +73,7 @@ impl Fixture {
         let (command_sender, commands) = mpsc::channel(4);
         let manager = PluginManager::new(paths.clone(), vec![handler.clone()], command_sender);
         let manager = AbortOnDropHandle::new(tokio::spawn(manager.run(CancellationToken::new())));
-        Self { dir, paths, handler, calls, commands, _manager: manager }
+        Self { dir, paths, handler, calls, commands, _manager_task: manager }
     }
     async fn next_call(&mut self) -> String {
         self.calls.recv().await.unwrap()

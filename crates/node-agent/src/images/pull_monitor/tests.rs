@@ -81,7 +81,7 @@ async fn pull_fails_if_the_registry_never_responds() {
 /// A large layer may take longer than ten minutes to unpack, and nothing is downloaded during that time.
 #[tokio::test(start_paused = true)]
 async fn unpacking_counts_as_progress() {
-    const GROWING_CHECKS: i64 = 100;
+    const CHECKS_WITH_PROGRESS: i64 = 100;
     let checks = Arc::new(AtomicI64::new(0));
     let count = checks.clone();
     let (channel, _dir) = serve(move |call| match call {
@@ -89,17 +89,17 @@ async fn unpacking_counts_as_progress() {
             message(&snapshots::ListSnapshotsResponse { info: vec![snapshots::Info { name: "extract-1 a".into() }] })
         }
         "/containerd.services.snapshots.v1.Snapshots/Usage" => {
-            message(&snapshots::UsageResponse { size: count.fetch_add(1, SeqCst).min(GROWING_CHECKS) })
+            message(&snapshots::UsageResponse { size: count.fetch_add(1, SeqCst).min(CHECKS_WITH_PROGRESS) })
         }
         _ => silent_registry(call),
     });
     PullMonitor::new(channel).wait_for_stall(Some("l")).await;
-    assert_eq!(checks.load(SeqCst), 1 + GROWING_CHECKS + i64::from(MAX_IDLE_CHECKS));
+    assert_eq!(checks.load(SeqCst), 1 + CHECKS_WITH_PROGRESS + i64::from(MAX_IDLE_CHECKS));
 }
 
 /// The other pull keeps making progress for a hundred checks, long after the stalled pull must have failed.
 #[tokio::test(start_paused = true)]
-async fn a_stalled_pull_fails_although_another_continues() {
+async fn a_stall_is_detected_while_another_pull_makes_progress() {
     let checks = Arc::new(AtomicI64::new(0));
     let count = checks.clone();
     let (channel, _dir) = serve(move |call| match call {

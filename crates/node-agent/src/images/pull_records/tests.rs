@@ -21,7 +21,7 @@ fn open(dir: &Path) -> PullRecords {
 }
 
 #[test]
-fn only_pods_with_the_same_access_use_a_pulled_image() {
+fn a_pulled_image_can_only_be_used_with_matching_credentials() {
     let dir = tempfile::tempdir().unwrap();
     let records = open(dir.path());
     records.start_pull(IMAGE).unwrap();

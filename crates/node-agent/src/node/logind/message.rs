@@ -140,10 +140,10 @@ impl Message {
         if total_len > MAX_MESSAGE_LEN {
             return Err(protocol_error("an oversized message"));
         }
-        let (Some(head), Some(body)) = (bytes.get(..end), bytes.get(end.next_multiple_of(8)..total_len)) else {
+        let (Some(header_bytes), Some(body)) = (bytes.get(..end), bytes.get(end.next_multiple_of(8)..total_len)) else {
             return Ok(None);
         };
-        let mut reader = Reader { bytes: head, offset: FIXED_HEADER_LEN };
+        let mut reader = Reader { bytes: header_bytes, offset: FIXED_HEADER_LEN };
         let mut fields = Vec::new();
         while reader.offset < end {
             reader.align(8);
