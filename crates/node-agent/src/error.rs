@@ -107,7 +107,7 @@ pub enum Error {
         /// The driver and the cause.
         reason: String,
     },
-    /// A volume is still being mounted. Its pod is notified when the mount finishes.
+    /// A volume is still being mounted. The pod's worker is notified when the mount finishes.
     #[error("a volume is still being mounted")]
     VolumePending,
     /// The node's certificate cannot be obtained.
@@ -122,13 +122,13 @@ pub enum Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// Wraps a file error.
+    /// Returns a function that wraps an I/O error from performing `action` on `path`.
     pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.display().to_string();
         move |source| Self::File { action, path, source }
     }
-    /// Wraps an error from the runtime. If the status has an error source, the gRPC client created it locally, which
-    /// means that the runtime did not respond.
+    /// Returns a function that wraps an error from the container runtime. If the gRPC status has an error source, the
+    /// client created the status locally, which means that the runtime did not respond.
     pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |s| {
             let is_unavailable = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
@@ -138,7 +138,8 @@ impl Error {
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
     pub(crate) fn plugin(status: &tonic::Status) -> Self {
-        // If the status has an error source, the gRPC client created it locally. The innermost source is the cause.
+        // If the status has an error source, the gRPC client created the status locally. The innermost source is the
+        // cause.
         let mut source = std::error::Error::source(status);
         let mut cause = None;
         while let Some(inner) = source {
@@ -163,7 +164,7 @@ impl Error {
     pub fn is_pending(&self) -> bool {
         matches!(self, Self::VolumePending)
     }
-    /// Returns true if the object does not exist.
+    /// Returns true if the error means that an API object, a file or an object in the runtime does not exist.
     pub fn is_not_found(&self) -> bool {
         match self {
             Self::Runtime { code, .. } => *code == tonic::Code::NotFound,

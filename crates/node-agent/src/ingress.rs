@@ -85,8 +85,8 @@ impl IngressRunner {
         self.informers.all(&Resource::new("", "v1", "nodes"))
     }
 
-    /// Requests the first token for the service account, and opens an API connection with it. If the Node's label
-    /// disables Ingress, waits until it no longer does.
+    /// Requests the first token for the service account, and opens an API connection with it. If a label on the Node
+    /// disables Ingress, first waits until Ingress is enabled.
     async fn connect_as_proxy(&self) -> Result<(ApiConnection, Token)> {
         let node_key = NamespacedName::new("", self.node.as_str());
         self.nodes()
@@ -106,8 +106,8 @@ impl IngressRunner {
         Ok((ApiConnection::new(config)?, token))
     }
 
-    /// Requests a token, and retries until it succeeds. Requests fail while Ingress is disabled in the cluster, because
-    /// the service account does not exist then.
+    /// Requests a token, retrying until a request succeeds. Requests fail while Ingress is disabled in the cluster,
+    /// because the service account does not exist then.
     async fn request_token_with_retry(&self) -> Token {
         let mut backoff = TOKEN_BACKOFF.0;
         loop {

@@ -5,9 +5,9 @@
 //! points: [`agent::Agent`] (joins the cluster and runs the node), [`images::import`] (imports image archives),
 //! [`teardown`] (removes a node from its machine).
 //!
-//! Invariants: `pods::plan` and `pods::status` are pure functions and make all decisions. A sandbox or container that
-//! is labelled with a pod's UID belongs to that pod, even after a restart. Containers outlive the agent and containerd.
-//! A pod's mounts, cgroups and files are removed with it, exactly once.
+//! Invariants: `pods::plan` and `pods::status` are pure and make all decisions about a pod. A sandbox or container that
+//! is labelled with a pod's UID belongs to that pod, even after a restart. Containers keep running when the agent or
+//! containerd stops. A pod's mounts, cgroups and files are removed with the pod, exactly once.
 
 pub mod agent;
 pub mod api_connection;

@@ -5,16 +5,17 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
 use std::path::{Path, PathBuf};
 
-/// Returns the mount table in the format of mountinfo.
+/// Returns the mount table, which is the content of `/proc/self/mountinfo`.
 pub(crate) fn read_mount_table() -> Result<String> {
     let table = Path::new("/proc/self/mountinfo");
     std::fs::read_to_string(table).map_err(Error::file("read", table))
 }
 
-/// Returns the mount points at or below these directories, deepest first.
+/// Returns the mount points at or below these directories, most recently mounted first.
 ///
 /// # Errors
-/// When the mount table cannot be read. The caller must then not remove any files, because they may belong to a mount.
+/// When the mount table cannot be read. The caller must then not remove any files, because they could be on a mounted
+/// file system.
 pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| resolve(dir)).collect();
     let table = read_mount_table()?;

@@ -28,7 +28,7 @@ pub struct DeviceFile {
     pub permissions: String,
 }
 
-/// The changes to a container.
+/// The changes to a container's configuration that give it access to its devices.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerEdits {
@@ -67,7 +67,7 @@ impl ContainerEdits {
         }
     }
 
-    /// Merges in more edits. For a duplicate variable, path or annotation, the first value wins.
+    /// Adds the edits in `other`. For a duplicate variable, path or annotation, the value in `self` wins.
     pub fn merge(&mut self, other: Self) {
         for (name, value) in other.env {
             self.env.entry(name).or_insert(value);
@@ -94,7 +94,7 @@ impl ContainerEdits {
 
     /// Applies the changes to a container's configuration.
     pub fn apply(self, config: &mut cri::ContainerConfig) {
-        // The last value of a variable wins, so these go before the container's own.
+        // The last value of a variable wins, so the plugins' variables go before the container's own.
         let env = self.env.into_iter().map(|(key, value)| cri::KeyValue { key, value: value.into_bytes().into() });
         config.envs.splice(0..0, env);
         let mounts = self.mounts.into_iter().map(|mount| cri::Mount {

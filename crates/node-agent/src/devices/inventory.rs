@@ -31,7 +31,8 @@ pub struct DeviceAllocation {
     pub resource: String,
     /// The devices.
     pub devices: DeviceIds,
-    /// The edits that give the container access. None until the plugin has responded, and after a reboot.
+    /// The edits that give the container access to the devices. `None` until the plugin has prepared the devices, which
+    /// it must do again after a reboot.
     pub edits: Option<ContainerEdits>,
 }
 
@@ -89,7 +90,7 @@ impl DeviceInventory {
         self.resources.iter().map(|(name, devices)| (name.clone(), (devices.len(), healthy(devices)))).collect()
     }
 
-    /// Returns the number of a resource's devices that are allocated to pods.
+    /// Returns how many of a resource's devices are allocated to pods.
     pub fn in_use(&self, resource: &str) -> usize {
         self.used_devices(resource).len()
     }
@@ -181,7 +182,8 @@ impl DeviceInventory {
     }
 
     /// Returns the health of a container's devices by resource. `reported` is the health in the container's current
-    /// status. It is kept for a resource whose plugin has not registered again since the agent started.
+    /// status. The reported health is returned unchanged for a resource whose plugin has not registered again since the
+    /// agent started.
     pub fn statuses(&self, pod_uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;

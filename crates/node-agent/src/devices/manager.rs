@@ -33,7 +33,7 @@ const MAX_DEVICES: usize = 65_536;
 struct SavedState {
     /// Changes with every reboot of the machine.
     boot_id: String,
-    /// The resources that had a plugin.
+    /// The names of the resources that had a device plugin when the state was saved.
     resources: BTreeSet<String>,
     allocations: BTreeMap<String, Vec<DeviceAllocation>>,
 }
@@ -95,8 +95,8 @@ impl DeviceManager {
         self.counts.subscribe()
     }
 
-    /// Returns each resource's allocatable device count for pod admission. Allocated devices count even if they are
-    /// unhealthy.
+    /// Returns each resource's allocatable device count for pod admission: the number of healthy devices, or the number
+    /// of allocated devices if that is higher.
     pub fn allocatable(&self) -> Vec<(String, i64)> {
         let state = self.state.lock();
         let amount = |(resource, (_, healthy)): (String, (usize, usize))| {
@@ -202,7 +202,7 @@ impl DeviceManager {
         });
     }
 
-    /// Marks all of a resource's devices as unhealthy, because its plugin is gone.
+    /// Marks all of a resource's devices as unhealthy. Called when the connection to the resource's plugin is lost.
     pub(super) fn mark_unhealthy(&self, resource: &str, connection_id: u64) {
         self.apply_change(resource, connection_id, |state| {
             let devices = state.inventory.resources.get_mut(resource);
@@ -267,8 +267,8 @@ impl DeviceManager {
         result
     }
 
-    /// Reserves devices for a container, preferring the given NUMA nodes. Returns false if the container already has
-    /// its devices.
+    /// Reserves devices for a container, preferring the given NUMA nodes. Returns true if the reservation is new, and
+    /// false if the container already has its devices.
     ///
     /// # Errors
     /// When there are not enough healthy devices.

@@ -26,10 +26,10 @@ const SLOW_ALLOCATION_THRESHOLD: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between connection attempts.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay before the first retry after a plugin's `ListAndWatch` stream ends. It doubles until the plugin responds
-/// again.
+/// The delay before the first retry after a plugin's `ListAndWatch` stream ends. The delay doubles with each retry
+/// until the plugin responds again.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
-/// The delay after the last retry. The plugin is then considered gone.
+/// The delay after the last failed retry. Once it has passed, the plugin is considered gone.
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 /// How long a resource is kept after its plugin is gone. It has no allocatable devices during that time.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(300);
@@ -48,7 +48,7 @@ pub(super) struct PluginConnection {
     _watch: AbortOnDropHandle<()>,
 }
 
-/// Calls a plugin.
+/// A gRPC client for a device plugin.
 #[derive(Debug, Clone)]
 pub(super) struct PluginClient {
     client: DevicePluginClient<Channel>,
@@ -178,8 +178,8 @@ impl PluginWatch {
         }
     }
 
-    /// Updates the devices whenever the plugin sends them. Some plugins are slow to discover their devices, so there is
-    /// no timeout.
+    /// Updates the devices whenever the plugin sends a new list, and resets `backoff` each time. Some plugins are slow
+    /// to discover their devices, so there is no timeout.
     async fn update_devices(
         &self,
         mut client: DevicePluginClient<Channel>,

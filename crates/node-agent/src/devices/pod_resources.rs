@@ -26,7 +26,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 use tower_service::Service;
 
-/// Serves the API.
+/// Serves the pod-resources API.
 #[derive(Clone)]
 pub struct PodResourcesServer {
     /// The informer for the node's pods.

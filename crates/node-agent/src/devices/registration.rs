@@ -1,4 +1,5 @@
-//! The registration of device plugins, either through `kubelet.sock` or through the node's plugin registry.
+//! The registration of device plugins, either through `kubelet.sock` or through a socket in the node's plugin
+//! registration directory.
 
 use super::authority_rewrite::{listen, wait_until_free};
 use super::manager::DeviceManager;
@@ -13,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
-/// The socket on which plugins register. It is in the same directory as the plugins' sockets.
+/// The file name of the socket on which plugins register. It is in the same directory as the plugins' sockets.
 const REGISTRATION_SOCKET: &str = "kubelet.sock";
 
 impl DeviceManager {
@@ -76,7 +77,7 @@ impl Registration for RegistrationService {
     }
 }
 
-/// Handles device plugins that register through the node's plugin registry.
+/// Handles device plugins that register by placing a socket in the node's plugin registration directory.
 pub struct DevicePluginHandler(pub Arc<DeviceManager>);
 
 #[async_trait::async_trait]

@@ -36,7 +36,8 @@ impl StateFile {
         })
     }
 
-    /// Replaces the saved state. An error is only logged, because the node can continue without the file.
+    /// Replaces the saved state with the result of `state`, which is called under the write lock. An error is only
+    /// logged, because the node can continue without the file.
     pub fn save<T: Serialize>(&self, state: impl FnOnce() -> T) {
         let Some(path) = &self.path else { return };
         let _guard = self.write_lock.lock();

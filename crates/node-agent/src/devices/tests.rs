@@ -48,7 +48,7 @@ struct FakePlugin {
     interrupted: Arc<Notify>,
     /// The received calls, each with its device IDs.
     calls: Arc<Mutex<Vec<String>>>,
-    /// Simulates a slow device reset: `Allocate` waits for a permit if the request includes the device `slow`.
+    /// Simulates a slow device reset: `Allocate` waits for a permit if the request includes the device named `slow`.
     reset_permits: Arc<Semaphore>,
 }
 
@@ -230,7 +230,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     assert_eq!(devices(&node.manager, request("r", 2)).await, "b,c");
 }
 
-/// Another kubelet may be running, for example, when someone tries Kybern on a node that belongs to another cluster.
+/// A kubelet may already be running, for example when someone tries Kybern on a node that belongs to another cluster.
 #[tokio::test]
 async fn sockets_of_a_running_kubelet_are_not_removed() {
     let dir = tempfile::tempdir().unwrap();
@@ -386,6 +386,6 @@ async fn socket_path_is_accepted_as_the_request_authority() {
             break frame_header[3];
         }
     };
-    // The response is a HEADERS frame, not RST_STREAM.
+    // The response on stream 1 is a HEADERS frame (type 1), not RST_STREAM.
     assert_eq!(frame_type, 1);
 }

@@ -1,5 +1,5 @@
-//! Reads image archives, which are OCI layouts (directories or tar files) or `docker save` archives, into blobs and
-//! image names.
+//! Reads the blobs and image names in an image archive. An archive is either an OCI layout (a directory or a tar file)
+//! or the output of `docker save`.
 
 use super::reference;
 use crate::error::{Error, Result};
@@ -93,7 +93,7 @@ impl Descriptor {
     fn to_json(&self) -> Value {
         json!({ "mediaType": self.media_type, "digest": self.digest, "size": self.size })
     }
-    /// Returns the full image name from the annotations that an index has on this descriptor.
+    /// Returns the full image name from the descriptor's annotations, which are set in an archive's `index.json`.
     fn name(&self) -> Option<String> {
         let text = self
             .annotations
@@ -103,7 +103,7 @@ impl Descriptor {
     }
 }
 
-/// A blob with the digests that it refers to.
+/// A node in an image's tree of blobs: a blob and the digests of the blobs that it refers to.
 #[derive(Debug)]
 pub struct ContentNode {
     /// The blob's descriptor.
@@ -221,7 +221,7 @@ fn archive_error(path: impl std::fmt::Display, cause: impl std::fmt::Display) ->
     Error::Archive { path: path.to_string(), reason: cause.to_string() }
 }
 
-/// Returns the digest of `bytes` as descriptors write it: `sha256:...`.
+/// Returns the digest of `bytes` in the format that descriptors use: `sha256:...`.
 pub fn sha256_digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
@@ -427,7 +427,7 @@ mod tests {
         let file = dir.path().join("notes.txt");
         for content in ["", "x", &"These are notes and no archive.\n".repeat(40)] {
             std::fs::write(&file, content).expect("a file");
-            let error = open(&file, &dir.path().join("scratch")).expect_err("no archive").to_string();
+            let error = open(&file, &dir.path().join("scratch")).expect_err("not an archive").to_string();
             assert!(error.ends_with("notes.txt: the file is not a tar archive or is damaged"), "{error}");
         }
     }

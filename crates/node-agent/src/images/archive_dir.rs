@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 /// An imported archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ImportedArchive {
-    /// The inode, the size, and the modification time in nanoseconds.
+    /// Changes when the file changes: its inode, its size, and its modification time in nanoseconds.
     stamp: (u64, u64, i128),
     images: Vec<String>,
 }
@@ -28,18 +28,20 @@ struct ImportedArchive {
 pub struct ArchiveDirectory {
     /// The directory's path.
     pub dir: PathBuf,
-    /// The file that records the imported archives, so that large ones are not read at every start.
+    /// The file that records which archives have been imported, so that large archives are not read again every time
+    /// the agent starts.
     pub record_file: PathBuf,
     /// Imports images into the runtime.
     pub importer: Importer,
     /// Lists the runtime's images.
     pub runtime: Arc<dyn Runtime>,
-    /// Gets an event with an empty container ID after each import, to wake the pods that may be waiting for the images.
+    /// An event with an empty container ID is sent here after each import, to wake the pods that may be waiting for the
+    /// images.
     pub container_events: mpsc::Sender<ContainerEvent>,
 }
 
-/// Returns the images that the record file lists as imported from archives. They may not be available from any
-/// registry. An unreadable record file counts as empty.
+/// Returns the images that the record file lists as imported from archives. These images might not be available from
+/// any registry. An unreadable record file counts as empty.
 pub fn imported_images(record_file: &Path) -> impl Iterator<Item = String> {
     load_record(record_file).into_values().flat_map(|archive| archive.images)
 }
@@ -76,8 +78,8 @@ impl ArchiveDirectory {
         }
     }
 
-    /// Imports the new archives, and returns true if there were any. A failed archive is tried again when it changes
-    /// or the agent restarts.
+    /// Imports the new and changed archives, and returns true if any import succeeded. A failed import is retried the
+    /// next time the directory changes or the agent restarts.
     async fn import_all(&self) -> bool {
         // If the record cannot be read, all archives are imported again.
         let previous = load_record(&self.record_file);

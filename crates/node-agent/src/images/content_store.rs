@@ -9,7 +9,7 @@ use tonic::{Code, Request, Streaming};
 /// The containerd namespace that holds the images and containers of CRI clients.
 const NAMESPACE: &str = "k8s.io";
 
-/// The content that containerd stores for CRI.
+/// A client for the image blobs that containerd stores for CRI.
 #[derive(Debug, Clone)]
 pub struct ContentStore {
     channel: Channel,

@@ -29,7 +29,7 @@ struct DockerConfig {
     auths: BTreeMap<String, DockerConfigEntry>,
 }
 
-/// The Secret that contains a credential.
+/// Identifies a registry credential and the Secret that contains it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PullSecret {
@@ -101,7 +101,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Returns the credentials for an image (its full reference), the most specific first.
+    /// Returns the credentials that match an image, most specific first. `image` must be a full reference.
     pub fn for_image(&self, image: &str) -> Vec<PullCredential> {
         let mut found: Vec<&(String, PullCredential)> =
             self.entries.iter().filter(|(s, _)| matches_image(s, image)).collect();

@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn addresses_are_parsed_as_in_k3s() {
-        // Input, URL, URL of the API, registry.
+        // The input, followed by the expected URL, API root and registry name.
         for (text, url, api, registry) in [
             ("reg.example", "https://reg.example", "https://reg.example/v2", "reg.example"),
             ("http://reg.example:5000/", "http://reg.example:5000", "http://reg.example:5000/v2", "reg.example:5000"),

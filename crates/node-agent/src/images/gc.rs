@@ -1,4 +1,4 @@
-//! Image garbage collection: selects unused images, the least recently used first, until enough space is free.
+//! Image garbage collection: selects unused images for removal, least recently used first, until enough space is free.
 
 use super::reference;
 use crate::node::capacity::FsStats;
@@ -8,7 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An image is kept for at least this long after it is first seen, because it is pulled some time before it is used.
+/// An image is kept for at least this long after it is first seen, so that it is not removed between its pull and its
+/// first use.
 const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
 
 /// When an image was first seen and when it was last in use.
@@ -46,14 +47,14 @@ fn is_in_use(in_use: &BTreeSet<String>, image: &pb::Image) -> bool {
     in_use.contains(&image.id) || image.repo_tags.iter().chain(&image.repo_digests).any(|n| in_use.contains(n))
 }
 
-/// Returns true for images that must stay, such as the pause image.
+/// Returns true for images that must never be removed, such as the pause image.
 fn is_pinned(image: &pb::Image) -> bool {
     image.pinned || image.repo_tags.iter().any(|t| t == crate::runtime::pause::IMAGE)
 }
 
-/// Returns true if the image was imported from a file. Such an image may not be available from any registry, so garbage
-/// collection never removes it. A pull records a tag and a repository digest, whereas an import records only a tag. An
-/// image that has lost its tag to a newer import is no longer protected.
+/// Returns true if the image was imported from a file. Such an image might not be available from any registry, so
+/// garbage collection never removes it. A pull records a tag and a repository digest, whereas an import records only a
+/// tag. An image that has lost its tag to a newer import is no longer protected.
 fn is_imported(image: &pb::Image) -> bool {
     let has_digest = |repository: &str| {
         image.repo_digests.iter().any(|name| name.split_once('@').is_some_and(|(from, _)| from == repository))
@@ -68,8 +69,8 @@ pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
     if used > percent_of_disk(high) { used - percent_of_disk(low) } else { 0 }
 }
 
-/// Returns the images to remove, in order, to free `needed` bytes. If that is not possible, returns all unused
-/// images.
+/// Returns the images to remove, in order, to free `needed` bytes. If that many bytes cannot be freed, returns all
+/// images that may be removed.
 pub fn select_images<'a>(
     images: &'a [pb::Image],
     in_use: &BTreeSet<String>,
@@ -155,7 +156,7 @@ mod tests {
         assert_eq!(chosen(1000), ["older", "old"], "images in use and new images stay");
         assert!(chosen(0).is_empty());
         let unused = select_images(&images, &BTreeSet::new(), &last_used, 1000, at(501));
-        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age counts from first detection");
+        assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age starts when first seen");
     }
 
     #[test]

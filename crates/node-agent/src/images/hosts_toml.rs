@@ -1,4 +1,4 @@
-//! The registry settings in containerd's format: one directory per registry with a `hosts.toml`.
+//! Writes the registry settings in containerd's format: one directory per registry, each containing a `hosts.toml`.
 
 use super::registries::{Registries, TlsConfig, WILDCARD};
 use crate::error::{Error, Result};
@@ -7,7 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 impl Registries {
-    /// Writes one directory per registry into `dir`, replacing its previous content.
+    /// Writes one directory per registry into `dir`, replacing everything that was in `dir`.
     ///
     /// # Errors
     /// When a file cannot be written.
@@ -54,7 +54,7 @@ impl Registries {
             }
             hosts.push_str(&self.tls(registry, endpoint).map(tls_toml).unwrap_or_default());
         }
-        // containerd 1.6 rejects a file without this table.
+        // containerd 1.6 rejects a file without a `[host]` table.
         text + if hosts.is_empty() { "\n[host]\n" } else { &hosts }
     }
 }

@@ -1,4 +1,4 @@
-//! Imports an archive's images into containerd for CRI.
+//! Imports an archive's images into containerd, so that they can be used through CRI.
 
 use super::archive::{Blob, ContentNode, ImageArchive};
 use super::content_store::cri_request;
@@ -79,8 +79,8 @@ impl Importer {
         request
     }
 
-    /// Creates the lease that protects written blobs from garbage collection. If an interrupted import left the lease
-    /// behind, it is reused.
+    /// Creates the lease that protects written blobs from garbage collection. A lease left behind by an interrupted
+    /// import is reused.
     async fn create_lease(&self, id: &str) -> Result<String> {
         let request = self.request(leases::CreateRequest { id: id.into(), labels: HashMap::new() }, "");
         match self.leases_client().create(request).await {
@@ -118,7 +118,7 @@ impl Importer {
         }
     }
 
-    /// Points the image name at `root`, and creates the name if it does not exist.
+    /// Points the image name at `root`, the image's manifest or index. Creates the name if it does not exist.
     async fn tag(&self, name: &str, root: &super::archive::Descriptor, lease: &str) -> Result<()> {
         let image = images::Image {
             name: name.into(),

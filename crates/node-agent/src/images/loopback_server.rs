@@ -1,4 +1,4 @@
-//! HTTP servers on a free loopback port, used only by this node's containerd.
+//! An HTTP server on a free loopback port, used only by this node's containerd.
 
 use crate::error::{Error, Result};
 use bytes::Bytes;

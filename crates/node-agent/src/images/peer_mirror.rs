@@ -1,8 +1,8 @@
-//! A registry mirror that serves image content from other nodes. It is used only by this node's containerd, which tries
+//! A registry mirror that serves image content from other nodes. Only this node's containerd uses the mirror, and tries
 //! it before any registry.
 //!
-//! It serves content by digest only, so the registry always resolves tags and authorises pulls. containerd verifies the
-//! digest of all content, and falls back to the registry for missing content.
+//! The mirror serves content by digest only, so the registry always resolves tags and authorises pulls. containerd
+//! verifies the digest of all content, and falls back to the registry for missing content.
 
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use crate::api_connection::{ApiConnection, ConnectFn};
@@ -49,7 +49,7 @@ pub struct PeerMirror {
 pub struct Peers {
     /// This node's name.
     pub node: String,
-    /// Opens connections to servers.
+    /// Opens connections to the cluster's servers, which relay requests to other nodes.
     pub connect: ConnectFn,
     /// Provides the servers' addresses.
     pub api: ApiConnection,
@@ -114,7 +114,7 @@ async fn handle_request(request: &Request<Incoming>, prefix: &str, finder: &Blob
     reply
 }
 
-/// Parses a registry API request. Returns None for anything that other nodes cannot serve.
+/// Parses a registry API request. Returns `None` for any request that other nodes cannot serve.
 ///
 /// HEAD is not served, because containerd uses it to resolve an image by digest: it takes the manifest's media type
 /// from the response, and treats success as permission to use the image. Both must come from the registry.

@@ -20,8 +20,8 @@ use tokio::sync::Notify;
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest backoff.
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
-/// How long a finished pull satisfies the pull policy `Always`. The container may not start right away, because it can
-/// still be waiting for other images or volumes.
+/// How long a finished pull satisfies the pull policy `Always`. The container might not start right after the pull,
+/// because it can still be waiting for other images or volumes.
 const PULL_VALIDITY: SignedDuration = SignedDuration::from_mins(5);
 
 /// A container's `imagePullPolicy`.
@@ -65,7 +65,8 @@ pub enum ImageReadiness {
     },
     /// The image is not available, and the container has to wait.
     Waiting {
-        /// `ErrImagePull`, `ImagePullBackOff`, `ErrImageNeverPull`, `InvalidImageName`.
+        /// The reason for the container's status, such as `ErrImagePull`, `ImagePullBackOff`, `ErrImageNeverPull` or
+        /// `InvalidImageName`.
         reason: &'static str,
         /// The message for the container's status.
         message: String,
@@ -149,7 +150,7 @@ impl ImagePuller {
     }
 
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
-    /// already on the node is pulled again if the pod's credentials have not been verified.
+    /// already on the node is pulled again if the pod's credentials are not yet known to give access to it.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
         let PullRequest { pod: pod_uid, image, policy, .. } = request;
         let Some(full_name) = reference::normalise(image) else {
@@ -196,7 +197,7 @@ impl ImagePuller {
     }
 
     /// Marks the finished pull of an image as used. Called when one of the pod's containers starts with the image, so
-    /// that the policy `Always` pulls it again before the next start.
+    /// that the policy `Always` causes another pull before the next start.
     pub fn mark_pull_used(&self, pod_uid: &str, image: &str) {
         let key = (pod_uid.to_owned(), image.to_owned());
         let mut pulls = self.pulls.lock();
@@ -217,8 +218,8 @@ impl ImagePuller {
         let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
         let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
-        // With policies other than `Always`, a finished pull is only looked at here if the image has since been
-        // removed.
+        // With policies other than `Always`, this code finds a finished pull only if the image has since been removed.
+        // `MIN_BACKOFF` then delays the next pull.
         let valid_for = if policy == PullPolicy::Always { PULL_VALIDITY } else { MIN_BACKOFF };
         let mut pulls = self.pulls.lock();
         let mut last_backoff = None;
@@ -275,7 +276,7 @@ impl ImagePuller {
         for (credential, access) in attempts {
             match self.runtime.pull(full_name, credential).await {
                 Ok(id) => return Ok((id, access)),
-                // Another credential does not help if the registry sends nothing.
+                // Trying another credential does not help if the registry has stopped responding.
                 Err(e @ Error::Runtime { code: tonic::Code::DeadlineExceeded, .. }) => return Err(e),
                 Err(e) => last_error = Some(e),
             }
@@ -288,7 +289,7 @@ impl ImagePuller {
         self.records.start_pull(full_name)?;
         let pulled = self.pull_with_credentials(full_name, attempts).await;
         let (id, access) = pulled.inspect_err(|_| self.records.cancel_pull(full_name))?;
-        // The size only appears in an event, so an error does not matter.
+        // The size only appears in an event, so a failed lookup is ignored.
         let image = self.runtime.image(full_name).await.ok().flatten();
         let (id, size) = image.map_or((id, 0), |image| (image.id, image.size));
         self.records.finish_pull(full_name, &id, access, self.clock.now());
@@ -398,7 +399,7 @@ mod tests {
         assert_eq!(reason(&puller.ensure(request).await), "Pulled");
     }
 
-    /// The second pod must pull although the image is already on the node after the first pod's pull.
+    /// Although the first pod's pull has put the image on the node, a pod without the credentials must pull it again.
     #[tokio::test]
     async fn a_private_image_is_pulled_again_for_a_pod_without_its_credentials() {
         let (puller, fake, _, notify, _dir) = puller(&[]);

@@ -41,7 +41,8 @@ const LEASE_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 #[derive(Debug, Clone)]
 pub struct PullMonitor {
     channel: Channel,
-    /// True once any lease has held a resource. Until then, it is unknown whether the runtime uses leases for pulls.
+    /// True once a pull's lease has been seen to contain a resource. Until then, it is unknown whether the runtime adds
+    /// a pull's downloads to the lease.
     uses_leases: Arc<AtomicBool>,
 }
 
@@ -58,8 +59,8 @@ struct PullActivity {
 
 impl PullActivity {
     /// Keeps only the activity that belongs to one pull. `leased` holds the resources in the pull's lease, and
-    /// `referenced` holds the digests in its manifests. A shared layer counts even if another pull downloads or unpacks
-    /// it.
+    /// `referenced` holds the digests that the pull's manifests refer to. A layer that is shared with another image
+    /// counts even if another pull downloads or unpacks it.
     fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
@@ -93,7 +94,7 @@ impl PullMonitor {
 
     /// Creates the lease for a pull. None if the runtime does not support leases.
     pub async fn create_lease(&self) -> Option<String> {
-        // containerd compares this with the machine's clock.
+        // Use the system clock, because containerd compares the expiry time with it.
         let expiry = (SystemClock::default().now() + LEASE_LIFETIME).to_string();
         let labels = [("containerd.io/gc.expire".to_owned(), expiry)].into();
         let response =
@@ -120,7 +121,7 @@ impl PullMonitor {
         let mut progress = PullProgress { last, idle_checks: 0 };
         while progress.idle_checks < MAX_IDLE_CHECKS {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            // If the runtime stops, the pull ends as well.
+            // Errors are ignored: if the runtime has stopped, the pull fails anyway.
             if let Ok(current) = self.activity(&snapshotter, lease).await {
                 progress.update(current);
             }
@@ -139,7 +140,7 @@ impl PullMonitor {
         Ok((snapshotter, self.downloads().await?))
     }
 
-    /// Returns the name of the snapshotter that CRI uses. CRI reports only its directory.
+    /// Returns the name of the snapshotter that CRI uses. CRI reports only the snapshotter's directory.
     async fn snapshotter(&self) -> Result<String> {
         let mut client = pb::image_service_client::ImageServiceClient::new(self.channel.clone());
         let response = client.image_fs_info(pb::ImageFsInfoRequest {}).await.map_err(Error::runtime("ImageFsInfo"))?;
@@ -203,7 +204,7 @@ impl PullMonitor {
                 let request = snapshots::UsageRequest { snapshotter: snapshotter.into(), key: name.clone() };
                 match client.usage(cri_request(request)).await {
                     Ok(usage) => _ = layers.insert(name, usage.into_inner().size),
-                    // The layer has just been unpacked.
+                    // The layer has finished unpacking since it was listed.
                     Err(s) if s.code() == Code::NotFound => {}
                     Err(s) => return Err(Error::runtime("SnapshotUsage")(s)),
                 }

@@ -1,6 +1,6 @@
 //! Records of the images that the agent has pulled, with the credentials that gave access to them. As with the kubelet,
-//! a pod may use a pulled image only if it has such credentials. The records survive restarts and are removed with
-//! their images. An image that got onto the node in another way has no record and is called preloaded.
+//! a pod may use a pulled image only if the pod has one of those credentials. The records survive restarts and are
+//! removed with their images. An image that got onto the node in another way has no record and is called preloaded.
 
 use super::credentials::PullSecret;
 use super::reference;
@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 /// reduces disk writes in clusters with many short-lived namespaces.
 const MAX_ADDED_SECRETS: usize = 100;
 
-/// The kubelet's `imagePullCredentialsVerificationPolicy`. It determines which of the images already on the node a pod
-/// may use only after its credentials are verified.
+/// The kubelet's `imagePullCredentialsVerificationPolicy`. It determines when a pod's credentials must be verified
+/// before the pod may use an image that is already on the node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum VerificationPolicy {
     /// Never verifies credentials.
@@ -124,7 +124,7 @@ impl ImageAccess {
         Self { kubernetes_secrets: vec![secret], ..Self::default() }
     }
 
-    /// Merges `other` into this access. Returns true if anything changed.
+    /// Also grants access to the pods in `other`. Returns true if anything changed.
     fn add(&mut self, other: Self) -> bool {
         let before = self.clone();
         if other.node_pods_accessible && !self.node_pods_accessible {
@@ -243,8 +243,8 @@ impl PullRecords {
         true
     }
 
-    /// Removes the records of images that no longer exist, and turns pull intents from before an agent restart into
-    /// records. `images` are the images that were on the node at `listed_at`.
+    /// Removes the records of images that no longer exist. Also creates records for the pulls that were interrupted by
+    /// an agent restart. `images` are the images that were on the node at `listed_at`.
     pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
         let running = self.running.lock();
         let present: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
@@ -305,7 +305,7 @@ impl PullRecords {
     }
 }
 
-/// Returns the file name for an image's name or ID. The key is hashed because it may contain slashes.
+/// Returns the file name for `key`, which is an image's name or ID. The key is hashed because it may contain slashes.
 fn file_name(key: &str) -> String {
     format!("sha256-{}", hex::encode(Sha256::digest(key)))
 }

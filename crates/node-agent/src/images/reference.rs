@@ -1,7 +1,7 @@
 //! Parses image references and expands them to their full form.
 
-/// Returns the full form: registry, repository, and a tag or digest. `busybox` becomes
-/// `docker.io/library/busybox:latest`. None for an invalid reference.
+/// Expands an image reference to its full form: registry, repository, and a tag or digest. `busybox` becomes
+/// `docker.io/library/busybox:latest`. Returns `None` for an invalid reference.
 pub fn normalise(text: &str) -> Option<String> {
     let (rest, digest) = match text.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),
@@ -40,7 +40,7 @@ pub fn repository(full: &str) -> &str {
     name[slash..].find(':').map_or(name, |colon| &name[..slash + colon])
 }
 
-/// Returns the name under which the runtime lists an image. It omits the tag if the reference has a digest.
+/// Returns the name under which the runtime lists an image. That name omits the tag if the reference has a digest.
 pub fn listed_name(full: &str) -> String {
     match full.split_once('@') {
         Some((_, digest)) => format!("{}@{digest}", repository(full)),
@@ -48,7 +48,8 @@ pub fn listed_name(full: &str) -> String {
     }
 }
 
-/// Splits off the registry. The first part is a registry if it looks like a host name; the default is Docker Hub.
+/// Splits a path into registry and repository. The first segment is the registry if it looks like a host name;
+/// otherwise the registry is Docker Hub.
 fn split_registry(path: &str) -> (String, String) {
     match path.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {

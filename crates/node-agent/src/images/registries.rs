@@ -29,7 +29,7 @@ pub(super) struct Mirrors {
     pub(super) rewrites: RewriteRules,
 }
 
-/// The settings file. A key without a value counts as missing.
+/// The contents of `registries.yaml`. A key without a value counts as missing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RegistriesFile {
@@ -76,7 +76,7 @@ fn registry_name(key: &str) -> String {
 }
 
 impl Registries {
-    /// Reads the file. A missing file means default settings.
+    /// Reads `registries.yaml` from `path`. If the file is missing, returns the default settings.
     ///
     /// # Errors
     /// When the file cannot be read or parsed.
@@ -130,7 +130,7 @@ impl Registries {
         Self { mirrors: BTreeMap::new(), ..self }
     }
 
-    /// Returns the configured registries, plus `*` if images are also pulled from other nodes.
+    /// Returns the names of the configured registries, plus `*` if the peer mirror is enabled.
     pub(super) fn registry_names(&self) -> BTreeSet<&str> {
         let named = self.mirrors.keys().chain(self.configs.keys()).map(String::as_str);
         named.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
@@ -169,9 +169,9 @@ impl Registries {
         tls_for(registry).or_else(|| tls_for(WILDCARD))
     }
 
-    /// Returns the credentials for an image (its full reference), starting with the credentials for its mirrors. Each
-    /// credential names its host, so that the runtime never sends it to another host. A pull uses only one credential,
-    /// so the caller tries them in order.
+    /// Returns the credentials for `image`, which must be a full reference. The credentials for the registry's mirrors
+    /// come first. Each credential names its host, so that the runtime never sends it to another host. A pull uses only
+    /// one credential, so the caller tries them in order.
     pub fn credentials(&self, image: &str) -> Vec<pb::AuthConfig> {
         let upstream = self.endpoint(image.split('/').next().unwrap_or_default());
         let mirrors = self.mirrors(upstream.registry()).into_iter().flat_map(|(_, mirrors)| &mirrors.endpoints);

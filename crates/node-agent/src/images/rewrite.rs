@@ -1,8 +1,8 @@
 //! Rewrites repository names for mirrors (`rewrite` in `registries.yaml`).
 //!
-//! containerd has no such setting, so its configuration points to this server instead of the mirror. The server
-//! redirects each request to the rewritten path on the mirror. containerd then connects to the mirror directly, with
-//! the mirror's certificates and credentials.
+//! containerd has no such setting, so its configuration points to this module's local server instead of the mirror. The
+//! server redirects each request to the rewritten path on the mirror. containerd then connects to the mirror directly,
+//! with the mirror's certificates and credentials.
 
 use super::endpoint::RegistryEndpoint;
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct RewriteRules(Vec<(Regex, String)>);
 
 impl RewriteRules {
-    /// Creates the rules from regular expressions and replacements, in which `$1` is the first group.
+    /// Creates the rules from pairs of a regular expression and its replacement. In a replacement, `$1` stands for the
+    /// first capture group.
     ///
     /// # Errors
     /// When a regular expression is invalid.
@@ -30,7 +31,7 @@ impl RewriteRules {
             .map(Self)
     }
 
-    /// Returns true if no repository is renamed.
+    /// Returns true if there are no rules.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -92,7 +93,8 @@ fn redirect(location: Option<String>) -> Reply {
     reply
 }
 
-/// Returns the mirror's URL for a request to `/INDEX/v2/REPOSITORY/manifests/TAG`.
+/// Returns the URL on the mirror to which a request such as `/INDEX/v2/REPOSITORY/manifests/TAG` is redirected. `INDEX`
+/// is an index into `mirrors`.
 fn location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<String> {
     let (index, rest) = path.strip_prefix('/')?.split_once("/v2/")?;
     let (endpoint, rewrites) = mirrors.get(index.parse::<usize>().ok()?)?;

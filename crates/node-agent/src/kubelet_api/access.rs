@@ -43,7 +43,7 @@ impl AccessChecker {
     /// Creates the checker for a node. It trusts no client certificates until [`Self::set_client_ca`] is called.
     ///
     /// # Errors
-    /// Never in practice: creating the authenticator can only fail for invalid CAs, and it starts with none.
+    /// Never in practice: creating the authenticator can only fail for invalid CAs, and no CAs are passed to it here.
     pub(super) fn new(
         node: &str,
         transport: Arc<dyn Transport>,

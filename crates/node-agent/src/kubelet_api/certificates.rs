@@ -23,7 +23,7 @@ const CLIENT_CA_MAP: (&str, &str) = (certificates::NAMESPACE, certificates::CLIE
 /// How long to wait for approval before a certificate is requested again, as in the kubelet.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// The objects on which the certificates depend.
+/// Informers for the API objects on which the certificates depend.
 pub(super) struct CertificateSources {
     /// The ConfigMap with the CAs that sign client certificates.
     client_ca: Arc<Informer>,
@@ -74,7 +74,7 @@ impl Lister for RevokedCertificates {
     }
 }
 
-/// Keeps `access` up to date with the published client CAs. Notifies `changed` when they are replaced.
+/// Keeps `access` up to date with the published client CAs. Notifies `changed` whenever new CAs replace earlier ones.
 pub(super) async fn follow_client_ca(sources: &CertificateSources, access: &AccessChecker, changed: &Notify) {
     let mut changes = sources.client_ca.subscribe();
     let mut trusted = None;
@@ -139,7 +139,7 @@ impl KubeletApi {
     }
 }
 
-/// Returns true if all names are among the Node's addresses.
+/// Returns true if every entry in `names` is among the Node's addresses.
 fn has_addresses(node: &Object, names: &[String]) -> bool {
     let addresses = node.deserialize::<Node>().ok().and_then(|node| node.status?.addresses).unwrap_or_default();
     names.iter().all(|name| addresses.iter().any(|entry| entry.address == *name))

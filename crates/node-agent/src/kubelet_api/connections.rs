@@ -78,7 +78,7 @@ impl ConnectionLimit {
     }
 }
 
-/// An admitted connection. It is released on drop.
+/// An admitted connection. It stops counting towards the limit when dropped.
 pub(super) struct Connection {
     id: u64,
     close: CancellationToken,
@@ -91,7 +91,7 @@ impl Connection {
         self.close.cancelled().await;
     }
 
-    /// Marks the connection as in use until the request is dropped.
+    /// Marks the connection as in use until the returned `ActiveRequest` is dropped.
     pub(super) fn start_request(&self) -> ActiveRequest {
         self.limit.update(self.id, |state| state.requests += 1);
         ActiveRequest { connection: self.id, limit: self.limit.clone() }

@@ -42,7 +42,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: usize = 256;
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for a request's header, including the idle time before it. This is the kubelet's idle timeout.
+/// The time limit for receiving a request's headers, including the idle time before the request. It matches the
+/// kubelet's idle timeout.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum size of a request's header in bytes.
 const MAX_HEADER_SIZE: usize = 64 << 10;
@@ -63,7 +64,7 @@ pub struct KubeletApi {
 }
 
 impl KubeletApi {
-    /// Creates the API from the node's settings. Returns None if it is disabled.
+    /// Creates the API from the node's settings. Returns `None` if the API is disabled.
     pub fn new(
         config: &Config,
         transport: Arc<dyn Transport>,
@@ -104,7 +105,7 @@ impl KubeletApi {
         Ok(())
     }
 
-    /// Binds the port. Retries until it is free.
+    /// Binds the API's port, retrying until that succeeds.
     async fn bind(&self) -> TcpListener {
         loop {
             match TcpListener::bind(self.address).await {
@@ -123,7 +124,7 @@ fn tls_acceptor(identity: Arc<Identity>) -> kybern_authn::Result<TlsAcceptor> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// Accepts connections. They are closed when the future is dropped.
+/// Accepts and serves connections. All of them are closed when the future is dropped.
 async fn accept(handler: Arc<RequestHandler>, listener: TcpListener, tls: TlsAcceptor) {
     let (limit, mut tasks) = (ConnectionLimit::new(MAX_CONNECTIONS), JoinSet::new());
     loop {

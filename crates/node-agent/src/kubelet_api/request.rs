@@ -163,7 +163,7 @@ fn parse_log_request(path: &str, query: &str) -> Result<Logs, Status> {
     Ok(logs)
 }
 
-/// Parses a boolean as the API does: everything but `false` and `0` is true.
+/// Parses a boolean query parameter as the Kubernetes API does: everything but `false` and `0` is true.
 fn parse_flag(value: &str) -> bool {
     !value.eq_ignore_ascii_case("false") && value != "0"
 }

@@ -19,13 +19,14 @@ pub struct Capacity {
     pub memory: i64,
     /// The size of the data directory's file system in bytes.
     pub disk: i64,
-    /// Huge pages in bytes, by page size.
+    /// The total bytes in huge pages, by page size.
     pub huge_pages: BTreeMap<i64, i64>,
 }
 
 impl Capacity {
-    /// Returns the resources available to pods: the capacity minus the system's `reserved` resources and the memory for
-    /// huge pages. Also subtracts the eviction thresholds, because pods are evicted before they can use that headroom.
+    /// Returns the resources available to pods: the capacity minus the resources `reserved` for the system and the
+    /// memory set aside for huge pages. Also subtracts the eviction thresholds, because pods are evicted before they
+    /// can use that headroom.
     pub fn allocatable(&self, reserved: &BTreeMap<String, Quantity>, thresholds: &Thresholds) -> Self {
         let reservation = |name: &str| reserved.get(name).copied().unwrap_or(Quantity::ZERO);
         Self {

@@ -29,13 +29,13 @@ const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// The signer of the kubelet's serving certificate.
 const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 
-/// The prefix of a node's name in its certificate's subject.
+/// The text that precedes a node's name in the common name of the node's certificate.
 const NODE_USER_PREFIX: &str = "system:node:";
 
 /// A certificate and its key.
 #[derive(Clone)]
 pub struct Credential {
-    /// The node in the certificate's subject. None if the subject is not a node.
+    /// The name of the node in the certificate's subject. `None` if the subject is not a node.
     node: Option<String>,
     certificate: String,
     key: String,
@@ -117,8 +117,8 @@ impl CertificateStore {
         tls_config(&credential.certificate, Some(&credential)).map_err(|_| damaged())?;
         Ok(Some(credential))
     }
-    /// Returns the node's name. After joining, a machine keeps the name in its certificate, even if its host name
-    /// changes.
+    /// Returns the node name in the stored certificate, or `configured` if there is none. A machine that has joined the
+    /// cluster therefore keeps its node name even if its host name changes.
     pub fn node_name(&self, configured: &str) -> String {
         let stored = self.load().ok().flatten();
         match stored.as_ref().and_then(Credential::node).filter(|name| *name != configured) {
@@ -151,8 +151,8 @@ impl CertificateStore {
     }
 }
 
-/// Returns the TLS configuration for connections to the servers. It trusts `ca` (PEM), and presents the credential if
-/// there is one.
+/// Returns the TLS configuration for connections to the servers. It trusts `ca` (PEM), and presents `credential` as the
+/// client certificate if one is given.
 ///
 /// # Errors
 /// When the PEM is invalid.
@@ -194,7 +194,8 @@ fn new_signing_request(node: &str, alt_names: &[String]) -> Result<(String, Stri
     Ok((key.serialize_pem(), csr))
 }
 
-/// How long a request is retried after Unauthorized or Forbidden. A new cluster may not have its tokens and roles yet.
+/// How long a request is retried after Unauthorized or Forbidden. A new cluster might not have created its tokens and
+/// roles yet.
 const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a request is retried after Unauthorized or Forbidden.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -332,8 +333,8 @@ fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     }
 }
 
-/// A request to renew the certificate immediately. The sender is signalled once the new certificate is in use, and
-/// dropped if the renewal fails.
+/// A request to renew the certificate immediately. The certificate manager sends on this channel once the new
+/// certificate is in use, and drops the channel if the renewal fails.
 pub type RenewalRequest = oneshot::Sender<()>;
 
 /// Renews the node's certificate.

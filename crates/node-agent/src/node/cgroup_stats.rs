@@ -174,7 +174,8 @@ static PRESSURE_METRICS: [(Metric, &str, &str); 6] = [
     ),
 ];
 
-/// Returns the samples of the container with this cgroup. Values that the kernel does not provide are omitted.
+/// Returns the metric samples for the container that runs in this cgroup. Values that the kernel does not provide are
+/// omitted.
 pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSample> {
     let files = CgroupFiles { cgroups, cgroup };
     let sample = |metric: Metric, value: f64| ContainerSample { metric, labels: Vec::new(), value };

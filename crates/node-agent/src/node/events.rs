@@ -24,8 +24,8 @@ impl NodeState {
         Self { ready, cordoned: node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false) }
     }
 
-    /// Returns the reason for each event to record when this state changes to `after`. A node that stops responding
-    /// yields none, because the node controller reports that.
+    /// Returns the reason for each event to record when this state changes to `after`. There is no event for a node
+    /// that stops responding, because the node controller reports that.
     fn event_reasons(self, after: Self) -> impl Iterator<Item = &'static str> {
         let ready = match (self.ready, after.ready) {
             (Some(false) | None, Some(true)) => Some("NodeReady"),

@@ -17,7 +17,7 @@ const IGNORED_INTERFACES: [&str; 4] = ["lo", "veth", "docker", "nerdctl"];
 /// A metric's name, type and help text.
 pub(super) type Metric = (&'static str, &'static str, &'static str);
 
-/// The metrics of `/metrics/resource`.
+/// The metrics served at `/metrics/resource`.
 mod resource {
     use super::Metric;
 
@@ -48,7 +48,7 @@ mod resource {
         ("container_start_time_seconds", "gauge", "[STABLE] Start time of the container since unix epoch in seconds");
 }
 
-/// The metrics of `/metrics/cadvisor`.
+/// The metrics served at `/metrics/cadvisor`.
 mod cadvisor {
     use super::Metric;
 
@@ -123,7 +123,7 @@ pub(super) struct ContainerSample {
 /// The samples from containers' cgroups, by container ID.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
-/// The samples to render, by metric and then by labels. Both are sorted, as in Prometheus's Go client.
+/// The samples to render, by metric and then by labels. Metrics and labels are sorted, as in Prometheus's Go client.
 #[derive(Default)]
 struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
 
@@ -164,7 +164,7 @@ fn format_value(value: f64) -> String {
     }
 }
 
-/// Returns the kubelet's `/metrics/resource`. `usage` is None if it could not be read.
+/// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
 pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     let mut out = Exposition::default();
     out.add(resource::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
@@ -195,7 +195,7 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     out.into_text()
 }
 
-/// Returns the kubelet's `/metrics/cadvisor`. `usage` is None if it could not be read.
+/// Returns the response body for `/metrics/cadvisor`. `usage` is `None` if the node's usage could not be read.
 pub(super) fn cadvisor_metrics(
     usage: Option<&(NodeUsage, Vec<SandboxUsage>)>,
     cgroup_samples: &CgroupSamples,

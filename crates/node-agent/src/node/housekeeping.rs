@@ -31,9 +31,9 @@ use tokio_util::sync::CancellationToken;
 /// The housekeeping interval, as in the kubelet. Polling is needed because the kernel sends no notification when a disk
 /// fills up.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The grace period of an evicted pod in seconds.
+/// The grace period for an evicted pod, in seconds.
 const EVICTION_GRACE_PERIOD: i64 = 1;
-/// How long to wait for the runtime to free the space of removed containers.
+/// How long to wait for the runtime to free the disk space that removed containers used.
 const CLEANUP_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs the node's periodic maintenance.
@@ -51,11 +51,12 @@ pub struct Housekeeper {
     pub clock: Arc<dyn Clock>,
     /// The informer for the node's pods.
     pub pods: Arc<Informer>,
-    /// Sends commands to pods.
+    /// Sends commands to the pod workers.
     pub commands: mpsc::Sender<Command>,
     /// The eviction thresholds.
     pub thresholds: Thresholds,
-    /// Image garbage collection starts when disk usage exceeds the first percentage and stops below the second.
+    /// Image garbage collection starts when disk usage exceeds the first percentage, and frees space until usage drops
+    /// to the second.
     pub image_gc_thresholds: (u8, u8),
     /// Records which credentials were used to pull each image on the node.
     pub pull_records: Arc<PullRecords>,
@@ -81,8 +82,8 @@ impl Housekeeper {
         }
     }
 
-    /// Runs all steps. A step that fails does not stop the others, because a node that is low on resources is the most
-    /// likely to see failures.
+    /// Runs each maintenance step once. A step that fails does not stop the others, because failures are most likely
+    /// when the node is low on resources and needs them most.
     async fn run_once(&self, state: &mut HousekeepingState) {
         let now = self.clock.now();
         containerd::truncate_log(&self.paths);
@@ -145,8 +146,8 @@ impl Housekeeper {
         Ok(())
     }
 
-    /// Removes the containers and logs of terminated pods, such as evicted pods. Otherwise they would fill the disk
-    /// until the pods are deleted, and each run would evict one more pod.
+    /// Removes the containers and logs of terminated pods, such as evicted pods. Otherwise those containers and logs
+    /// would occupy the disk until the pods are deleted, and each run would evict one more pod.
     async fn remove_ended_pods(&self) -> Result<()> {
         let items = self.pods.list();
         let ended = items.iter().filter_map(|i| i.object.deserialize::<Pod>().ok()).filter(has_ended);
@@ -336,7 +337,8 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
     observations
 }
 
-/// Returns a pod's disk usage: writable layers as the runtime reports them, logs and volumes as measured on disk.
+/// Returns a pod's disk usage. The sizes of writable layers come from the runtime; logs and volumes are measured on
+/// disk.
 fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
     let mut used = DiskUsage::default();
     let (namespace, name, uid) = crate::pods::config::identity(pod);

@@ -20,7 +20,7 @@ const VIRTUAL_MEMORY: Metric = ("process_virtual_memory_bytes", "gauge", "Virtua
 const OPEN_FILES: Metric = ("process_open_fds", "gauge", "Number of open file descriptors.");
 const MAX_FILES: Metric = ("process_max_fds", "gauge", "Maximum number of open file descriptors.");
 
-/// The unit of the times in /proc: hundredths of a second.
+/// The times in /proc are in clock ticks, which are hundredths of a second.
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Returns the metrics, without the closing `# EOF`. Metrics that cannot be read are omitted.
@@ -49,11 +49,12 @@ fn state_name(state: pb::ContainerState) -> &'static str {
     }
 }
 
-/// Writes the metrics of this process. Returns None if one of them cannot be read.
+/// Writes this process's metrics. Stops and returns `None` at the first metric that cannot be read.
 fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     let read = |file: &str| std::fs::read_to_string(proc.join(file)).ok();
     let stat = read("self/stat")?;
-    // The program's name, in parentheses, may contain spaces. The first field after it is field 3 of proc(5).
+    // The program's name, in parentheses, may contain spaces. The first field after it is field 3 in the numbering that
+    // proc(5) uses.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
     let (cpu, start) = (ticks(14)? + ticks(15)?, ticks(22)?);

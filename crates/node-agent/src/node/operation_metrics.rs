@@ -46,7 +46,7 @@ const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.
 /// A histogram metric that records how long operations take.
 pub(crate) struct Durations {
     buckets: &'static [f64],
-    /// The histograms by operation type. The types are hard-coded, so their number is bounded.
+    /// The histograms by operation type. The operation types are hard-coded, so their number is bounded.
     operations: Mutex<BTreeMap<&'static str, Histogram>>,
 }
 
@@ -99,7 +99,8 @@ impl Durations {
         }
     }
 
-    /// Writes a counter with one sample per operation type. `count` extracts the value from that type's histogram.
+    /// Writes a counter with one sample per operation type. `count` extracts the value from that operation type's
+    /// histogram.
     fn write_counter(&self, text: &mut String, name: &str, help: &str, count: impl Fn(&Histogram) -> u64) {
         let operations = self.operations.lock();
         let samples = operations.iter().map(|(operation, h)| (operation_label(operation), count(h).to_string()));

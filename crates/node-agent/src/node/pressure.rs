@@ -110,7 +110,7 @@ impl Thresholds {
             let entry = SIGNALS.iter().find(|(_, n)| *n == name);
             let (signal, _) = entry.ok_or_else(|| format!("{text}: unsupported eviction signal {name}"))?;
             let threshold = match value.strip_suffix('%') {
-                // As in the kubelet, this value disables the threshold.
+                // As in the kubelet, `100%` disables the threshold.
                 Some("100") => continue,
                 Some(p) => ThresholdValue::Percent(p.parse().map_err(|e| format!("{text}: {e}"))?),
                 None => ThresholdValue::Amount(value.parse().map_err(|e| format!("{text}: {e}"))?),
@@ -157,7 +157,8 @@ pub struct Shortage {
     pub available: Quantity,
 }
 
-/// Returns the signals below their thresholds. Memory comes first, because it takes priority as a reason for eviction.
+/// Returns the signals that are below their thresholds. Memory comes first, because it takes priority as a reason for
+/// eviction.
 pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresholds: &Thresholds) -> Vec<Shortage> {
     let below = |(signal, observation): (&Signal, &SignalObservation)| {
         let threshold = thresholds.threshold(*signal, observation.capacity)?;
@@ -209,8 +210,8 @@ impl EvictionCandidate {
     }
 }
 
-/// Returns the pod to evict. Pods that exceed their requests come first, then those with a lower priority, then those
-/// that exceed their requests the most.
+/// Returns the pod to evict. Pods that exceed their requests are chosen first. Ties are broken by the lowest priority,
+/// and then by the largest excess over the request.
 pub fn select_victim(candidates: &[EvictionCandidate]) -> Option<&EvictionCandidate> {
     let rank = |c: &&EvictionCandidate| {
         let over = c.usage() > c.request;

@@ -1,4 +1,4 @@
-//! The node's part in a rotation of the cluster's CAs or certificates. Each step of a rotation is published in a
+//! Applies a rotation of the cluster's CAs or certificates to this node. Each step of a rotation is published in a
 //! ConfigMap, with a generation number. The node trusts the published CAs, renews its certificate if the step requires
 //! it, and then records the generation in an annotation on its Node.
 
@@ -31,11 +31,12 @@ pub struct CertificateRotation {
     pub writer: Writer,
     /// The node's CAs and client certificate.
     pub node_tls: Arc<NodeTls>,
-    /// Requests renewals of the node's certificate.
+    /// The channel for requesting a renewal of the node's certificate.
     pub renew: mpsc::Sender<RenewalRequest>,
 }
 
-/// The published state of the rotation.
+/// The published state of the rotation. A node must renew its certificate if the generation that it last applied is
+/// lower than `min_generation`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PublishedRotation {
     ca: String,

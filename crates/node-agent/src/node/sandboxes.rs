@@ -47,7 +47,7 @@ pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> 
     task.await.map_err(|e| Error::Api(Status::internal(e.to_string())))
 }
 
-/// Returns a sandbox with the runtime's information about it. None if it no longer exists.
+/// Returns `sandbox` together with the runtime's verbose status for it. Returns `None` if the sandbox no longer exists.
 async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<Option<(pb::PodSandbox, Value)>> {
     let response = match runtime.sandbox_status(&sandbox.id, true).await {
         Err(e) if e.is_not_found() => return Ok(None),
@@ -74,8 +74,8 @@ fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     }
 }
 
-/// Finds the cgroup path that contains the sandbox's ID in `/proc/PID/cgroup`. With cgroup v1, some hierarchies may not
-/// have such a path.
+/// Searches `cgroups`, the content of `/proc/PID/cgroup`, for a path that contains the sandbox's ID. With cgroup v1,
+/// some hierarchies might not have such a path.
 fn find_cgroup<'a>(cgroups: &'a str, id: &str) -> &'a str {
     let mut paths = cgroups.lines().filter_map(|line| line.splitn(3, ':').nth(2));
     paths.find(|path| path.contains(id)).unwrap_or_default()

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The traditional signal for a power failure.
 const SIGPWR: i32 = 30;
-/// The grace periods of ordinary pods and of critical pods, which are terminated afterwards.
+/// The grace periods for ordinary pods and for critical pods. Critical pods are terminated after the ordinary ones.
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
 const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
 /// The extra time after a grace period for the agent to notice and report that containers were killed.
@@ -34,7 +34,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 pub struct ShutdownManager {
     /// The informer for the node's pods.
     pub pods: Arc<Informer>,
-    /// Sends commands to pods.
+    /// Sends commands to the pod workers.
     pub commands: mpsc::Sender<Command>,
     /// The CSI volumes.
     pub volumes: Arc<CsiVolumes>,
@@ -106,7 +106,7 @@ impl ShutdownManager {
     }
 }
 
-/// Waits for a shutdown. Returns None if it is caused by a power failure rather than announced by logind.
+/// Waits for a shutdown. Returns `None` if the shutdown is caused by a power failure rather than announced by logind.
 async fn wait_for_shutdown() -> Option<logind::PendingShutdown> {
     tokio::select! {
         () = wait_for_power_failure() => None,

@@ -45,7 +45,7 @@ pub struct NodeUsage {
     pub cpu_nanos: u64,
     /// The used memory in bytes, including the page cache.
     pub memory_bytes: i64,
-    /// The used memory in bytes that the kernel cannot reclaim.
+    /// The part of the used memory that the kernel cannot reclaim, in bytes.
     pub working_set_bytes: i64,
     /// The number of logical CPUs.
     pub cpus: usize,
@@ -85,7 +85,7 @@ impl StatsProvider {
         Self { node: node.into(), runtime, clock, data_dir, samples: Mutex::default() }
     }
 
-    /// Returns the kubelet's `/stats/summary`.
+    /// Returns the response body for `/stats/summary`.
     ///
     /// # Errors
     /// When the runtime does not respond.
@@ -114,14 +114,14 @@ impl StatsProvider {
         text
     }
 
-    /// Returns the kubelet's `/metrics/resource`.
+    /// Returns the response body for `/metrics/resource`.
     pub async fn resource_metrics(&self) -> String {
         let usage = self.usage().await;
         let usage = usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers"));
         exposition::resource_metrics(usage.ok().as_ref())
     }
 
-    /// Returns the kubelet's `/metrics/cadvisor`.
+    /// Returns the response body for `/metrics/cadvisor`.
     pub async fn cadvisor_metrics(&self) -> String {
         let usage = tokio::try_join!(self.usage(), read_sandboxes(&*self.runtime));
         let usage = usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers"));

@@ -36,8 +36,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(200);
 /// The initial delay between checks of whether the runtime has picked up the pod network. It doubles each time.
 const MIN_NETWORK_WAIT: Duration = Duration::from_millis(10);
-/// These checks stop once the delay exceeds this value. If the runtime is later than that, the next regular status
-/// update notices.
+/// The checks for the pod network stop once their delay exceeds this value. If the runtime takes longer, the next
+/// regular status update picks up the change.
 const MAX_NETWORK_WAIT: Duration = Duration::from_millis(500);
 /// The Kubernetes version that the agent implements.
 const KUBELET_VERSION: &str = "v1.36.0";
@@ -45,7 +45,8 @@ const KUBELET_VERSION: &str = "v1.36.0";
 /// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
 const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
-/// The feature that allows resizing the CPU of Guaranteed pods. The CPU manager's static policy does not support it.
+/// The feature that allows resizing the CPU resources of Guaranteed pods. The CPU manager's static policy does not
+/// support it.
 const GUARANTEED_CPU_RESIZE: &str = "GuaranteedQoSPodCPUResize";
 /// The agent's `status.declaredFeatures`: features that kubelets declare in Kubernetes 1.36 because older kubelets lack
 /// them. Sorted, as the API requires.
@@ -109,7 +110,7 @@ fn nodes() -> Resource {
 }
 
 impl NodeStatusUpdater {
-    /// Creates the Node, or adopts the existing one, and returns its UID. Retries until it succeeds.
+    /// Creates the Node, or adopts the existing one, and returns its UID. Retries until registration succeeds.
     pub async fn register(&self) -> String {
         loop {
             match self.try_register().await {
@@ -182,7 +183,8 @@ impl NodeStatusUpdater {
                 Ok(()) = self.shutting_down.changed() => {}
                 Ok(()) = self.devices.changed() => last_write = None,
                 () = self.images.notified() => {
-                    // One pull adds several names to an image, each of which is a change, so wait for the rest.
+                    // One pull adds several names to an image, and each name is reported as a change, so wait for the
+                    // remaining changes.
                     tokio::time::sleep(DEBOUNCE_DELAY).await;
                     last_write = None;
                 }
@@ -260,8 +262,8 @@ impl NodeStatusUpdater {
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
         new["daemonEndpoints"] = json!({ "kubeletEndpoint": { "Port": port } });
-        // If the runtime cannot report its images or version, they keep their last values, so that the conditions still
-        // get written.
+        // If the runtime cannot report its images or version, those fields keep their last values, so that the
+        // conditions still get written.
         let mut version = kybern_api::tree::text(&old, "nodeInfo.containerRuntimeVersion").to_owned();
         if health.runtime_error.is_none() {
             match self.runtime.images().await {
@@ -319,7 +321,7 @@ fn arch() -> &'static str {
     }
 }
 
-/// Merges the members of `overlay` into `base`.
+/// Merges the fields of the JSON object `overlay` into `base`.
 fn merge_objects(mut base: Value, overlay: Value) -> Value {
     match (&mut base, overlay) {
         (Value::Object(base), Value::Object(overlay)) => base.extend(overlay),

@@ -20,8 +20,8 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// Creates settings that trust `ca` (PEM) and present the credential, if there is one. `file` is where `set_ca`
-    /// stores new CAs.
+    /// Creates settings that trust `ca` (PEM) and present `credential` as the client certificate, if one is given.
+    /// `file` is where `set_ca` stores new CAs.
     ///
     /// # Errors
     /// When the PEM is invalid.

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 const SUBDIRECTORIES: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 /// The file that marks a directory as created by Kybern.
 const MARKER_FILE: &str = ".kybern";
-/// The permissions for the directories, as in the kubelet. They keep other users away from the files in volumes, which
-/// may be world-readable.
+/// The permissions for the directories, as in the kubelet. They keep other users out, because the files in volumes may
+/// be world-readable.
 const MODE: u32 = 0o750;
 
 /// Creates the kubelet's directory on a shared mount. CSI drivers mount volumes inside their own containers, and only a
@@ -65,7 +65,7 @@ fn create(dir: &Path) -> Result<()> {
 
 /// Returns true if Kybern created the directory and nothing else uses it.
 pub fn is_owned_by_kybern(dir: &Path) -> bool {
-    // A real kubelet keeps other files next to these directories. `seccomp` holds the pods' seccomp profiles.
+    // A real kubelet would keep other files next to `SUBDIRECTORIES`. `seccomp` holds the pods' seccomp profiles.
     let expected = [MARKER_FILE, "seccomp"];
     let is_expected = |name: &OsStr| expected.iter().chain(&SUBDIRECTORIES).any(|expected| name == *expected);
     let has_only_expected =
@@ -73,7 +73,8 @@ pub fn is_owned_by_kybern(dir: &Path) -> bool {
     dir.join(MARKER_FILE).is_file() && std::fs::read_dir(dir).is_ok_and(has_only_expected)
 }
 
-/// Returns the number of mounts that the directory had before [`prepare`] added one. None if it did not add one.
+/// Returns the number of mounts that the kubelet's directory had before [`prepare`] added its bind mount. Returns
+/// `None` if `prepare` did not add one.
 fn original_mount_count(paths: &Paths) -> Option<usize> {
     std::fs::read_to_string(paths.kubelet_mount()).ok()?.parse().ok()
 }
@@ -86,7 +87,7 @@ fn count_mounts(dir: &Path) -> Result<usize> {
 /// Undoes the bind mount made by [`prepare`]. If only Kybern uses the directory, also unmounts everything inside it.
 ///
 /// # Errors
-/// When a directory shared with another kubelet is busy, or unmounting fails.
+/// When the directory is also used by another kubelet and is busy, or unmounting fails.
 pub(crate) fn unmount(paths: &Paths) -> Result<()> {
     let Ok(dir) = std::fs::canonicalize(paths.kubelet_dir()) else { return Ok(()) };
     let mut flags = MntFlags::UMOUNT_NOFOLLOW;

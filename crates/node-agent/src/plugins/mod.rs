@@ -53,8 +53,8 @@ pub trait PluginHandler: Send + Sync + 'static {
     /// # Errors
     /// When the node cannot use the plugin.
     async fn register(&self, plugin: &Plugin) -> Result<()>;
-    /// Removes a plugin whose socket has been removed. Also called after a registration that failed or was dropped.
-    /// Must not block.
+    /// Deregisters a plugin whose socket has been removed. Also called after a `register` call that failed or was
+    /// cancelled. Must not block.
     fn deregister(&self, plugin: &Plugin);
 }
 
@@ -91,13 +91,13 @@ pub struct PluginManager {
 }
 
 impl PluginManager {
-    /// Creates a manager with a handler for each supported plugin type. `commands` sends commands to the node's pods.
+    /// Creates a manager with a handler for each supported plugin type. `commands` is the channel to the pod workers.
     pub fn new(paths: Paths, handlers: Vec<Arc<dyn PluginHandler>>, commands: mpsc::Sender<Command>) -> Self {
         let (dir, registrar) = (paths.plugin_registry(), Arc::new(Registrar { paths, handlers, commands }));
         Self { dir, registrar, sockets: HashMap::new(), directories: HashMap::new() }
     }
 
-    /// Registers existing and new plugins until cancelled. Cancelling does not deregister them, because they are
+    /// Registers existing and new plugins until cancelled. Cancelling does not deregister the plugins, because they are
     /// registered again when the agent restarts.
     pub async fn run(mut self, cancel: CancellationToken) {
         let dir = self.dir.clone();

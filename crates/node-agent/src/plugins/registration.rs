@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 
 /// The timeout for calls to the plugin.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit for a handler, which may call the plugin's service and the API.
+/// The time limit for `PluginHandler::register`, which may call the plugin's service and the API server.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before the first retry. It is short, because a new socket briefly refuses connections until the plugin
 /// starts listening. The delay doubles after each failure.
@@ -31,7 +31,7 @@ pub(super) struct Registrar {
     pub(super) paths: Paths,
     /// One handler per supported plugin type.
     pub(super) handlers: Vec<Arc<dyn PluginHandler>>,
-    /// Sends commands to the node's pods.
+    /// Sends commands to the pod workers.
     pub(super) commands: mpsc::Sender<Command>,
 }
 
@@ -80,7 +80,8 @@ impl Registrar {
         }
         tracing::info!(name = plugin.name, endpoint = %plugin.endpoint.display(), "registered a plugin");
         // After a reboot, the volumes and devices of pods that were deleted in the meantime cannot be released until
-        // their plugin registers, so retry that now. If the command queue is full, they are released a little later.
+        // their plugin registers, so retry releasing them now. If the command queue is full, they are released a little
+        // later.
         self.commands.try_send(Command::RetryRemovals).ok();
         removed.run_until_cancelled(confirm(&mut client)).await;
         handler.deregister(&plugin);

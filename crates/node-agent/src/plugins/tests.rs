@@ -30,7 +30,7 @@ impl Registration for FakePlugin {
     }
 }
 
-/// A handler that forwards each call to the test, and fails once for each entry of `errors`.
+/// A handler that forwards each call to the test. `register` fails once for each entry in `errors`.
 struct RecordingHandler {
     calls: mpsc::UnboundedSender<String>,
     errors: Mutex<Vec<String>>,

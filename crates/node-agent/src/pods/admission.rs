@@ -1,4 +1,4 @@
-//! Admits a pod to the node, preempting other pods if it is critical.
+//! Admits a pod to the node. A critical pod may preempt other pods to make room for itself.
 
 use super::status::Termination;
 use super::worker::PodWorker;
@@ -42,7 +42,7 @@ impl PodWorker {
         if admission.is_ok() && !is_running {
             admission = tokio::select! {
                 allocated = ctx.resources.allocate(pod) => allocated,
-                // A device plugin may be slow or hang.
+                // A device plugin may be slow or hang, so stop waiting for it if the pod is terminated.
                 () = self.wait_for_termination() => {
                     ctx.resources.release(&self.involved_object.uid);
                     return Ok(());
@@ -64,8 +64,8 @@ impl PodWorker {
         Ok(())
     }
 
-    /// Terminates other pods, and waits until they have released their resources. If they take too long, this pod
-    /// starts anyway.
+    /// Terminates the pods with these UIDs, and waits until they have released their resources. If they take too long,
+    /// this worker's pod starts anyway.
     async fn preempt(&self, uids: &[String]) {
         for uid in uids {
             let command = Command::Terminate { uid: uid.clone(), termination: preempt::preemption() };

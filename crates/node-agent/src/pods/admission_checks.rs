@@ -40,7 +40,7 @@ impl RuntimeFeatures {
         Self { handlers: handlers.collect(), supplemental_groups_policy, ..self }
     }
 
-    /// Adds the features that follow from a runtime's name and version. Adds none for an unknown runtime.
+    /// Adds the features that can be inferred from a runtime's name and version. Adds none for an unknown runtime.
     #[must_use]
     pub fn with_version(self, name: &str, version: &str) -> Self {
         let mut parts =

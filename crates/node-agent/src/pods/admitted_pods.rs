@@ -1,5 +1,5 @@
-//! The resources and host ports of the admitted pods. New pods are checked against them one at a time, so two pods that
-//! arrive together cannot both get the same resources.
+//! The resources and host ports of the admitted pods. New pods are checked one at a time, so two pods that arrive
+//! together cannot both get the same resources.
 
 use super::resources;
 use super::spec::{self, ContainerType, SYSTEM_CRITICAL_PRIORITY};
@@ -136,7 +136,7 @@ impl AdmittedPods {
     pub fn contains(&self, uid: &str) -> bool {
         self.requests.contains_key(uid) || self.preempted.contains(uid)
     }
-    /// Returns the UIDs and requests of all pods except this one.
+    /// Returns the UIDs and requests of all admitted pods except the pod with this UID.
     pub fn others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = (&'a str, &'a PodRequests)> {
         self.requests.iter().filter(move |(other, _)| *other != uid).map(|(uid, requests)| (uid.as_str(), requests))
     }

@@ -9,7 +9,8 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use kybern_api::meta::quantity::Quantity;
 
 impl PodWorker {
-    /// Allocates the requested resources if they are available. Returns the pod with its allocated resources.
+    /// Allocates the resources that the pod requests, if they are available. Returns a copy of the pod whose spec
+    /// contains the allocated resources.
     pub(super) fn allocate(&mut self, pod: &Pod) -> Result<Pod> {
         if self.state.is_terminating() {
             return Ok(resize::with_allocated_resources(pod, &self.resources));
@@ -86,7 +87,7 @@ impl PodWorker {
 
     /// Applies the allocated limits to the pod's cgroup after `resized_container` was resized. Other containers may
     /// still have CPU limits above the pod's new limit. Cgroup v1 rejects that, so the pod's limit is only fully
-    /// lowered once the last of them has been resized.
+    /// lowered once all of those containers have been resized.
     pub(super) fn apply_pod_limits(&self, pod: &Pod, resized_container: &str) -> Result<()> {
         let (cgroup, mut limits) = self.pod_limits(pod);
         let others =
@@ -99,7 +100,7 @@ impl PodWorker {
         self.context.cgroups.ensure(&cgroup, &limits)
     }
 
-    /// Rejects lowering the pod's memory limit below its current usage, because its containers would be killed.
+    /// Rejects lowering the pod's memory limit below the pod's current usage, because its containers would be killed.
     fn check_pod_memory_usage(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         let cgroups = &self.context.cgroups;
         let Some(desired) = limits.memory else { return Ok(()) };

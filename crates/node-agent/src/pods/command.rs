@@ -1,8 +1,8 @@
-//! The commands that the rest of the agent sends to its pods.
+//! The commands that the rest of the agent sends to the pod workers.
 
 use super::status::Termination;
 
-/// A command for the node's pods.
+/// A command for the pod workers.
 #[derive(Debug, Clone)]
 pub enum Command {
     /// Terminates a pod.

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodSpec, PodStat
 /// The status of a condition: true, or false with a reason and a message.
 type ConditionResult = Result<(), (&'static str, String)>;
 
-/// Returns the pod's conditions. Conditions set by other components are kept.
+/// Returns the pod's conditions. Conditions set by other components are kept. `init` and `main` are the statuses of the
+/// init containers and of the app containers.
 pub(super) fn conditions(
     ctx: &StatusContext<'_>,
     old: &PodStatus,

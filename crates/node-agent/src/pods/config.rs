@@ -89,7 +89,8 @@ pub fn sandbox_config(
     Ok((sandbox, pod_dns.omitted))
 }
 
-/// Returns the host name to set in the pod's UTS namespace: the short name, or the FQDN with `setHostnameAsFQDN`.
+/// Returns the host name to set in the pod's UTS namespace: the FQDN if `setHostnameAsFQDN` is true, and the short name
+/// otherwise.
 fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
     let as_fqdn = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
     let Some(name) = fqdn(config, pod).filter(|_| as_fqdn) else { return Ok(hostname(config, pod)) };
@@ -218,8 +219,8 @@ impl SubPath {
     }
 }
 
-/// Returns a container's configuration, and the subpaths to mount before it is created. Also creates the file for its
-/// termination message.
+/// Returns a container's configuration, and the subpaths that must be mounted before the container is created. Also
+/// creates the file for the container's termination message.
 ///
 /// # Errors
 /// When the spec cannot be satisfied, for example because a volume is unknown or the container would violate

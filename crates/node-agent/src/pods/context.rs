@@ -79,7 +79,7 @@ pub struct PodContext {
     pub huge_page_sizes: Vec<i64>,
     /// The informer for all Nodes.
     pub nodes: Arc<Informer>,
-    /// Sends commands to pods.
+    /// Sends commands to the pod workers.
     pub commands: mpsc::Sender<Command>,
     /// The admitted pods and their requests.
     pub admitted_pods: Mutex<AdmittedPods>,
@@ -113,11 +113,11 @@ pub struct PodContext {
     pub notifiers: Mutex<HashMap<String, Arc<Notify>>>,
 }
 
-/// The sandboxes that are being created. The runtime lists a sandbox only when it is complete, but its network exists
-/// before that.
+/// The sandboxes that are being created. The runtime lists a sandbox only once it is complete, but the sandbox's
+/// network exists before that, and must not be cleaned up as a leak.
 #[derive(Debug, Default)]
 pub struct SandboxCreations {
-    /// The start time of each creation. Its weak reference can be upgraded only until that creation ends.
+    /// The start time of each creation. A weak reference can be upgraded only while its creation is in progress.
     starts: Mutex<Vec<Weak<Instant>>>,
 }
 
@@ -147,8 +147,8 @@ pub fn start_permits() -> Arc<Semaphore> {
 }
 
 impl PodContext {
-    /// Subscribes `notify` to changes to a pod's sandbox and containers, and unsubscribes it from those that have been
-    /// removed since the earlier observation `before`.
+    /// Subscribes `notify` to changes to a pod's sandbox and containers. Also unsubscribes it from the sandboxes and
+    /// containers that have been removed since the earlier observation `before`.
     pub(super) fn register_containers(&self, observed: &ObservedPod, before: &ObservedPod, notify: &Arc<Notify>) {
         let ids = observed.sandbox.iter().map(|s| &s.id).chain(observed.containers.iter().map(|c| &c.id));
         let mut notifiers = self.notifiers.lock();
@@ -192,8 +192,8 @@ impl PodContext {
             .map(|pod| (pod.metadata.uid.clone().unwrap_or_default(), PodRequests::from_pod(&pod)))
             .collect()
     }
-    /// Admits a pod and returns the UIDs of the pods to preempt, or the reason for rejecting it. A pod that is already
-    /// running is always admitted.
+    /// Admits a pod and returns the UIDs of the pods to preempt. If the pod does not fit, returns the reason for
+    /// rejecting it. A pod that is already running is always admitted.
     pub(super) fn admit_pod(
         &self,
         pod: &Pod,
@@ -247,7 +247,7 @@ impl PodContext {
             released.await;
         }
     }
-    /// Returns the resources that the node's other pods leave for this one.
+    /// Returns the resources that the node's other pods leave available for the pod with this UID.
     pub(super) fn available_resources(&self, admitted: &AdmittedPods, uid: &str) -> AvailableResources {
         let untracked = self.previously_admitted(admitted, uid);
         let others: Vec<&PodRequests> =
@@ -267,7 +267,8 @@ impl PodContext {
     }
 }
 
-/// Returns true if the pod's status shows that this node has already admitted it.
+/// Returns true if the pod's status shows that this node has already started it: the pod has a start time, or is past
+/// the `Pending` phase.
 pub(super) fn was_started(pod: &Pod) -> bool {
     let status = pod.status.as_ref();
     let phase = status.and_then(|s| s.phase.as_deref()).unwrap_or_default();
@@ -280,8 +281,8 @@ pub(super) fn has_ended(pod: &Pod) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
-/// Returns true for a pod from the API that has started and not ended. Mirror pods do not count, because they use no
-/// resources themselves.
+/// Returns true if a pod from the API was admitted earlier and still holds its resources: it has a start time and has
+/// not ended. Mirror pods do not count, because they use no resources themselves.
 fn was_admitted(pod: &Pod) -> bool {
     let is_mirror = pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(CONFIG_MIRROR));
     !is_mirror && !has_ended(pod) && pod.status.as_ref().is_some_and(|s| s.start_time.is_some())

@@ -5,7 +5,7 @@ use crate::config::Config;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kybern_wire::cri as pb;
 
-/// Kubernetes' limits for resolv.conf. Entries beyond them are omitted and reported in an event.
+/// Kubernetes' limits for resolv.conf. Entries beyond these limits are omitted and reported in an event.
 const MAX_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARS: usize = 2048;

@@ -89,7 +89,7 @@ impl EnvSources<'_> {
         self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
 
-    /// Returns all entries of a ConfigMap or Secret. Empty if it is missing and optional.
+    /// Returns all entries in a ConfigMap or Secret. Returns no entries if the object is missing and optional.
     fn read_entries(
         &self,
         kind: &str,
@@ -119,7 +119,7 @@ impl EnvSources<'_> {
         }
     }
 
-    /// Returns the value that a variable's `valueFrom` refers to. None if it is missing and optional.
+    /// Returns the value that a variable's `valueFrom` refers to. Returns `None` if the value is missing and optional.
     fn source_value(&self, container: &Container, source: &EnvVarSource) -> Result<Option<String>> {
         if let Some(f) = &source.field_ref {
             return fields::field_value(self.pod, self.context, &f.field_path).map(Some);

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 const REMOVAL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 impl PodWorker {
-    /// Runs the planned actions. Returns false if nothing was changed, in which case the worker has to wait for an
+    /// Runs the planned actions. Returns false if they changed nothing, in which case the worker has to wait for an
     /// event.
     pub(super) async fn run_plan(&mut self, pod: &Pod, observed: &ObservedPod, plan: &PodActions) -> Result<bool> {
         let mut acted = false;
@@ -35,7 +35,7 @@ impl PodWorker {
                 && !plan.removed.is_empty()
                 && self.flags.lock().failed_removals.contains_key(id)
             {
-                // When all containers are restarted together, none may start until all have been removed.
+                // When a `RestartAllContainers` rule has triggered, no container may start until all have been removed.
                 return Ok(true);
             }
         }
@@ -101,8 +101,8 @@ impl PodWorker {
         false
     }
 
-    /// If the removal failed, records that so it is retried later. The failure does not block the pod's other actions,
-    /// unless the runtime is unavailable.
+    /// If the removal failed, records the failure so that the removal is retried later. The failure does not block the
+    /// pod's other actions, unless the runtime is unavailable.
     fn record_removal_failure(&self, id: &str, result: Result<()>) -> Result<()> {
         match result {
             Err(e) if !e.is_unavailable() => {
@@ -114,8 +114,8 @@ impl PodWorker {
         }
     }
 
-    /// Shortens the grace period of containers that are already stopping, if the pod is deleted again with a shorter
-    /// one, or if the node is now terminating the pod.
+    /// Shortens the grace period of containers that are already stopping. This happens if the pod is deleted again with
+    /// a shorter grace period, or if the node is now terminating the pod.
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
         let node_grace = self.state.termination().and_then(|termination| termination.grace);
         let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };

@@ -1,4 +1,4 @@
-//! The handlers of probes and lifecycle hooks: exec, TCP and gRPC.
+//! The exec, TCP and gRPC handlers for probes and lifecycle hooks.
 
 use crate::error::Error;
 use crate::runtime::Runtime;
@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// The maximum number of characters of a failed command's output to include in the error.
+/// How many characters of a failed command's output are included in the error.
 const MAX_OUTPUT: usize = 1024;
 
 /// The failure of a probe or hook.

@@ -45,7 +45,7 @@ enum HttpOutcome {
 /// another host.
 ///
 /// # Errors
-/// When the port is invalid, the request fails or times out, or the status code is outside that range.
+/// When the port is invalid, the request fails or times out, or the status code is not between 200 and 399.
 pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
     let url = ProbeUrl {
         tls: action.scheme.as_deref() == Some("HTTPS"),
@@ -225,7 +225,8 @@ mod tests {
         let prefix = format!("Get \"http://127.0.0.1:{port}/p\"");
         let timeout_error = get(&target, &action, Duration::from_millis(50)).await.unwrap_err();
         assert_eq!(timeout_error.to_string(), format!("{prefix}: {TIMEOUT_MESSAGE}"));
-        // The port stays bound without listening, because another test could reuse it if it were released.
+        // This port is bound but not listening, so connections are refused. Releasing it instead would let another test
+        // reuse it.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let port = closed.local_addr().unwrap().port();

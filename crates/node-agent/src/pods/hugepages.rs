@@ -34,7 +34,7 @@ pub fn kernel_name(size: i64) -> String {
 }
 
 /// Returns the bytes reserved for huge pages by page size, including sizes for which no pages are reserved. `dir` is
-/// the kernel's `/sys/kernel/mm/hugepages`.
+/// normally `/sys/kernel/mm/hugepages`.
 pub fn read_huge_pages(dir: &Path) -> BTreeMap<i64, i64> {
     // The directory does not exist on kernels without huge pages.
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -55,10 +55,11 @@ pub fn container_requests(c: &Container) -> BTreeMap<i64, i64> {
     requests.filter_map(|(name, q)| Some((page_size(name)?, bytes(&q.0)?))).collect()
 }
 
-/// Returns the `pagesize` mount option for an emptyDir volume backed by huge pages. None for other media.
+/// Returns the `pagesize` mount option for an emptyDir volume backed by huge pages. Returns `None` for any other
+/// `medium`.
 ///
 /// # Errors
-/// When the page size is ambiguous, or no container requests such pages.
+/// When the page size is ambiguous, or no container requests huge pages of that size.
 pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
     let Some(suffix) = medium.strip_prefix(MEDIUM) else { return Ok(None) };
     let medium_size = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));

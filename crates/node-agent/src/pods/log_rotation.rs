@@ -1,5 +1,5 @@
-//! Log rotation. A large log is renamed, and the runtime opens a new one. A few rotated logs are kept, and all but the
-//! latest are compressed.
+//! Rotation of container logs. A large log is renamed, and the runtime opens a new one. A few rotated logs are kept,
+//! and all but the latest are compressed.
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -67,7 +67,8 @@ fn with_suffix(log: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Removes the oldest rotated logs to make space for one more, and compresses the others.
+/// Removes the oldest rotated logs, so that the current log and the one about to be rotated fit within `MAX_FILES`.
+/// Compresses the remaining rotated logs.
 fn clean_rotated_logs(log: &Path) -> Result<()> {
     let mut old = rotated_logs(log)?;
     let surplus = (old.len() + 2).saturating_sub(MAX_FILES);

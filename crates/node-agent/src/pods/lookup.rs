@@ -35,7 +35,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
     /// matches any pod; an empty `container` selects the pod's only container.
     ///
     /// # Errors
-    /// Returns 404 if the pod is not on this node, and 400 if it does not have the container.
+    /// Returns 404 if the pod is not on this node, and 400 if the pod does not have the container.
     async fn find(
         &self,
         namespace: &str,
@@ -54,7 +54,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
     /// # Errors
     /// When the sandbox is not running.
     async fn sandbox_netns(&self, sandbox: &str) -> Result<PathBuf, Status>;
-    /// Returns the node's pods as the API has them.
+    /// Returns the API objects for the node's pods.
     fn pods(&self) -> Vec<Object>;
 }
 
@@ -157,8 +157,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 }
 
-/// Returns the path of a sandbox's network namespace, given the runtime's information about the sandbox. The path comes
-/// from the sandbox's PID, or from its OCI spec with CRI-O, whose sandboxes have no process.
+/// Returns the path of a sandbox's network namespace, given the runtime's information about the sandbox. The path is
+/// derived from the sandbox's PID. CRI-O's sandboxes have no process, so for them it comes from the OCI spec.
 pub(crate) fn netns_path(info: &serde_json::Value) -> Option<PathBuf> {
     if let Some(pid) = info["pid"].as_i64() {
         return (pid > 0).then(|| format!("/proc/{pid}/ns/net").into());

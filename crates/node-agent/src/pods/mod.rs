@@ -93,8 +93,8 @@ struct PodWorkerHandle {
 }
 
 impl PodWorkerHandle {
-    /// Returns true if the pod exists and is not being deleted. If this is true after the worker has finished, the pod
-    /// has reappeared.
+    /// Returns true if the pod exists and is not being deleted. If that is still the case after the pod's worker has
+    /// finished, the pod has reappeared.
     fn is_desired(&self) -> bool {
         self.pod.borrow().as_ref().is_some_and(|pod| pod.metadata.deletion_timestamp.is_none())
     }
@@ -199,7 +199,8 @@ impl PodWorkers {
         }
     }
 
-    /// Once the API is reachable, terminates the restored pods that no longer exist in it.
+    /// Called once the API is reachable. Terminates the pods that were restored from checkpoints but no longer exist in
+    /// the API.
     fn reconcile_restored_pods(&self, pods: &Informer) {
         let restored_uids =
             self.context.checkpoints.as_ref().map(|checkpoints| checkpoints.take_restored()).unwrap_or_default();
@@ -304,7 +305,7 @@ impl PodWorkers {
         }
     }
 
-    /// Stores the mirror pod of a static pod. Deletes the mirror if the static pod no longer exists.
+    /// Stores the mirror pod for a static pod. Deletes the mirror pod if the static pod no longer exists.
     fn handle_mirror_pod(&mut self, static_uid: String, mirror: Option<Object>) {
         let handle = self.handles.get(&static_uid);
         match (mirror, handle) {
@@ -405,8 +406,8 @@ impl PodWorkers {
         Ok(())
     }
 
-    /// Removes the network resources leaked by lost sandboxes. Does nothing until the pod network is ready, because the
-    /// CNI plugin has no configuration before that.
+    /// Removes the network resources left behind by sandboxes that no longer exist. Does nothing until the pod network
+    /// is ready, because the CNI plugin has no configuration before that.
     async fn clean_up_network(&mut self, sandboxes: &[pb::PodSandbox], oldest_creation: Option<Instant>) {
         let (runtime, paths) = (&*self.context.runtime, &self.context.paths);
         let is_ready = *self.context.network_ready.borrow();

@@ -18,8 +18,9 @@ pub(super) struct MountFailure {
 }
 
 impl MountFailure {
-    /// Returns the failure to report after an attempt that failed at `now`, or None if it is too early to report it
-    /// again. Attempts are more frequent than events, so that a pod starts soon after its volumes become available.
+    /// Returns the failure to report after an attempt that failed at `now`, or `None` if it is too early to report the
+    /// same failure again. The mount is retried more often than it is reported, so that a pod starts soon after its
+    /// volumes become available.
     pub(super) fn next(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
         let interval = match last.filter(|l| l.message == message) {
             Some(last) if now < last.next_report => return None,

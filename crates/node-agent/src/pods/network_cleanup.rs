@@ -1,9 +1,9 @@
-//! Removes the network resources that lost sandboxes have leaked: IP addresses with their network interfaces, and
+//! Removes network resources that no longer belong to any sandbox: IP addresses with their network interfaces, and
 //! network namespaces.
 //!
-//! The runtime normally removes them along with the sandbox. They leak if the runtime was killed while creating the
-//! sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time, so they are
-//! checked at every relist (the periodic listing of the runtime's sandboxes and containers).
+//! The runtime normally removes these resources along with the sandbox. They leak if the runtime was killed while
+//! creating the sandbox, if the CNI plugin failed, or if the plugin outlived the runtime. This can happen at any time,
+//! so the agent checks for leaks at every relist (the periodic listing of the runtime's sandboxes and containers).
 
 use crate::config::Paths;
 use crate::error::{Error, Result};
@@ -26,8 +26,8 @@ const MIN_AGE: Duration = Duration::from_secs(10);
 /// A network resource that belongs to a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SandboxResource {
-    /// An IP address and its network interface, identified by the owner that the CNI plugin recorded. The owner is
-    /// empty if it recorded none.
+    /// An IP address and its network interface, identified by the owner that the CNI plugin recorded. The string is
+    /// empty if the plugin recorded no owner.
     Address(String),
     /// A network namespace, by its name in the runtime's directory.
     Namespace(OsString),
@@ -117,7 +117,7 @@ impl NetworkCleanup {
         let (now, previous) = (Instant::now(), std::mem::take(&mut self.candidates));
         let check = |resource: SandboxResource| {
             let candidate = match previous.get(&resource) {
-                // A creation that started after the resource was first seen cannot own it.
+                // A sandbox whose creation started after the resource was first seen cannot own that resource.
                 Some(s) if oldest_creation.is_none_or(|started| started > s.first_seen) => {
                     LeakCandidate { unused_since: s.unused_since.or(Some(now)), ..*s }
                 }
@@ -319,7 +319,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failed_removal_does_not_stop_the_others() {
         let mut node = TestNode::new();
-        // A directory cannot be removed like a namespace.
+        // The removal of this entry fails, because it is a directory rather than a namespace file.
         std::fs::create_dir(node.namespace("a")).unwrap();
         node.add_network("dead");
         node.check(3).await.unwrap_err();

@@ -90,11 +90,11 @@ pub struct ObservedContainer {
     pub requested_image: String,
     /// The resolved image.
     pub image_ref: String,
-    /// The user and groups with which it was started, if the runtime reports them.
+    /// The user and groups with which the container was started, if the runtime reports them.
     pub user: Option<core::ContainerUser>,
     /// The container paths of the mounts that are recursively read-only.
     pub recursive_read_only: BTreeSet<String>,
-    /// The step of the crash loop backoff at which it was started.
+    /// The step of the crash loop backoff at which this instance was started.
     #[serde(rename = "step")]
     pub backoff_step: u32,
 }

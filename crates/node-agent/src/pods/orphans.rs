@@ -16,7 +16,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// The backoff after the first attempt. It doubles each time.
+/// The backoff after the first attempt to clean up a pod. It doubles with each attempt.
 const MIN_BACKOFF: Duration = Duration::from_secs(20);
 /// The longest backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
@@ -56,14 +56,14 @@ impl OrphanCleanup {
         }
     }
 
-    /// Retries all failed removals now, because the cause may have been fixed.
+    /// Retries all failed removals now, because whatever made them fail may have been fixed.
     pub(super) fn retry(&mut self, context: &Arc<PodContext>) {
         self.make_due();
         self.remove(context, self.pending());
     }
 
-    /// Returns the UIDs of the pods whose removal has not succeeded yet. Such a pod may not be found any other way,
-    /// because a cgroup may be all that is left of it.
+    /// Returns the UIDs of the pods whose removal has not succeeded yet. There might be no other way to find such a
+    /// pod, because a cgroup may be all that is left of it.
     pub(super) fn pending(&self) -> Vec<String> {
         self.removals.lock().keys().cloned().collect()
     }
@@ -84,7 +84,8 @@ impl OrphanCleanup {
         }
     }
 
-    /// Starts an attempt if one is due. Returns the guard to hold during the attempt, and whether it is the first one.
+    /// Starts a removal attempt if one is due. Returns the guard to hold during the attempt, and whether this is the
+    /// first attempt.
     fn start_attempt(&self, uid: &str) -> Option<(OwnedMutexGuard<()>, bool)> {
         let (mut removals, now) = (self.removals.lock(), Instant::now());
         let is_first = !removals.contains_key(uid);

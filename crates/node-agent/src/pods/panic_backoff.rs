@@ -16,7 +16,7 @@ pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(300);
 pub(super) struct PanicBackoff {
     /// The number of panics since the agent started.
     count: u32,
-    /// The backoff after the next panic.
+    /// The delay to apply after the next panic.
     backoff: Duration,
     /// The time when the task last started.
     started_at: Instant,

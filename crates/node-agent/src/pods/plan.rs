@@ -27,7 +27,7 @@ pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
 const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
 /// The container state that the agent tracks itself, because the runtime does not. Containers are identified by runtime
-/// ID, except in `removed`.
+/// ID, except in the `removed` field.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerFlags {
@@ -54,7 +54,7 @@ pub struct ContainerFlags {
 pub struct Unhealthy {
     /// The message for the event.
     pub message: String,
-    /// The probe's grace period in seconds. None means the pod's grace period.
+    /// The probe's grace period in seconds. If `None`, the pod's grace period applies.
     #[serde(default)]
     pub grace: Option<i64>,
 }
@@ -87,8 +87,8 @@ pub enum Action {
         grace: i64,
         /// The message for the event.
         message: String,
-        /// The runtime IDs of the containers that must exit first. They are only waited for until the grace period
-        /// ends.
+        /// The runtime IDs of the containers that must exit first. The worker waits for them only until the grace
+        /// period ends.
         after: Vec<String>,
     },
     /// Apply the allocated resources to a running container.
@@ -146,9 +146,9 @@ pub struct PlanInput<'a> {
     pub flags: &'a ContainerFlags,
     /// True if the pod must terminate without being deleted (deadline, eviction, rejection).
     pub terminating: bool,
-    /// The grace period in seconds to use while `terminating` is true. None means the pod's own grace period.
+    /// The grace period in seconds to use while `terminating` is true. If `None`, the pod's own grace period applies.
     pub grace_override: Option<i64>,
-    /// The allocated and applied resources. The pod's spec already contains the allocated ones.
+    /// The allocated and applied resources. The spec in `pod` already contains the allocated resources.
     pub resources: &'a PodResourceState,
     /// The current time.
     pub now: Timestamp,
@@ -292,10 +292,11 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
 fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
     let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
-    // Exited init containers may already have been removed. If a main container exists, they must have finished.
+    // Exited init containers may already have been removed. If a main container exists, the init containers must have
+    // finished.
     let initialized = spec.containers.iter().any(|c| latest_in_sandbox(&c.name).is_some());
-    // A main container that finished before its sandbox died must not run again. That sandbox is kept, because the
-    // exited container in it is the only record that it finished.
+    // A main container that finished before its sandbox died must not run again. The old sandbox is kept, because the
+    // exited container in it is the only record that the container finished.
     let finished_instance =
         |c: &core::Container| final_instance(input, c, ContainerType::Main).map(|(instance, _)| instance);
     let is_needed = |old: &str| spec.containers.iter().filter_map(finished_instance).any(|c| c.sandbox == old);
@@ -404,9 +405,9 @@ fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32
     input.now < due
 }
 
-/// Returns the restart count for a container's next instance. It is based on the latest instance in the runtime. If
-/// there is none, it is based on the pod's reported status, or on the instance that a `RestartAllContainers` rule
-/// removed if that is newer.
+/// Returns the restart count for a container's next instance. The count is based on the latest instance in the runtime.
+/// If there is none, it is based on the pod's reported status or on the instance that a `RestartAllContainers` rule
+/// removed, whichever is newer.
 fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     if let Some(latest) = input.observed.latest(name) {
         return latest.attempt + 1;
@@ -420,7 +421,8 @@ fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     reported.map_or(0, |s| u32::try_from(next_restart_count(s)).unwrap_or(0)).max(removed)
 }
 
-/// Returns the restart count of a container's next instance: the reported count, plus one if it has had an instance.
+/// Returns the restart count for a container's next instance: the reported count, plus one if the container has already
+/// had an instance.
 pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
     let had_instance = reported.container_id.as_deref().is_some_and(|id| !id.is_empty());
     reported.restart_count.saturating_add(i32::from(had_instance))
@@ -479,7 +481,7 @@ mod tests {
         }
     }
 
-    /// Runs `cases/plan.yaml`.
+    /// Runs the test cases in `cases/plan.yaml`.
     #[test]
     fn plans_match_the_cases() {
         let cases: Vec<Case> = serde_saphyr::from_str(include_str!("cases/plan.yaml")).expect("cases parse");

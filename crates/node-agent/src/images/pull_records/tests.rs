@@ -38,7 +38,7 @@ fn a_pulled_image_can_only_be_used_with_matching_credentials() {
     ] {
         assert_eq!(records.allows(image, "id", &secrets, at(1)), is_allowed, "{image} {secrets:?}");
     }
-    assert!(records.allows(IMAGE, "id", &[secret("copy", "new")], at(1)), "the check has added this Secret");
+    assert!(records.allows(IMAGE, "id", &[secret("copy", "new")], at(1)), "an earlier call recorded this Secret");
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(2));
     records.finish_pull(IMAGE, "id", ImageAccess::secret(secret("b", "2")), at(3));
     assert!(records.allows(IMAGE, "id", &[], at(4)), "access for all pods is not narrowed later");

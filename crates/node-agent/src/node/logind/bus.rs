@@ -55,7 +55,7 @@ impl Bus {
         let stream = UnixStream::connect(socket).await?;
         let mut bus =
             Self { stream, serial: 0, received: Vec::new(), descriptors: VecDeque::new(), signals: VecDeque::new() };
-        // The user ID as decimal text, hex-encoded.
+        // The protocol expects the user ID as decimal text, which is then hex-encoded.
         let user = hex::encode(nix::unistd::getuid().to_string());
         bus.handshake(&format!("\0AUTH EXTERNAL {user}\r\n"), "OK ").await?;
         bus.handshake("NEGOTIATE_UNIX_FD\r\n", "AGREE_UNIX_FD").await?;

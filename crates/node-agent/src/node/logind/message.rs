@@ -27,9 +27,9 @@ const MAX_MESSAGE_LEN: usize = 1 << 20;
 /// A value in a header or body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Value {
-    /// A string (`s`), object path (`o`) or signature (`g`).
+    /// A string (`s`), object path (`o`) or signature (`g`). The `char` is that D-Bus type code.
     Text(char, String),
-    /// A number (`u`, `i`) or boolean (`b`).
+    /// A number (`u`, `i`) or boolean (`b`). The `char` is that D-Bus type code.
     Number(char, u32),
 }
 

@@ -21,7 +21,7 @@ const SIGHUP: u32 = 1;
 const SHUTDOWN_MATCH_RULE: &str = "type='signal',sender='org.freedesktop.login1',interface='org.freedesktop.login1.Manager',\
                           member='PrepareForShutdown'";
 
-/// A shutdown that logind delays until the lock is released, for at most `InhibitDelayMaxSec`.
+/// A shutdown that logind delays until the agent releases its inhibitor lock, but for at most `InhibitDelayMaxSec`.
 #[derive(Debug)]
 pub(super) struct PendingShutdown {
     bus: Bus,
@@ -79,7 +79,7 @@ async fn inhibit(bus: &mut Bus) -> io::Result<Descriptor> {
     descriptor.ok_or_else(|| io::Error::other("Inhibit: logind returned no lock"))
 }
 
-/// Sets logind's `InhibitDelayMaxSec`, which is five seconds by default.
+/// Sets logind's `InhibitDelayMaxSec`, which is five seconds by default, and makes logind reload its configuration.
 async fn extend_inhibit_delay(bus: &mut Bus, config_file: &Path, delay: Duration) -> io::Result<()> {
     let text = format!("[Login]\nInhibitDelayMaxSec={}\n", delay.as_secs());
     if std::fs::read_to_string(config_file).is_ok_and(|current| current == text) {
