@@ -179,8 +179,8 @@ impl ReferenceManager {
             self.transport.get(&Resource::new("", "v1", resource), namespace, name).await
         };
         let object = get("persistentvolumeclaims", namespace, name).await?;
-        let owner = object.metadata.controller().map(|owner| owner.uid.as_str());
-        if claim.created_for_pod && owner != pod.metadata.uid.as_deref() {
+        let owner_uid = object.metadata.controller().map(|owner_uid| owner_uid.uid.as_str());
+        if claim.created_for_pod && owner_uid != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =
                 format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)");
@@ -191,8 +191,8 @@ impl ReferenceManager {
         let volume = claim.spec.and_then(|s| s.volume_name).filter(|_| is_bound);
         let Some(volume) = volume else { return Err(Error::Pod(format!("PVC {namespace}/{name} is not bound"))) };
         let volume: PersistentVolume = decode("PersistentVolume", &get("persistentvolumes", "", &volume).await?)?;
-        let owner = volume.spec.as_ref().and_then(|s| s.claim_ref.as_ref()).and_then(|c| c.uid.as_ref());
-        if owner != claim.metadata.uid.as_ref() {
+        let owner_uid = volume.spec.as_ref().and_then(|s| s.claim_ref.as_ref()).and_then(|c| c.uid.as_ref());
+        if owner_uid != claim.metadata.uid.as_ref() {
             return Err(Error::Pod(format!("PVC {namespace}/{name} is bound to a volume of another claim")));
         }
         Ok(volume)

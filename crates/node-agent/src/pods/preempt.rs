@@ -63,9 +63,10 @@ fn subtract_requests(missing: &MissingResources, pods: &[OtherPod<'_>]) -> Missi
 fn select_by_distance<'a>(mut pods: Vec<OtherPod<'a>>, mut missing: MissingResources) -> Option<Vec<OtherPod<'a>>> {
     let mut selected = Vec::new();
     while !missing.is_empty() {
-        let key = |(_, r): &OtherPod<'_>| (distance(&missing, r), r.request("memory"), r.request("cpu"));
+        let sort_key = |(_, r): &OtherPod<'_>| (distance(&missing, r), r.request("memory"), r.request("cpu"));
         let best = (0..pods.len()).min_by(|a, b| {
-            let ((a_distance, a_memory, a_cpu), (b_distance, b_memory, b_cpu)) = (key(&pods[*a]), key(&pods[*b]));
+            let ((a_distance, a_memory, a_cpu), (b_distance, b_memory, b_cpu)) =
+                (sort_key(&pods[*a]), sort_key(&pods[*b]));
             a_distance.total_cmp(&b_distance).then(a_memory.cmp(&b_memory)).then(a_cpu.cmp(&b_cpu))
         })?;
         let chosen = pods.swap_remove(best);

@@ -286,12 +286,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failed_hook_stops_the_container_unless_the_runtime_is_unavailable() {
-        let hook = json!({"name": "a", "lifecycle": {"postStart": {"exec": {"command": ["x"]}}}});
+        let container = json!({"name": "a", "lifecycle": {"postStart": {"exec": {"command": ["x"]}}}});
         for (is_unavailable, is_unhealthy) in [(true, false), (false, true)] {
             let fake = Arc::new(FakeRuntime::default());
             fake.state.lock().is_unavailable = is_unavailable;
             fake.state.lock().failing.insert("ExecSync", "OCI runtime exec failed".into());
-            let (worker, flags, _) = probe_worker(&fake, hook.clone());
+            let (worker, flags, _) = probe_worker(&fake, container.clone());
             let task = tokio::spawn(worker.run());
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert_eq!(flags.lock().unhealthy.contains_key("c1"), is_unhealthy, "unavailable: {is_unavailable}");

@@ -229,7 +229,7 @@ pub fn applied_resources(
     state: &PodResourceState,
     is_running: impl Fn(&str) -> bool,
 ) -> Option<ResourceRequirements> {
-    let before_resize = is_in_progress(state, &is_running).then(|| {
+    let pod_before_resize = is_in_progress(state, &is_running).then(|| {
         let running = state.applied.iter().filter(|(name, _)| is_running(name));
         let applied = PodResourceState {
             allocated: running.map(|(name, r)| (name.clone(), r.clone())).collect(),
@@ -238,7 +238,7 @@ pub fn applied_resources(
         };
         with_allocated_resources(pod, &applied)
     });
-    let pod = before_resize.as_ref().unwrap_or(pod);
+    let pod = pod_before_resize.as_ref().unwrap_or(pod);
     let cgroup_limits = resources::pod_limits(pod, &[]);
     let totals = |field: &str, (include_cpu, include_memory): (bool, bool)| {
         let mut amounts = pod_totals(pod, field).unwrap_or_default();
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn guaranteed_pods_keep_their_resources_with_a_static_policy() {
+    fn a_static_policy_prevents_resizing_guaranteed_pods() {
         let available = || AvailableResources { static_policy: Some("CPU Manager policy \"static\""), ..AVAILABLE };
         let mut guaranteed = pod("500m", json!([]));
         guaranteed.status = serde_json::from_value(json!({"qosClass": "Guaranteed"})).unwrap();

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_have_oom_groups_and_no_swap() {
+    fn containers_get_memory_oom_group_and_no_swap() {
         let pod = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi"}}}, {"name": "b"}]));
         let settings = |index: usize, control: MemoryControl| {
             let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: control };

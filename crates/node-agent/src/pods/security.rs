@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn container_settings_override_the_pods() {
+    fn container_settings_override_pod_settings() {
         let context = build_context(
             json!({"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}),
             json!({"runAsUser": 9}),

@@ -124,7 +124,7 @@ pub fn is_restartable(pod: &Pod, c: &Container, container_type: ContainerType, e
         ContainerType::Init | ContainerType::Main => {}
     }
     restart_rule_action(c, exit_code) == Some("Restart")
-        || policy_restarts(c.restart_policy.as_deref().unwrap_or_else(|| restart_policy(pod)), exit_code)
+        || policy_requires_restart(c.restart_policy.as_deref().unwrap_or_else(|| restart_policy(pod)), exit_code)
 }
 
 /// The action of a restart rule that restarts all containers of the pod.
@@ -151,7 +151,7 @@ fn restart_rule_action(c: &Container, exit_code: i32) -> Option<&str> {
     c.restart_policy_rules.iter().flatten().find(applies).map(|rule| rule.action.as_str())
 }
 
-fn policy_restarts(policy: &str, exit_code: i32) -> bool {
+fn policy_requires_restart(policy: &str, exit_code: i32) -> bool {
     match policy {
         "Never" => false,
         "OnFailure" => exit_code != 0,

@@ -122,10 +122,10 @@ fn record_waiting(
     image: &str,
 ) -> bool {
     let (outcome, until) = wait;
-    let before = worker.waiting_containers.get(name);
-    let is_new = before.is_none_or(|waiting| waiting.outcome != outcome);
+    let previous = worker.waiting_containers.get(name);
+    let is_new = previous.is_none_or(|waiting| waiting.outcome != outcome);
     let reported = match outcome.reason.as_str() {
-        "FailedMount" | "" => before.map(|waiting| waiting.reported.clone()).unwrap_or_default(),
+        "FailedMount" | "" => previous.map(|waiting| waiting.reported.clone()).unwrap_or_default(),
         _ => outcome.clone(),
     };
     if outcome.reason == "FailedMount" {
@@ -481,9 +481,9 @@ fn started_at(worker: &PodWorker, observed: &ObservedPod, id: &str) -> Instant {
 fn restore_flags(pod: &Pod, id: &str, flags: &mut ContainerFlags) {
     let Some(status) = &pod.status else { return };
     let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    let mut matching =
+    let mut matching_statuses =
         statuses.filter(|s| s.container_id.as_deref().and_then(|c| c.split_once("://")).is_some_and(|(_, c)| c == id));
-    let Some(reported) = matching.next() else { return };
+    let Some(reported) = matching_statuses.next() else { return };
     if reported.started == Some(true) {
         flags.started.insert(id.to_owned());
     }

@@ -25,7 +25,7 @@ const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// The annotation that holds the time when a static pod was first seen.
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
 /// The maximum size of a manifest in bytes.
-const MAX_MANIFEST: u64 = 1 << 20;
+const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 
 /// Reads static pods from a directory of manifests.
 pub struct StaticPodSource {
@@ -87,7 +87,7 @@ impl StaticPodSource {
 
     fn read_manifest(&self, path: &Path) -> std::result::Result<Object, String> {
         let size = std::fs::metadata(path).map_err(|e| e.to_string())?.len();
-        if size > MAX_MANIFEST {
+        if size > MAX_MANIFEST_BYTES {
             return Err("the file is too large".into());
         }
         let text = std::fs::read(path).map_err(|e| e.to_string())?;
@@ -144,11 +144,11 @@ fn set_static_pod_fields(
     metadata["annotations"][CONFIG_SEEN] = time::rfc3339(now).into();
     pod["spec"]["nodeName"] = node.into();
     // The node's taints do not evict a static pod.
-    let tolerate_all = json!({ "effect": "NoExecute", "operator": "Exists" });
+    let tolerate_no_execute = json!({ "effect": "NoExecute", "operator": "Exists" });
     match pod["spec"]["tolerations"].as_array_mut() {
-        Some(tolerations) if tolerations.contains(&tolerate_all) => {}
-        Some(tolerations) => tolerations.push(tolerate_all),
-        None => pod["spec"]["tolerations"] = json!([tolerate_all]),
+        Some(tolerations) if tolerations.contains(&tolerate_no_execute) => {}
+        Some(tolerations) => tolerations.push(tolerate_no_execute),
+        None => pod["spec"]["tolerations"] = json!([tolerate_no_execute]),
     }
     Ok(())
 }

@@ -174,7 +174,9 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     }
     let latest = |c: &core::Container| ctx.observed.latest(&c.name);
     let will_restart = |c: &core::Container, container_type: ContainerType, code: i32| match latest(c) {
-        Some(ended) => plan::should_restart(ctx.pod, ctx.observed, c, container_type, ended, code),
+        Some(ended_containers) => {
+            plan::should_restart(ctx.pod, ctx.observed, c, container_type, ended_containers, code)
+        }
         None => spec::is_restartable(ctx.pod, c, container_type, code),
     };
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
@@ -188,17 +190,17 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         }
     }
     let is_deleted_and_finished = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
-    let mut ended = Vec::new();
+    let mut ended_containers = Vec::new();
     for c in &spec.containers {
         match latest(c) {
-            Some(l) if l.state == RuntimeState::Exited => ended.push((c, l.exit_code)),
+            Some(l) if l.state == RuntimeState::Exited => ended_containers.push((c, l.exit_code)),
             Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
-                ended.push((c, UNKNOWN_EXIT_CODE))
+                ended_containers.push((c, UNKNOWN_EXIT_CODE))
             }
             Some(l) if l.state != RuntimeState::Created => {}
-            _ if is_deleted_and_finished => ended.push((c, UNKNOWN_EXIT_CODE)),
+            _ if is_deleted_and_finished => ended_containers.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
-                return if ended.is_empty() && !has_any_main_container_started(ctx, spec) {
+                return if ended_containers.is_empty() && !has_any_main_container_started(ctx, spec) {
                     "Pending".into()
                 } else {
                     phase_while_waiting(reported)
@@ -211,13 +213,14 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         .iter()
         .flatten()
         .any(|c| is_sidecar(c) && latest(c).is_some_and(|l| l.state == RuntimeState::Running));
-    let all_ended = ended.len() == spec.containers.len() && !has_running_sidecar;
+    let all_ended = ended_containers.len() == spec.containers.len() && !has_running_sidecar;
     if !all_ended
-        || (!is_deleted_and_finished && ended.iter().any(|(c, code)| will_restart(c, ContainerType::Main, *code)))
+        || (!is_deleted_and_finished
+            && ended_containers.iter().any(|(c, code)| will_restart(c, ContainerType::Main, *code)))
     {
         return "Running".into();
     }
-    if ended.iter().all(|(_, code)| *code == 0) { "Succeeded".into() } else { "Failed".into() }
+    if ended_containers.iter().all(|(_, code)| *code == 0) { "Succeeded".into() } else { "Failed".into() }
 }
 
 fn has_any_main_container_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
@@ -230,7 +233,7 @@ fn phase_while_waiting(reported: &str) -> String {
 }
 
 /// Returns the state of a container whose exit was not observed.
-fn unknown_state() -> ContainerState {
+fn unobserved_exit_state() -> ContainerState {
     let terminated = ContainerStateTerminated {
         exit_code: UNKNOWN_EXIT_CODE,
         reason: Some("ContainerStatusUnknown".into()),
@@ -258,14 +261,14 @@ fn restart_count(attempt: u32) -> i32 {
 /// Marks the containers of a finished pod as terminated with an unknown status if their exit was not observed. Init
 /// containers that never started, and the containers after them, stay waiting.
 fn mark_unobserved_exits(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
-    let ended = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
+    let is_terminated = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
     let is_waiting = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
-    let has_run = |s: &ContainerStatus| !is_waiting(&s.state) || ended(&s.last_state);
+    let has_run = |s: &ContainerStatus| !is_waiting(&s.state) || is_terminated(&s.last_state);
     let initialized = init.last().is_none_or(succeeded) || main.iter().any(has_run);
     let started_count = init.iter().rposition(has_run).map_or(0, |last| last + 1);
     let main = main.iter_mut().filter(|_| initialized);
-    for status in init[..started_count].iter_mut().chain(main).filter(|s| !ended(&s.state)) {
-        status.state = Some(unknown_state());
+    for status in init[..started_count].iter_mut().chain(main).filter(|s| !is_terminated(&s.state)) {
+        status.state = Some(unobserved_exit_state());
     }
 }
 
@@ -393,7 +396,7 @@ fn container_states(
             (ContainerState { running: Some(running), ..Default::default() }, None)
         }
         RuntimeState::Created => (default_waiting_state(ctx, c, container_type), None),
-        RuntimeState::Unknown => (unknown_state(), None),
+        RuntimeState::Unknown => (unobserved_exit_state(), None),
         RuntimeState::Exited => match ctx.waiting.get(&c.name) {
             Some(w)
                 if !(w.reason.is_empty()

@@ -61,13 +61,13 @@ mod tests {
 
     #[test]
     fn a_message_from_a_log_is_the_original_output() {
-        let many = "T stdout F x\n".repeat(MAX_LOG_LINES + 5);
+        let long_log = "T stdout F x\n".repeat(MAX_LOG_LINES + 5);
         for (log, message) in [
             ("T stdout F one\nT stderr P tw\nT stderr F o\nbroken\nT stdout F \n", "one\ntwo\n\n".to_owned()),
             ("T stdout P DONE\n", "DONE".to_owned()),
             ("T stdout F DONE\n", "DONE\n".to_owned()),
             ("", String::new()),
-            (&many, "x\n".repeat(MAX_LOG_LINES)),
+            (&long_log, "x\n".repeat(MAX_LOG_LINES)),
         ] {
             assert_eq!(message_from_log(log), message, "{log}");
         }

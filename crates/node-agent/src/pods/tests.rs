@@ -190,16 +190,16 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
 /// The informer sees either a deletion followed by a creation or, if it has to relist, a single update.
 #[tokio::test(start_paused = true)]
 async fn a_recreated_pod_is_treated_as_a_new_pod() {
-    for relists in [false, true] {
+    for must_relist in [false, true] {
         let node = start_node();
         let old = node.create_pod().await;
         wait_until("the first pod runs", || !node.running_containers(&old).is_empty()).await;
-        if relists {
+        if must_relist {
             node.api.disconnect_watches();
         }
         node.delete_pod().await;
         let new = node.create_pod().await;
-        if relists {
+        if must_relist {
             node.api.compact();
         }
         wait_until("the first pod is removed", || !node.has_sandbox(&old)).await;

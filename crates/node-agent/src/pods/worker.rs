@@ -337,8 +337,8 @@ impl PodWorker {
         let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { target: "Pod", source })?;
         // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
         // report.
-        let has_old_status = self.is_static || self.last_report.revision > Some(object.revision);
-        if let Some(status) = self.last_report.status.clone().filter(|_| has_old_status) {
+        let is_status_outdated = self.is_static || self.last_report.revision > Some(object.revision);
+        if let Some(status) = self.last_report.status.clone().filter(|_| is_status_outdated) {
             pod.status =
                 Some(serde_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
         }
@@ -430,8 +430,8 @@ impl PodWorker {
         if actions.finished {
             return self.sync_terminated_pod(pod, vanished).await.map(Some);
         }
-        let retries = self.waiting_containers.values().filter_map(|waiting| waiting.retry_at);
-        let wake_at = retries.chain(actions.requeue_at).chain(self.refresh_at).chain(self.deadline(pod)).min();
+        let retry_times = self.waiting_containers.values().filter_map(|waiting| waiting.retry_at);
+        let wake_at = retry_times.chain(actions.requeue_at).chain(self.refresh_at).chain(self.deadline(pod)).min();
         Ok(Some(SyncResult::Wait(wake_at)))
     }
 

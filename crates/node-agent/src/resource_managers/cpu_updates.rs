@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_container_that_cannot_be_moved_does_not_stop_the_others() {
+    async fn a_failed_update_does_not_prevent_updating_other_containers() {
         let (dir, fake) = (tempfile::tempdir().unwrap(), FakeRuntime::default());
         for _ in 0..2 {
             let config = pb::ContainerConfig::default();

@@ -28,12 +28,12 @@ pub struct ContainerRequest {
 pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     // As in Kubernetes, the managers do not support pod-level resources.
-    let gets_exclusive_resources = resources::qos_class(pod) == QosClass::Guaranteed && spec.resources.is_none();
+    let can_get_exclusive_resources = resources::qos_class(pod) == QosClass::Guaranteed && spec.resources.is_none();
     let request = |(c, container_type): (&Container, ContainerType)| ContainerRequest {
         name: c.name.clone(),
         is_init: container_type == ContainerType::Init,
-        cpus: if gets_exclusive_resources { whole_cpus(c) } else { 0 },
-        memory: if gets_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
+        cpus: if can_get_exclusive_resources { whole_cpus(c) } else { 0 },
+        memory: if can_get_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
         devices: devices(pod, c),
     };
     spec::non_ephemeral(spec).map(request).collect()

@@ -201,13 +201,13 @@ mod tests {
             topology_manager_policy_options: options(&[("max-allowable-numa-nodes", "12")]),
         };
         let memory = |size| ("memory".to_owned(), size);
-        let first = [memory(1 << 30), ("hugepages-2Mi".to_owned(), 4 << 20)].into();
+        let first_node = [memory(1 << 30), ("hugepages-2Mi".to_owned(), 4 << 20)].into();
         let expected = ResourceManagerSettings {
             static_cpus: true,
             full_cores: true,
             reserved_cpus: Some([0, 2, 3].into_iter().collect()),
             static_memory: true,
-            reserved_memory: [(0, first), (1, [memory(1024)].into())].into(),
+            reserved_memory: [(0, first_node), (1, [memory(1024)].into())].into(),
             topology: TopologyPolicy::SingleNumaNode,
             align_pods: true,
             max_numa_nodes: 12,

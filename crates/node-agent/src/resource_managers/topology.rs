@@ -136,7 +136,7 @@ pub fn merge_hints(
     }
     let min_nodes = required_node_count(hints_by_resource);
     let possible = merged.into_iter().filter(|m| m.nodes.count() > 0);
-    let best = possible.min_by(|a, b| compare(machine, prefer_closest, min_nodes, a, b));
+    let best = possible.min_by(|a, b| compare_hints(machine, prefer_closest, min_nodes, a, b));
     let (nodes, preferred) = best.map_or((all, false), |best| (best.nodes, best.preferred));
     match policy {
         TopologyPolicy::None => Some(None),
@@ -158,7 +158,7 @@ fn required_node_count(hints_by_resource: &[Vec<TopologyHint>]) -> u32 {
 /// 2. Hints with exactly `min_nodes` nodes.
 /// 3. Hints with fewer nodes, largest first.
 /// 4. Hints with more nodes, smallest first.
-fn compare(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
+fn compare_hints(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &MergedHint, b: &MergedHint) -> Ordering {
     let rank = |hint: &MergedHint| {
         let count = hint.nodes.count();
         match count.cmp(&min_nodes) {

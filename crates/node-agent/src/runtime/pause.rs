@@ -91,9 +91,9 @@ mod tests {
     fn headers_and_addresses_agree() {
         let elf = build_elf("x86_64");
         assert_eq!(&elf[..4], b"\x7fELF");
-        let action = BASE_ADDRESS + HEADERS_LEN + CODE_X86_64.len() as u64;
+        let sigaction_address = BASE_ADDRESS + HEADERS_LEN + CODE_X86_64.len() as u64;
         let address_in_code = u32::from_le_bytes([CODE_X86_64[11], CODE_X86_64[12], CODE_X86_64[13], CODE_X86_64[14]]);
-        assert_eq!(u64::from(address_in_code), action, "the code points at its sigaction");
+        assert_eq!(u64::from(address_in_code), sigaction_address, "the code points at its sigaction");
         let mov_pause = 25;
         assert_eq!(CODE_X86_64[mov_pause], 0xb8);
         let after_jump = CODE_X86_64.len() as i64;
@@ -106,9 +106,9 @@ mod tests {
         assert_eq!(elf[18..20], [183, 0], "the header's architecture");
         let immediate = |word: u32| u64::from(word >> 5 & 0xffff);
         let address_in_code = immediate(CODE_AARCH64[3]) << 16 | immediate(CODE_AARCH64[2]);
-        let action = BASE_ADDRESS + HEADERS_LEN + 4 * CODE_AARCH64.len() as u64;
-        assert_eq!(address_in_code, action, "the code points at its sigaction");
-        assert_eq!(elf[(action - BASE_ADDRESS) as usize..], SIGACTION.map(u64::to_le_bytes).concat());
+        let sigaction_address = BASE_ADDRESS + HEADERS_LEN + 4 * CODE_AARCH64.len() as u64;
+        assert_eq!(address_in_code, sigaction_address, "the code points at its sigaction");
+        assert_eq!(elf[(sigaction_address - BASE_ADDRESS) as usize..], SIGACTION.map(u64::to_le_bytes).concat());
         // The distance in words is a signed 26-bit number.
         let jump = (CODE_AARCH64[13] << 6).cast_signed() >> 6;
         assert_eq!((13 + jump, immediate(CODE_AARCH64[7])), (7, 73), "the jump leads to the ppoll setup");

@@ -91,10 +91,10 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
 fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
     let (to_node, mut for_node) = mpsc::unbounded_channel();
     let (to_server, mut for_server) = mpsc::unbounded_channel();
-    let out = |queue: mpsc::UnboundedSender<(u64, FrameBody)>| -> kybern_stream::mux::FrameSink {
+    let frame_sink = |queue: mpsc::UnboundedSender<(u64, FrameBody)>| -> kybern_stream::mux::FrameSink {
         Box::new(move |id, b| queue.send((id, b)).is_ok())
     };
-    let (server, node) = (Link::new(out(to_node)), Link::new(out(to_server)));
+    let (server, node) = (Link::new(frame_sink(to_node)), Link::new(frame_sink(to_server)));
     let (server_end, node_end) = (server.register(1).expect("server"), node.register(1).expect("node"));
     tokio::spawn(async move {
         while let Some((id, body)) = for_node.recv().await {
@@ -106,8 +106,8 @@ fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>
             server.deliver(id, body);
         }
     });
-    let (out, responses) = mpsc::unbounded_channel();
-    (server_end, PendingChannel { id: 1, channel: node_end, out }, responses)
+    let (frame_sink, responses) = mpsc::unbounded_channel();
+    (server_end, PendingChannel { id: 1, channel: node_end, out: frame_sink }, responses)
 }
 
 async fn read_until(channel: &mut Channel, stream: u32, until: &str) {

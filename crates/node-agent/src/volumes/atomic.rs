@@ -22,7 +22,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
     let current = std::fs::read_link(dir.join(DATA_LINK)).ok().filter(|c| is_plain_name(c));
     if current.as_ref().is_some_and(|c| has_same_files(&dir.join(c), payload)) {
         // The agent may have been killed after writing the files but before creating the links.
-        return link_names(dir, payload);
+        return update_visible_links(dir, payload);
     }
     let version = unused_version_name(dir, now);
     let target = dir.join(&version);
@@ -33,7 +33,7 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
         let _ = std::fs::remove_dir_all(&target);
         return Err(e);
     }
-    link_names(dir, payload)?;
+    update_visible_links(dir, payload)?;
     if let Some(old) = current {
         let old = dir.join(old);
         std::fs::remove_dir_all(&old).map_err(Error::file("remove", &old))?;
@@ -94,7 +94,7 @@ fn unused_version_name(dir: &Path, now: Timestamp) -> PathBuf {
 
 /// Creates and removes the visible links to match the first path components of the payload. Everything else, such as
 /// the mount points of other volumes, is left alone.
-fn link_names(dir: &Path, payload: &Payload) -> Result<()> {
+fn update_visible_links(dir: &Path, payload: &Payload) -> Result<()> {
     let names: BTreeSet<&str> = payload.keys().filter_map(|p| p.split('/').next()).collect();
     for name in &names {
         let link = dir.join(name);

@@ -102,13 +102,13 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
         return;
     }
     let volumes = paths.kubelet_volumes(uid);
-    for plugin in TYPES.iter().filter_map(|volume_type| volume_type.plugin_dir()).map(|name| volumes.join(name)) {
-        for mount_point in entries(&plugin) {
+    for plugin_path in TYPES.iter().filter_map(|volume_type| volume_type.plugin_dir()).map(|name| volumes.join(name)) {
+        for mount_point in entries(&plugin_path) {
             if let Err(error) = unbind(&mount_point) {
                 tracing::warn!(path = %mount_point.display(), %error, "cannot remove an exposed volume");
             }
         }
-        remove_dir(plugin).ok();
+        remove_dir(plugin_path).ok();
     }
     // The pod's directories are kept if they still contain CSI volumes.
     volumes.ancestors().take(2).for_each(|dir| drop(remove_dir(dir)));

@@ -78,7 +78,7 @@ pub(super) async fn change_group(root: &Path, group: FsGroup) {
     // pods.
     let task = tokio::task::spawn_blocking(move || {
         if !(group.on_root_mismatch && belongs_to_group(&root, group.id)) {
-            chgrp_recursive(&root, group.id, &stop).unwrap_or_else(|error| log_unchanged(&root, &error));
+            chgrp_recursive(&root, group.id, &stop).unwrap_or_else(|error| log_chgrp_error(&root, &error));
         }
     });
     // A panic in the task has already been logged.
@@ -111,13 +111,13 @@ fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) -> io::Res
         let changed = open_entry(&root_dir, &path).and_then(|file| chgrp(&file, group).map(|()| file));
         match changed {
             Ok(file) => unvisited.extend(entries(&file, &path)),
-            Err(error) => log_unchanged(&root.join(&path), &error),
+            Err(error) => log_chgrp_error(&root.join(&path), &error),
         }
     }
     chgrp(&root_dir, group)
 }
 
-fn log_unchanged(path: &Path, error: &io::Error) {
+fn log_chgrp_error(path: &Path, error: &io::Error) {
     tracing::debug!(path = %path.display(), %error, "cannot change a file's group");
 }
 

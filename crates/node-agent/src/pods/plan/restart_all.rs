@@ -50,8 +50,8 @@ pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out:
         let (id, name, message) = (c.id.clone(), c.name.clone(), "killing".to_owned());
         out.actions.push(Action::Stop { id, name, grace: 0, message, after: Vec::new() });
     }
-    let retries = containers.iter().filter_map(|c| input.flags.failed_removals.get(&c.id).copied());
-    let retry_at = retries.filter(|due| input.now < *due).min();
+    let retry_times = containers.iter().filter_map(|c| input.flags.failed_removals.get(&c.id).copied());
+    let retry_at = retry_times.filter(|due| input.now < *due).min();
     if let Some(due) = retry_at {
         out.schedule_requeue(due);
     }

@@ -84,9 +84,9 @@ impl CsiVolumes {
         let Some(volume) = volumes.get_mut(&request.id).filter(|_| request.is_read_write_many()) else {
             return Some((reported, reported));
         };
-        let is_required =
+        let is_node_expansion_required =
             claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED_ANNOTATION));
-        let local = volume.size.filter(|_| is_required).unwrap_or(reported);
+        let local = volume.size.filter(|_| is_node_expansion_required).unwrap_or(reported);
         volume.size = Some(local);
         Some((local, reported))
     }

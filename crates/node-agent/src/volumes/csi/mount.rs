@@ -134,7 +134,7 @@ impl CsiVolumes {
         let Some(context) = cancel.run_until_cancelled(self.prepare(request)).await else { return Ok(()) };
         let context = context?;
         let Some(lock) = self.volume_lock(&request.id) else { return Ok(()) };
-        let expanded = {
+        let expansion_attempt = {
             let _guard = lock.lock().await;
             // A call to the driver is never interrupted, because its effect would be unknown.
             if cancel.is_cancelled() {
@@ -150,7 +150,7 @@ impl CsiVolumes {
                 None => None,
             }
         };
-        if let Some((expansion, outcome)) = expanded {
+        if let Some((expansion, outcome)) = expansion_attempt {
             let result = self.finish_expansion_during_mount(request, expansion, outcome).await;
             result.map_err(|e| request.step_error(Step::Expand, &e))?;
         }
@@ -331,8 +331,8 @@ impl CsiVolumes {
             pod.ready = true;
         }
         if let Some(mount) = volume.mounts.get_mut(request.pod_uid()) {
-            let is_needed = spec.requires_republish == Some(true);
-            mount.republish_at = is_needed.then(|| self.clock.now() + REPUBLISH_INTERVAL);
+            let requires_republish = spec.requires_republish == Some(true);
+            mount.republish_at = requires_republish.then(|| self.clock.now() + REPUBLISH_INTERVAL);
         }
     }
 

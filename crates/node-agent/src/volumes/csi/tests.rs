@@ -484,11 +484,11 @@ async fn only_one_republish_runs_at_a_time() {
     let pod = pod("u1", json!({ "csi": { "driver": DRIVER } }));
     node.mount(&pod).await;
     let lock = node.csi.volumes.lock().values().next().unwrap().lock.clone();
-    let busy = lock.lock().await;
+    let guard = lock.lock().await;
     for minutes in [2, 4, 6] {
         node.set_up_once(&pod, now() + SignedDuration::from_mins(minutes)).await.unwrap();
     }
-    drop(busy);
+    drop(guard);
     node.driver.wait_for_calls(2).await;
     // The lock is fair, so this waits for all queued calls.
     drop(lock.lock().await);
