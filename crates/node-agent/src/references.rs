@@ -46,8 +46,8 @@ pub trait ObjectLookup: Send + Sync {
     async fn bound_volume(&self, _pod: &Pod, claim: ClaimRef<'_>) -> Result<PersistentVolume> {
         Err(Error::Pod(format!("persistentvolumeclaim {:?} not found", claim.name)))
     }
-    /// Returns a pod's claim, and notifies the pod whenever the claim changes. None until the claim has been read for
-    /// the first time.
+    /// Returns a pod's claim, and notifies the pod's worker whenever the claim changes. Returns `None` until the claim
+    /// has been read for the first time.
     fn watched_claim(&self, _pod: &Pod, _name: &str, _notify: &Arc<Notify>) -> Option<PersistentVolumeClaim> {
         None
     }
@@ -69,8 +69,8 @@ pub struct ReferenceManager {
     entries: Arc<Mutex<HashMap<ObjectKey, WatchedObject>>>,
     /// The bound volumes by pod UID and claim name. A bound claim's volume never changes.
     volumes: Arc<Mutex<HashMap<(String, String), PersistentVolume>>>,
-    /// The copies of pods and their referenced objects on disk, which stand in for the API while no server is
-    /// reachable. None if offline restart is disabled.
+    /// The on-disk copies of pods and their referenced objects, which stand in for the API while no API server is
+    /// reachable. `None` if restarting pods offline is disabled.
     checkpoints: Option<Arc<CheckpointStore>>,
     cancel: CancellationToken,
 }
@@ -85,8 +85,8 @@ impl ReferenceManager {
         Self { transport, entries: Arc::default(), volumes: Arc::default(), checkpoints, cancel }
     }
 
-    /// Watches everything that a pod refers to, and notifies the pod of each change. Await the returned informers
-    /// with [`wait_for_sync`] before looking anything up.
+    /// Watches the ConfigMaps and Secrets that a pod refers to, and notifies the pod's worker of each change. Await the
+    /// returned informers with [`wait_for_sync`] before looking anything up.
     #[must_use]
     pub fn register_pod(&self, pod: &Pod, notify: &Arc<Notify>) -> Vec<Arc<Informer>> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -151,7 +151,7 @@ impl ReferenceManager {
         self.object(resource, namespace, name)?.deserialize().ok()
     }
 
-    /// Saves a checkpoint of a pod and the objects that it refers to, if offline restart is enabled.
+    /// Saves a checkpoint of a pod and the objects that it refers to, if restarting pods offline is enabled.
     ///
     /// # Errors
     /// When the checkpoint cannot be written.

@@ -44,8 +44,8 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     unmounted.and(removed)
 }
 
-/// Returns the PIDs of this node's containerd and shims, which are recognised by one of the node's paths in their
-/// arguments.
+/// Returns the PIDs of this node's containerd and shims. They are recognised by the path of the node's containerd
+/// configuration or socket in their arguments.
 fn runtime_processes(paths: &Paths) -> Vec<i32> {
     let node_paths = [paths.containerd_config(), paths.containerd_socket()];
     let belongs_to_node = |pid: &i32| {
@@ -67,8 +67,8 @@ fn kill_all(pids: &[i32]) {
     }
 }
 
-/// Waits until the processes have exited. They are not children of this process, so it polls /proc. Zombies (state Z)
-/// count as exited.
+/// Waits until the processes have exited. They are not children of this process, so this function polls /proc. Zombies
+/// (state Z) count as exited.
 async fn wait_for_exit(pids: &[i32]) {
     let is_alive = |pid: &i32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

@@ -7,8 +7,8 @@ use crate::cgroup::QosClass;
 /// The UID and requests of another pod on the node.
 pub type OtherPod<'a> = (&'a str, &'a PodRequests);
 
-/// Returns the UIDs of the pods to preempt so that `pod` fits. None if it cannot be made to fit. Pods in the higher QoS
-/// classes are spared where possible.
+/// Returns the UIDs of the pods to preempt so that `pod` fits, or `None` if it cannot be made to fit. Pods in the
+/// higher QoS classes are spared where possible.
 pub fn pods_to_preempt<'a>(
     pod: &PodRequests,
     others: &[OtherPod<'a>],

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 pub struct ProbeWorker {
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// The container.
+    /// The container to probe.
     pub target: HandlerTarget,
     /// The flags that the results are written to.
     pub flags: Arc<Mutex<ContainerFlags>>,
@@ -30,7 +30,7 @@ pub struct ProbeWorker {
     pub events: EventRecorder,
     /// The object that the events refer to.
     pub involved_object: InvolvedObject,
-    /// True if the container has just been started, so postStart must run.
+    /// True if the container has just been started, so its postStart hook must run.
     pub is_new: bool,
     /// The time at which the container started. The probes' initial delays count from here.
     pub started_at: Instant,
@@ -112,7 +112,7 @@ impl ProbeWorker {
             self.notify.notify_one();
         }
     }
-    /// Marks the container to be stopped, with the probe's grace period or the pod's.
+    /// Marks the container to be stopped. If `grace` is `None`, the pod's grace period applies.
     fn mark_unhealthy(&self, message: String, grace: Option<i64>) {
         self.update_flags(|flags, id| flags.unhealthy.insert(id, Unhealthy { message, grace }).is_none());
     }

@@ -23,9 +23,10 @@ const STATE_FILE: &str = "resources.json";
 pub struct PodResourceState {
     /// The allocated resources by container name: the most recent values in the spec that the node has accepted.
     pub allocated: BTreeMap<String, ResourceRequirements>,
-    /// The resources in effect for running containers, by name, including the limits that they inherit from the pod.
+    /// The resources in effect for each running container, by container name, including the limits that it inherits
+    /// from the pod.
     pub applied: BTreeMap<String, ResourceRequirements>,
-    /// The allocated pod-level resources. None before the first allocation.
+    /// The allocated pod-level resources, or `None` before the first allocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_allocated: Option<ResourceRequirements>,
     /// The pod-level resources in effect for the pod's cgroup.
@@ -80,8 +81,8 @@ fn container_resources(c: &Container) -> ResourceRequirements {
     c.resources.clone().unwrap_or_default()
 }
 
-/// Returns true if the request or limit for the resource called `name` differs. Quantities are compared numerically, so
-/// `1` equals `1000m`.
+/// Returns true if `a` and `b` have different requests or limits for the resource called `name`. Quantities are
+/// compared numerically, so `1` equals `1000m`.
 fn resource_differs(a: &ResourceRequirements, b: &ResourceRequirements, name: &str) -> bool {
     let amount = |list: &Option<BTreeMap<String, ApiQuantity>>| {
         list.as_ref().and_then(|l| l.get(name)).and_then(|q| q.0.parse::<Quantity>().ok())
@@ -127,7 +128,7 @@ pub fn allocate_resources(
     let pod_level = spec.resources.clone().unwrap_or_default();
     if state.pod_allocated.is_none() {
         // The pod is new, or an older version of the agent allocated its resources. That version did not apply
-        // pod-level limits to containers. They are recorded as applied anyway, and take effect when a container
+        // pod-level limits to containers. The limits are recorded as applied anyway, and take effect when a container
         // restarts.
         state.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &pod_level));
         // The pod's cgroup is created with the first allocation.
@@ -213,7 +214,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     })
 }
 
-/// Returns a pod's total requests or limits. `field` is `"requests"` or `"limits"`. None if there are none.
+/// Returns a pod's total requests or limits, or `None` if it has none. `field` is `"requests"` or `"limits"`.
 pub fn pod_totals(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
     let amounts = quota::pod::pod_resources(&spec, field).into_iter().filter(|(_, amount)| !amount.is_zero());

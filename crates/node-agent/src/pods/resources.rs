@@ -53,7 +53,7 @@ pub fn pod_requests(pod: &Pod) -> (i64, i64) {
     (total_request("cpu").milli(), total_request("memory").value())
 }
 
-/// Returns the pod's QoS class from its status or, if that has none, from its spec.
+/// Returns the QoS class in the pod's status. If the status has none, computes it from the spec.
 pub fn qos_class(pod: &Pod) -> QosClass {
     match pod.status.as_ref().and_then(|s| s.qos_class.as_deref()) {
         Some("Guaranteed") => return QosClass::Guaranteed,
@@ -111,7 +111,7 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
 }
 
 /// Returns the largest sum of `amount` over containers that run at the same time. An init container runs alongside the
-/// sidecars that are declared before it. None if `amount` returns None for any container.
+/// sidecars that are declared before it. Returns `None` if `amount` does so for any container.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut running, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
     for (container, container_type) in spec::non_ephemeral(spec) {

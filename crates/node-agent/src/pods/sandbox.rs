@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kybern_client::transport::Resource;
 
-/// The interval for repeating the event about an unsupported feature, because events expire.
+/// How often the event about an unsupported volume is repeated. It must be repeated because events expire.
 const EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
 /// The delay before the next attempt to prepare the devices for a pod's ResourceClaims.
 const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
@@ -105,7 +105,7 @@ async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
     }
 }
 
-/// Returns the runtime handler of the pod's RuntimeClass. Empty for the default handler.
+/// Returns the runtime handler of the pod's RuntimeClass, or an empty string for the default handler.
 async fn runtime_handler(context: &PodContext, pod: &Pod) -> Result<String> {
     let Some(class) = pod.spec.as_ref().and_then(|s| s.runtime_class_name.as_deref()).filter(|c| !c.is_empty()) else {
         return Ok(String::new());

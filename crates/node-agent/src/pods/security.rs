@@ -39,7 +39,7 @@ fn namespace_options(spec: &PodSpec) -> pb::NamespaceOption {
         network: if is_set(spec.host_network) { Node } else { Pod }.into(),
         pid: pid.into(),
         ipc: if is_set(spec.host_ipc) { Node } else { Pod }.into(),
-        // If the pod has its own user namespace, it is added later, once its ID range is allocated.
+        // If the pod has its own user namespace, that option is set later, once the namespace's ID range is allocated.
         ..pb::NamespaceOption::default()
     }
 }
@@ -65,8 +65,8 @@ fn supplemental_groups_policy(pod_security: Option<&PodSecurityContext>) -> i32 
 /// profiles there.
 const SECCOMP_PROFILE_DIR: &str = "/var/lib/kubelet/seccomp";
 
-/// Converts a seccomp profile from the pod spec. Without one, returns the runtime's default profile, or `Unconfined` if
-/// the kernel does not support seccomp.
+/// Converts a seccomp profile from the pod spec. If `profile` is `None`, returns the runtime's default profile, or
+/// `Unconfined` if the kernel does not support seccomp.
 fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::SecurityProfile {
     use pb::security_profile::ProfileType;
     let (profile_type, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.clone())) {
@@ -80,7 +80,7 @@ fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::Sec
     pb::SecurityProfile { profile_type: profile_type.into(), localhost_ref }
 }
 
-/// Returns the AppArmor profile. None leaves it to the runtime.
+/// Converts an AppArmor profile from the pod spec. `None` means that the runtime chooses the profile.
 fn apparmor_profile(profile: Option<&AppArmorProfile>) -> Option<pb::SecurityProfile> {
     use pb::security_profile::ProfileType;
     let profile = profile?;

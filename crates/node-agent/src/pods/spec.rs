@@ -9,7 +9,7 @@ pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 /// The lowest priority of system-critical pods, which are not evicted.
 pub const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// Returns the UID of the static pod that a mirror pod represents. None for other pods.
+/// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn static_uid(pod: &Pod) -> Option<&str> {
     pod.metadata.annotations.as_ref()?.get(CONFIG_MIRROR).map(String::as_str)
 }
@@ -127,7 +127,7 @@ pub fn is_restartable(pod: &Pod, c: &Container, container_type: ContainerType, e
         || policy_requires_restart(c.restart_policy.as_deref().unwrap_or_else(|| restart_policy(pod)), exit_code)
 }
 
-/// The action of a restart rule that restarts all containers of the pod.
+/// The restart rule action that restarts all containers in the pod.
 const RESTART_ALL_CONTAINERS: &str = "RestartAllContainers";
 
 /// Returns true if the container's rules say that this exit code restarts all containers of the pod.

@@ -113,7 +113,8 @@ pub(super) async fn start_container(
 }
 
 /// Records that a container has to wait, and emits events if the reason is new. Always returns false, which
-/// `start_container` passes on. During a pull or while a volume is missing, the status keeps showing the last failure.
+/// `start_container` passes on. During a pull or while a volume is not mounted, the container's status keeps its
+/// previous waiting reason.
 fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
@@ -154,7 +155,7 @@ fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, 
 
 /// The reason why a container was not started.
 enum StartError {
-    /// The container has to wait until this time. `outcome` is the waiting reason for its status.
+    /// The container has to wait until the time `until`. `outcome` is the waiting reason for its status.
     Waiting { outcome: WaitingReason, until: Timestamp },
     /// The container has to wait for this image.
     Image { outcome: WaitingReason, until: Option<Timestamp>, image: String },
@@ -186,7 +187,8 @@ impl ContainerStart<'_> {
     /// Pulls the image and sets up the volumes, then creates and starts the container. Returns its ID.
     async fn run(&self, worker: &mut PodWorker) -> std::result::Result<String, StartError> {
         let (pod, c) = (self.pod, self.container);
-        // Wait for the objects that the pod refers to before pulling, because they include the image pull Secrets.
+        // Before pulling, wait until the objects that the pod refers to are cached, because they include the image pull
+        // Secrets.
         wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
         let image_reference = c.image.as_deref().unwrap_or_default();
         let event_object = worker.container_event_object(pod, &c.name);

@@ -1,4 +1,4 @@
-//! Static pods, read from manifests in a directory on the node. They run without the API server, which only has a
+//! Static pods, read from manifests in a directory on the node. They run without the API server, which stores only a
 //! mirror pod for each of them.
 
 use super::spec::CONFIG_MIRROR;
@@ -61,7 +61,7 @@ impl StaticPodSource {
         let mut events = FileEvents::new().map_err(watch_error())?;
         let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE;
         events.watch(&self.dir, flags).map_err(watch_error())?;
-        // Files may have changed between the first read and the watch.
+        // Files may have changed between the first read and the start of the watch.
         sender.send_replace(self.read_manifests());
         loop {
             events.next().await.map_err(watch_error())?;
@@ -171,7 +171,7 @@ fn find_api_reference(pod: &Value) -> Option<&'static str> {
     patterns.iter().find(|(pattern, _)| text.contains(pattern)).map(|(_, kind_name)| *kind_name)
 }
 
-/// Returns the UID of the static pod that a mirror pod represents. None for other pods.
+/// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct View {

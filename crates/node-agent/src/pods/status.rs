@@ -31,7 +31,7 @@ pub struct Termination {
     pub reason: String,
     /// `status.message`.
     pub message: String,
-    /// The grace period in seconds. None means the pod's grace period.
+    /// The grace period in seconds. If `None`, the pod's grace period applies.
     #[serde(default)]
     pub grace: Option<i64>,
     /// True if the node disrupts the pod, for example by evicting it. The pod's controller should not count that as a
@@ -51,7 +51,7 @@ pub struct StatusContext<'a> {
     pub flags: &'a ContainerFlags,
     /// The reasons why containers are waiting, by name.
     pub waiting: &'a BTreeMap<String, WaitingReason>,
-    /// The node's reason for terminating the pod, if it does so.
+    /// Why the node is terminating the pod, or `None` if it is not.
     pub termination: Option<&'a Termination>,
     /// True if all containers have stopped and will not restart.
     pub finished: bool,

@@ -223,7 +223,7 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
     serde_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
 }
 
-/// Returns `error`, from a failed write, unless the pod no longer exists. The Node authorizer returns 403 for a deleted
+/// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 for a deleted
 /// pod, but admission may also return 403 for an existing one. Only the watch on the pod, `latest`, can tell the two
 /// apart.
 async fn ignore_if_gone<T>(error: Status, mut latest: watch::Receiver<Option<T>>) -> Result<()> {

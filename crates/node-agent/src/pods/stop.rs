@@ -82,7 +82,7 @@ impl StopTask {
         {
             self.events.warn(&self.event_object, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
-        // After the grace period, the container is stopped even if the others are still running.
+        // After the grace period, the container is stopped even if those in `after` are still running.
         let _ = tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running, &self.after))
             .await;
         let remaining = grace.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);
@@ -90,7 +90,7 @@ impl StopTask {
     }
 }
 
-/// Waits until none of these containers is running.
+/// Waits until none of the containers in `after` is running.
 async fn wait_for_others(mut running: watch::Receiver<BTreeSet<String>>, after: &[String]) {
     // An error means that the pod's worker has ended, so there will be no more updates.
     let _ = running.wait_for(|ids| after.iter().all(|id| !ids.contains(id))).await;

@@ -389,7 +389,7 @@ async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
     wait_until("the namespace is removed", || !namespace.exists()).await;
 }
 
-/// The termination is slow because of a long preStop hook.
+/// A long preStop hook keeps the deleted pod running until it is evicted.
 #[tokio::test(start_paused = true)]
 async fn eviction_shortens_the_grace_period_of_a_deleted_pod() {
     let (node, mut test_pod) = (start_node(), pod());

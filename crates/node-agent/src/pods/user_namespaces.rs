@@ -33,7 +33,8 @@ pub struct UserNamespaces {
 }
 
 impl UserNamespaces {
-    /// Returns a pod's user namespace, allocating its IDs if necessary. None if the pod uses the node's user namespace.
+    /// Returns a pod's user namespace, allocating its IDs if necessary. Returns `None` if the pod uses the node's user
+    /// namespace.
     ///
     /// # Errors
     /// When all IDs are in use, or the files that record them cannot be read or written.
@@ -122,7 +123,7 @@ fn available_slots(users: &str, groups: &str) -> Result<Range<u32>> {
     }
 }
 
-/// Returns the first host ID recorded in a pod's directory. None if the pod has no user namespace.
+/// Returns the first host ID recorded in a pod's directory, or `None` if the pod has no user namespace.
 fn read_first_id(dir: &Path) -> Result<Option<u32>> {
     let file = dir.join(IDS_FILE);
     let text = match std::fs::read(&file) {

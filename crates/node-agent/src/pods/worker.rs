@@ -47,7 +47,7 @@ pub(super) struct WaitingContainer {
 
 /// The result of a sync.
 pub(super) enum SyncResult {
-    /// Wait for a change, but no longer than until this time.
+    /// Wait for a change, or until the given time if that comes first.
     Wait(Option<Timestamp>),
     /// The pod is gone.
     Removed,
@@ -59,7 +59,7 @@ pub(super) struct PodWorker {
     pub(super) involved_object: InvolvedObject,
     /// The pod's state. Only [`Self::apply`] changes it.
     pub(super) state: WorkerState,
-    /// Watches the latest version of the pod. The value is None after its deletion.
+    /// Watches the latest version of the pod. The value is `None` once the pod has been deleted.
     pub(super) latest: watch::Receiver<Option<Object>>,
     pub(super) notify: Arc<Notify>,
     pub(super) flags: Arc<Mutex<ContainerFlags>>,
@@ -244,7 +244,7 @@ impl PodWorker {
                     self.failures = 0;
                     wake_at
                 }
-                // Either the pod has changed and the new version will arrive soon, or no server is reachable.
+                // Either the pod has changed and the new version will arrive soon, or no API server is reachable.
                 Err(Error::Api(e)) if matches!(e.reason, Reason::Conflict | Reason::ServiceUnavailable) => {
                     Some(self.context.clock.now() + RETRY_DELAY)
                 }
@@ -263,8 +263,8 @@ impl PodWorker {
         self.context.release_pod(&self.involved_object.uid);
     }
 
-    /// Returns true if the pod must terminate, even if that was requested after this sync began. Nothing more is
-    /// started in that case.
+    /// Returns true if the pod must terminate, even if that was requested after this sync began. In that case, the
+    /// worker starts no more sandboxes or containers.
     pub(super) fn is_termination_requested(&self) -> bool {
         is_deleted(&self.latest.borrow()) || self.termination_request.borrow().is_some()
     }
@@ -282,7 +282,7 @@ impl PodWorker {
     }
 
     /// Waits until the pod must be synced again. The watch event caused by the worker's own status report is ignored,
-    /// unless checkpoints are enabled, because they include the status.
+    /// unless pod checkpoints are enabled: a checkpoint includes the status, so it must be saved again.
     async fn wait_for_change(&self, pod_watch: &mut watch::Receiver<Option<Object>>, wake_at: Option<Timestamp>) {
         let timer = self.sleep_until(wake_at);
         tokio::pin!(timer);
@@ -311,8 +311,8 @@ impl PodWorker {
         }
     }
 
-    /// Saves a checkpoint from which the pod can be started while no server is reachable. Static pods don't need one,
-    /// because they have manifests, and terminated pods never start again.
+    /// Saves a checkpoint from which the pod can be started while no API server is reachable. Static pods don't need
+    /// one, because they have manifests. Terminated pods don't either, because they never start again.
     fn save_checkpoint(&self, object: &Object, pod: &Pod) {
         if self.is_static || matches!(self.state, WorkerState::Terminated { .. }) {
             return;
@@ -378,7 +378,7 @@ impl PodWorker {
         Ok(SyncResult::Wait(Some(self.context.clock.now() + RETRY_DELAY)))
     }
 
-    /// Terminates the pod if it is being deleted, must be stopped or has exceeded its deadline.
+    /// Terminates the pod if it is being deleted, if the node has asked to stop it, or if it has exceeded its deadline.
     fn check_termination(&mut self, pod: &Pod, vanished: bool) {
         if pod.metadata.deletion_timestamp.is_some() {
             self.apply(StateEvent::Deleted);
@@ -449,7 +449,7 @@ impl PodWorker {
             self.apply(StateEvent::FinalStatusReported);
         }
         if !actions.removed.is_empty() {
-            // The restart of all containers proceeds even if no server is reachable.
+            // The restart of all containers proceeds even if no API server is reachable.
             if let Err(e) = self.report_status(pod, observed, actions, vanished).await {
                 tracing::debug!(pod = %self.involved_object, error = %e, "cannot report the containers' exits");
             }

@@ -51,7 +51,7 @@ pub(super) enum StateEvent {
 }
 
 impl WorkerState {
-    /// Returns the state after an event. None if the event changes nothing.
+    /// Returns the state after an event, or `None` if the event changes nothing.
     pub(super) fn next(&self, event: StateEvent) -> Option<Self> {
         let terminating = |cause| Some(Self::Terminating { cause });
         match (self, event) {

@@ -25,7 +25,8 @@ impl StaticCpuPolicy {
     pub fn shared_cpus(&self, machine: &Machine, assignments: &Assignments) -> CpuSet {
         let shared = machine.all_cpus().difference(&assignments.exclusive_cpus());
         let unreserved = shared.difference(&self.reserved);
-        // An empty cpuset would mean all CPUs, including the exclusive ones, so fall back to the reserved CPUs.
+        // If no unreserved CPU is left, fall back to the reserved CPUs. An empty cpuset would mean all CPUs, including
+        // the exclusive ones.
         if self.strict_reservation && !unreserved.is_empty() { unreserved } else { shared }
     }
 
@@ -56,7 +57,7 @@ impl StaticCpuPolicy {
         units.hints(machine, count)
     }
 
-    /// Chooses `count` CPUs for a container, from these NUMA nodes if possible.
+    /// Chooses `count` CPUs for a container, from the NUMA nodes in `nodes` if possible.
     ///
     /// # Errors
     /// When there are not enough free CPUs, or the request would split a core under `full-pcpus-only`.

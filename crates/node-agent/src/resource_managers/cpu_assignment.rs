@@ -33,7 +33,7 @@ struct Allocation<'a> {
     missing: usize,
 }
 
-/// Chooses `count` of the available CPUs. Returns None if there are fewer.
+/// Chooses `count` of the available CPUs. Returns `None` if there are not enough.
 pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Option<CpuSet> {
     let free: CpuSet = available.iter().filter(|cpu| machine.cpus.contains_key(cpu)).collect();
     if free.len() < count {
@@ -60,8 +60,8 @@ impl Allocation<'_> {
         group_by_levels(self.machine, self.free.iter().collect(), levels)
     }
 
-    /// Takes each NUMA node, socket or core, depending on the last of `levels`, that is completely free and has no more
-    /// CPUs than are still needed.
+    /// Takes each unit that is completely free and has no more CPUs than are still needed. The last element of `levels`
+    /// says whether a unit is a NUMA node, a socket or a core.
     fn take_whole(&mut self, levels: &[Level]) {
         let Some(level) = levels.last() else { return };
         let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();

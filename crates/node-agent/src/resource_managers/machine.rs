@@ -35,7 +35,7 @@ pub struct NumaNode {
 pub struct Machine {
     /// The online CPUs.
     pub cpus: BTreeMap<u32, CpuLocation>,
-    /// The NUMA nodes. At least one.
+    /// The NUMA nodes by ID. There is always at least one.
     pub nodes: BTreeMap<u32, NumaNode>,
 }
 

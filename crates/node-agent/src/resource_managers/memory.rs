@@ -1,6 +1,6 @@
 //! The memory manager's static policy: Guaranteed pods get their memory from as few NUMA nodes as possible. An
-//! allocation may span a group of nodes, but then all allocations on those nodes must span the same group. This module
-//! does no I/O.
+//! allocation may span a group of NUMA nodes, but then all allocations on those nodes must span the same group. This
+//! module does no I/O.
 
 use super::AllocationError;
 use super::assignments::{Assignment, Assignments, MemoryBlock};
@@ -24,7 +24,7 @@ pub struct StaticMemoryPolicy {
 struct NodeUsage {
     allocatable: Amounts,
     free: Amounts,
-    /// The group of nodes that this node's allocations span. None if it has no allocations.
+    /// The group of NUMA nodes that this node's allocations span, or `None` if it has no allocations.
     group: Option<NodeMask>,
 }
 
@@ -110,7 +110,7 @@ impl StaticMemoryPolicy {
         if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
 
-    /// Assigns memory to a container, from these NUMA nodes or a group that contains them.
+    /// Assigns memory to a container, from the NUMA nodes in `nodes` or from a group that contains them.
     ///
     /// # Errors
     /// When no group of nodes has enough free memory.
@@ -184,7 +184,8 @@ mod tests {
     fn request(size: u64) -> Amounts {
         [("memory".to_owned(), size)].into()
     }
-    /// Returns the nodes from which a new container gets its memory, and adds the container to the pod.
+    /// Adds a container to the pod, and returns the NUMA nodes from which it gets its memory. The result is empty if
+    /// the allocation fails.
     fn allocate(assignments: &mut Assignments, uid: &str, size: u64, is_init: bool, nodes: Option<&[u32]>) -> Vec<u32> {
         let policy = StaticMemoryPolicy { reserved: [(0, request(GIB))].into() };
         let nodes = nodes.map(|nodes| nodes.iter().copied().collect());

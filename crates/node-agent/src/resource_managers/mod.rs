@@ -139,8 +139,8 @@ impl ResourceManagers {
     ) -> Self {
         let mut assignments: Assignments = file.load();
         for assignment in assignments.0.values_mut().flatten() {
-            // A running container keeps using its CPUs and memory until it restarts, but they stay assigned to it only
-            // if the current policies allow that.
+            // A running container keeps using its CPUs and memory until it restarts, but the assignment is only kept if
+            // the current policies allow it.
             match &policies.cpu {
                 Some(policy) if policy.is_assignable(&policies.machine, &assignment.cpus) => {}
                 Some(_) => {
@@ -176,8 +176,8 @@ impl ResourceManagers {
         requests: &[ContainerRequest],
     ) -> std::result::Result<(), AllocationError> {
         self.reserve_resources(uid, requests).await?;
-        // A plugin may need minutes to reset a device, or may hang. So devices are prepared without the lock, where
-        // they do not delay other pods.
+        // A plugin may need minutes to reset a device, or may hang. So devices are prepared without holding
+        // `alignment_lock`, to avoid delaying other pods.
         for request in requests {
             for request in device_requests(uid, request) {
                 let prepared = self.devices.prepare(request).await;
@@ -306,7 +306,8 @@ impl ResourceManagers {
         Ok(())
     }
 
-    /// Releases the CPUs, memory and device plugin devices of a pod whose containers have exited.
+    /// Releases the CPUs and memory of a pod whose containers have exited, and the devices that it got from device
+    /// plugins.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);
         let released = self.assignments.lock().0.remove(uid);
@@ -326,7 +327,7 @@ impl ResourceManagers {
         released.map_err(|e| Error::Pod(format!("unprepare dynamic resources: {e}")))
     }
 
-    /// Returns the UIDs of all pods that have CPUs, memory, devices or ResourceClaims.
+    /// Returns the UIDs of all pods that hold CPUs, memory, devices or ResourceClaims.
     pub fn pods(&self) -> BTreeSet<String> {
         let devices = self.devices.inventory().allocations.into_keys();
         let claims = self.claims.iter().flat_map(|claims| claims.pods());

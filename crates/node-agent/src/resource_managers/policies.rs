@@ -31,7 +31,7 @@ impl ResourcePolicies {
     /// Creates the policies.
     ///
     /// # Errors
-    /// When the settings do not fit the machine's topology or the node's reservations.
+    /// When the settings are inconsistent with the machine's topology or the node's reservations.
     pub fn new(settings: ResourceManagerSettings, machine: Machine, reservation: NodeReservation) -> Result<Self> {
         let uses_numa = settings.static_memory || settings.topology != TopologyPolicy::None;
         if uses_numa && machine.nodes.len() > settings.max_numa_nodes {

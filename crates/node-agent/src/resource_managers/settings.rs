@@ -42,11 +42,12 @@ pub struct ResourceManagerSettings {
     pub full_cores: bool,
     /// `strict-cpu-reservation`
     pub strict_reservation: bool,
-    /// The CPUs that are reserved for the system. If None, the agent chooses them.
+    /// The CPUs that are reserved for the system. If `None`, the agent chooses them.
     pub reserved_cpus: Option<CpuSet>,
     /// True if the memory manager uses the static policy.
     pub static_memory: bool,
-    /// The reserved bytes by NUMA node and resource. If empty, the agent chooses the nodes.
+    /// The reserved bytes by NUMA node and resource. If empty, the agent chooses the NUMA nodes on which to reserve
+    /// memory.
     pub reserved_memory: BTreeMap<u32, BTreeMap<String, u64>>,
     /// The topology manager's policy.
     pub topology: TopologyPolicy,

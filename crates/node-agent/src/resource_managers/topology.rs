@@ -61,7 +61,7 @@ impl FromIterator<u32> for NodeMask {
 /// A set of NUMA nodes that can provide a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopologyHint {
-    /// The nodes. None if the resource is not tied to particular NUMA nodes.
+    /// The NUMA nodes, or `None` if the resource is not tied to particular ones.
     pub nodes: Option<NodeMask>,
     /// True if no smaller set could provide the resource, even on an idle machine.
     pub preferred: bool,
@@ -113,8 +113,8 @@ impl MergedHint {
     }
 }
 
-/// Merges the hints of a container's resources. Returns `Some(Some(nodes))` with the nodes to allocate from,
-/// `Some(None)` if any node will do, or `None` if the policy rejects the container.
+/// Merges the hints for a container's resources. Returns `Some(Some(nodes))` with the NUMA nodes to allocate from,
+/// `Some(None)` if any NUMA node will do, or `None` if the policy rejects the container.
 pub fn merge_hints(
     machine: &Machine,
     policy: TopologyPolicy,
@@ -185,7 +185,7 @@ fn total_distance(machine: &Machine, nodes: NodeMask) -> u64 {
 /// The units of a resource, such as CPUs or devices, each represented by the NUMA nodes that it is local to.
 #[derive(Debug, Clone, Default)]
 pub struct ResourceUnits {
-    /// All units of the machine.
+    /// All units on the machine.
     pub all: Vec<NodeMask>,
     /// The free units.
     pub available: Vec<NodeMask>,

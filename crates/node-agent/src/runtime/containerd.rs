@@ -52,7 +52,7 @@ pub struct Containerd {
     paths: Paths,
     program: PathBuf,
     channel: Channel,
-    /// None for an adopted containerd, which is not a child of the agent.
+    /// The child process. `None` for an adopted containerd, which is not a child of the agent.
     child: Option<Child>,
     /// True once the node has started to use containerd. From then on, containerd outlives the agent.
     is_in_use: bool,
@@ -99,7 +99,8 @@ impl Containerd {
         Ok(this)
     }
 
-    /// Writes the configuration. If it has changed, stops a running containerd, which only reads it on startup.
+    /// Writes the configuration. If it has changed, stops a running containerd, because containerd only reads its
+    /// configuration on startup.
     async fn write_config(&mut self, text: &str) -> Result<()> {
         let path = self.paths.containerd_config();
         if std::fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
@@ -375,7 +376,7 @@ disabled_plugins = [
 /// Returns the configuration of containerd's CRI plugin.
 fn cri_config(paths: &Paths, privileges: &Privileges) -> String {
     let cdi_dirs: Vec<String> = paths.cdi_dirs().into_iter().map(quote).collect();
-    // The setting is only needed if the node has a private CDI directory. Otherwise the list equals containerd's
+    // `cdi_spec_dirs` is only needed if the node has a private CDI directory. Otherwise the list equals containerd's
     // default.
     let cdi_dirs = paths.own_cdi_dir().map(|_| format!("  cdi_spec_dirs = [{}]\n", cdi_dirs.join(", ")));
     format!(

@@ -132,8 +132,8 @@ fn operation_type(call: &'static str) -> &'static str {
     }
 }
 
-/// Turns a "not found" error into success, for idempotent calls. `status` is a status call that confirms that the
-/// sandbox or container itself is gone, because the error may refer to one of its parts instead.
+/// Turns a "not found" error into success, for idempotent calls. The error may refer to only a part of the sandbox or
+/// container, so `status`, a status call, is used to confirm that the sandbox or container itself is gone.
 async fn ignore_not_found<T>(result: Result<()>, status: impl Future<Output = Result<T>>) -> Result<()> {
     match result {
         Err(e) if e.is_not_found() => match status.await {

@@ -34,8 +34,8 @@ impl ContainerEngine {
         containerd.ensure_pause_image().await?;
         Ok(Self::Managed(Box::new(containerd)))
     }
-    /// Returns the registry settings in which image pulls look up credentials. For an external runtime, the mirrors are
-    /// removed, because it has its own mirror configuration.
+    /// Returns the registry settings that are used to look up credentials for image pulls. An external runtime has its
+    /// own mirror configuration, so in that case the mirrors are removed.
     pub fn registries_for_pulls(&self, registries: Registries) -> Registries {
         match self {
             Self::Managed(_) => registries,
@@ -49,14 +49,14 @@ impl ContainerEngine {
             Self::External(cri) => Arc::new(cri.as_ref().clone()),
         }
     }
-    /// Returns an importer for images. None for an external runtime, which only supports pulls.
+    /// Returns an image importer, or `None` for an external runtime, which only supports pulls.
     pub fn importer(&self) -> Option<Importer> {
         match self {
             Self::Managed(containerd) => Some(Importer::new(containerd.channel())),
             Self::External(_) => None,
         }
     }
-    /// Returns containerd's store of image content. None for an external runtime.
+    /// Returns containerd's content store, or `None` for an external runtime.
     pub fn content_store(&self) -> Option<ContentStore> {
         match self {
             Self::Managed(containerd) => Some(ContentStore::new(containerd.channel())),

@@ -41,7 +41,7 @@ pub async fn subscribe(channel: Channel) -> Result<EventSubscription> {
 }
 
 impl EventSubscription {
-    /// Returns the next event. None when the stream has ended. Events that cannot be decoded are skipped.
+    /// Returns the next event, or `None` when the stream has ended. Events that cannot be decoded are skipped.
     pub async fn next(&mut self) -> Option<RuntimeEvent> {
         loop {
             let envelope = self.stream.message().await.ok()??;

@@ -18,7 +18,7 @@ pub struct FakeState {
     pub sandboxes: BTreeMap<String, pb::PodSandboxStatus>,
     /// The containers by ID, each with the ID of its sandbox.
     pub containers: BTreeMap<String, (String, pb::ContainerStatus)>,
-    /// The configurations of containers, by ID.
+    /// The container configurations, by container ID.
     pub configs: BTreeMap<String, pb::ContainerConfig>,
     /// The images on the node.
     pub images: BTreeSet<String>,
@@ -44,7 +44,7 @@ pub struct FakeState {
     pub usage: u64,
     /// The paths of the network namespaces, by sandbox ID.
     pub namespaces: BTreeMap<String, PathBuf>,
-    /// The exit code of exec calls.
+    /// The exit code that exec calls return.
     pub exec_exit_code: i32,
     counter: u64,
 }

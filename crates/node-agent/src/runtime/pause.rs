@@ -5,7 +5,7 @@
 
 use crate::images::archive::{Blob, ImageArchive};
 
-/// The image's name, for containerd's configuration and the import.
+/// The image's name, used in containerd's configuration and when importing the image.
 pub const IMAGE: &str = "kybern.local/pause:1";
 
 /// The address at which the program is loaded.
@@ -26,7 +26,8 @@ const CODE_X86_64: [u8; 34] = [
     0x0f, 0x05,                        // syscall
     0xeb, 0xf7,                        // jmp back to `mov eax, 34`
 ];
-/// The same for AArch64, which has no `pause` and uses `ppoll(NULL, 0, NULL, NULL)`.
+/// The AArch64 equivalent of `CODE_X86_64`. AArch64 has no `pause` system call, so this uses `ppoll(NULL, 0, NULL,
+/// NULL)`.
 #[rustfmt::skip]
 const CODE_AARCH64: [u32; 14] = [
     0xd280_10c8,                       // mov x8, 134 (rt_sigaction)

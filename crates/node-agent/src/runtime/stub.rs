@@ -27,8 +27,8 @@ pub(crate) enum StubResponse {
     Silence,
 }
 
-/// Serves a Unix socket in a new directory and returns a channel to it. `handler` is called with the path of each call,
-/// for example `/runtime.v1.ImageService/PullImage`.
+/// Serves gRPC on a Unix socket in a new directory, and returns a channel to it. `handler` is called with the path of
+/// each call, for example `/runtime.v1.ImageService/PullImage`.
 pub(crate) fn serve(handler: impl Fn(&str) -> StubResponse + Send + Sync + 'static) -> (Channel, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("stub.sock");

@@ -62,8 +62,8 @@ fn stream_options(exec: &Exec) -> StreamOptions {
     StreamOptions { stdin: exec.stdin, stdout: exec.stdout, stderr: exec.stderr && !exec.tty, tty: exec.tty }
 }
 
-/// Returns the container, which must be running. A new container is checked twice, because attaching to an exited
-/// process would succeed and show nothing, whereas an error makes kubectl show the log.
+/// Returns the container to attach to, which must be running. A new container is checked twice, because attaching to an
+/// exited process would succeed and show nothing, whereas an error makes kubectl show the log.
 async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
     let found = find_running(handlers, attach).await?;
     if handlers.clock.now().duration_since(found.created) >= NEW_CONTAINER_AGE {

@@ -42,7 +42,7 @@ pub(super) struct LogOptions {
 }
 
 impl LogQuery {
-    /// Parses the parameters of a request. None if there is no `query` among them.
+    /// Parses a request's URL parameters. Returns `None` if there is no `query` parameter.
     ///
     /// # Errors
     /// Returns 400 with the name of the invalid parameter.

@@ -1,6 +1,6 @@
-//! Reverse streams and the handlers for the requests that arrive over them. The node opens a reverse stream to every
-//! server, and the server sends its requests for logs, exec, port-forward and metrics back over that stream. Each
-//! request has its own channel within the stream.
+//! Reverse streams and the handlers for the requests that arrive over them. A reverse stream is a gRPC stream that the
+//! node opens to each API server. The server sends its requests for logs, exec, port-forward and metrics back over that
+//! stream. Each request has its own channel within the stream.
 
 mod blob;
 mod command;
@@ -69,8 +69,8 @@ pub trait HostHandler: Send + Sync + 'static {
     async fn handle(&self, request: Bytes) -> Result<Bytes, Status>;
 }
 
-/// Handles requests for logs, exec, port-forward, metrics and so on. The fields are the parts of the agent that it
-/// needs for that.
+/// Handles requests for logs, exec, port-forward, metrics and so on. Its fields are the parts of the agent that the
+/// handlers use.
 pub struct StreamHandlers {
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,

@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
-/// Serves a server's requests until the stream is lost, and calls `on_open` once it is open. Returns an error if it was
-/// never opened.
+/// Handles a server's requests until the stream is lost. Calls `on_open` once the stream is open, and returns an error
+/// if it could not be opened.
 pub(super) async fn run_reverse_stream(
     channel: Channel,
     node: &str,

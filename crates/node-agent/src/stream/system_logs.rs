@@ -17,7 +17,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// The directory of the logs.
+/// The directory that holds the machine's logs.
 pub(super) const LOG_DIR: &str = "/var/log";
 
 const TEXT_TYPE: &str = "text/plain; charset=utf-8";
@@ -114,7 +114,7 @@ async fn send_service_logs(
 }
 
 /// Returns the relative redirect target for a directory: its name with a trailing slash, followed by the request's
-/// query. None if the request already had the slash.
+/// query. Returns `None` if the request's path already ends with a slash.
 fn redirect_location(base: &str, query: &str) -> Option<String> {
     let separator = if query.is_empty() { "" } else { "?" };
     (!base.is_empty()).then(|| format!("{base}{separator}{query}"))

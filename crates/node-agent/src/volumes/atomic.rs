@@ -14,7 +14,7 @@ const DATA_LINK: &str = "..data";
 const NEW_DATA_LINK: &str = "..data_tmp";
 
 /// Writes the files in `payload` to `dir`, unless their content is unchanged. `group` is the pod's fsGroup, which gets
-/// read access to them.
+/// read access to the files.
 ///
 /// # Errors
 /// When a file cannot be written. The old content is then kept.

@@ -25,7 +25,7 @@ impl VolumeContext<'_> {
     pub(crate) fn namespace(&self) -> &str {
         self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
-    /// Returns the UID that all containers run as. None unless they all specify the same one.
+    /// Returns the user ID that all containers run as, or `None` unless they all specify the same one.
     pub(super) fn common_run_as_user(&self) -> Option<u32> {
         let spec = self.pod.spec.as_ref()?;
         let pod_user = spec.security_context.as_ref().and_then(|c| c.run_as_user);

@@ -83,7 +83,7 @@ pub struct CsiVolumes {
     /// Notified when a volume has been unmounted.
     unmounted: Notify,
     /// The informer for all CSIDriver objects. It only starts when the first driver or volume appears, because most
-    /// nodes have none.
+    /// nodes have neither.
     driver_objects: OnceLock<Arc<Informer>>,
     stats: StatsCache,
     /// Stops all tasks.
@@ -148,7 +148,7 @@ impl CsiVolumes {
         })
     }
 
-    /// Returns the spec of a driver's CSIDriver object. None if there is no such object.
+    /// Returns the spec of a driver's CSIDriver object, or `None` if there is no such object.
     async fn driver_spec(&self, name: &str) -> Result<Option<CSIDriverSpec>> {
         let drivers = self.driver_objects();
         drivers.wait_for_sync().await;
@@ -161,14 +161,14 @@ impl CsiVolumes {
     /// Returns a registered driver.
     ///
     /// # Errors
-    /// When it is not registered.
+    /// When the driver is not registered.
     fn driver(&self, name: &str) -> Result<Driver> {
         let driver = self.drivers.borrow().get(name).map(|registered| registered.driver.clone());
         let message = || format!("driver name {name} not found in the list of registered CSI drivers");
         driver.ok_or_else(|| Error::Pod(message()))
     }
 
-    /// Returns a volume's record. None if the volume is no longer tracked, because it has been fully unmounted.
+    /// Returns a volume's record, or `None` if the volume has been fully unmounted and is therefore no longer tracked.
     fn record(&self, id: &VolumeId) -> Option<VolumeRecord> {
         self.volumes.lock().get(id).map(|volume| volume.record.clone())
     }
@@ -181,13 +181,13 @@ impl CsiVolumes {
         run_blocking(move || records.write(&record, mode)).await
     }
 
-    /// Locks the file that holds a volume's record. None if the volume is no longer tracked.
+    /// Locks the file that holds a volume's record. Returns `None` if the volume is no longer tracked.
     async fn lock_record(&self, id: &VolumeId) -> Option<OwnedMutexGuard<()>> {
         let lock = self.volumes.lock().get(id).map(|volume| volume.record_lock.clone())?;
         Some(lock.lock_owned().await)
     }
 
-    /// Returns the lock for driver calls that change a volume. None if the volume is no longer tracked.
+    /// Returns the lock for driver calls that change a volume, or `None` if the volume is no longer tracked.
     fn volume_lock(&self, id: &VolumeId) -> Option<Arc<tokio::sync::Mutex<()>>> {
         self.volumes.lock().get(id).map(|volume| volume.lock.clone())
     }
@@ -225,7 +225,7 @@ fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, Volum
 pub struct PodCsi {
     /// The node's volumes.
     pub volumes: Arc<CsiVolumes>,
-    /// The pod.
+    /// The pod that uses the volumes.
     pub user: VolumeUser,
 }
 
@@ -279,7 +279,8 @@ fn set_up_persistent(
     let can_expand = !request.read_only && context.csi.volumes.can_expand(&request.id.driver);
     let path = set_up(context, request.clone())?;
     if can_expand {
-        // The control plane expands the volume first, and then requests the node expansion through the claim's status.
+        // The control plane expands the volume first, and then uses the claim's status to request the expansion on the
+        // node.
         let claim = context.lookup.watched_claim(context.pod, claim.name, &context.csi.user.notify);
         if claim.is_some_and(|claim| context.csi.volumes.needs_expansion(&request, &claim)) {
             context.csi.volumes.start_expansion(request);

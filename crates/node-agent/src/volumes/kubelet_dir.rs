@@ -38,15 +38,15 @@ pub(super) struct KubeletMountPoint {
 }
 
 impl KubeletMountPoint {
-    /// Returns the mount point for a pod's volume. `name` is the name of its PersistentVolume, or else its name in the
-    /// pod. None if volumes of this type are not exposed.
+    /// Returns the mount point for a pod's volume, or `None` if volumes of this type are not exposed. `name` is the
+    /// name of the volume's PersistentVolume, or else its name in the pod.
     pub(super) fn new(paths: &Paths, uid: &str, volume_type: &dyn VolumeType, name: &str) -> Option<Self> {
         let path = paths.kubelet_volumes(uid).join(volume_type.plugin_dir()?).join(name);
         Some(Self { path, is_remote: volume_type.is_remote() })
     }
 
-    /// Bind-mounts the volume at this mount point. The pod does not need this mount, so the wait for an unresponsive
-    /// file server is short.
+    /// Bind-mounts the volume at this mount point. The pod does not need this mount, so it only waits briefly for an
+    /// unresponsive file server.
     pub(super) async fn expose(self, volume: &Path) {
         if !self.is_remote {
             return self.expose_or_log(volume);

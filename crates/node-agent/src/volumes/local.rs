@@ -71,14 +71,14 @@ fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource,
     if path.exists() { Ok(path) } else { Err(Error::Pod(format!("path {:?} does not exist", source.path))) }
 }
 
-/// Returns the directory of a provisioned volume. None if the name would escape the storage directory.
+/// Returns the directory of a provisioned volume, or `None` if the name would escape the storage directory.
 fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
     let is_plain_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
     is_plain_name.then(|| paths.storage().join(name))
 }
 
-/// Removes the volumes that the Node's annotations request to delete, and marks those requests as done. Runs until the
-/// Node informer stops.
+/// Removes the volumes whose deletion is requested in the Node's annotations, and marks those requests as done. Runs
+/// until the Node informer stops.
 pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths, node: String) {
     let mut changes = nodes.subscribe();
     while let Some(change) = changes.recv().await {
@@ -97,7 +97,7 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
         for volume in volumes_to_reclaim(&this_node) {
             match remove(&paths, &volume).await {
                 Ok(()) => removed.push(volume),
-                // The next change to the Node triggers a retry. Its status changes every few minutes.
+                // The next change to the Node triggers a retry. The Node's status changes every few minutes.
                 Err(error) => tracing::warn!(volume, %error, "cannot remove a volume"),
             }
         }

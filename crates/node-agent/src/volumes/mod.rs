@@ -112,7 +112,7 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
     }
 }
 
-/// Returns the reason why a pod's volumes can never be set up on this node. None if they can.
+/// Returns the reason why a pod's volumes can never be set up on this node, or `None` if all of them are supported.
 pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
     let is_supported = |field: &str| {
         matches!(field, "name" | "image") || TYPES.iter().any(|volume_type| volume_type.pod_fields().contains(&field))
@@ -129,7 +129,7 @@ pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Opti
     })
 }
 
-/// Unmounts and removes a pod's volumes. Its termination messages are kept. Idempotent.
+/// Unmounts and removes a pod's volumes. The pod's termination messages are kept. Idempotent.
 ///
 /// # Errors
 /// When a mount or file cannot be removed.

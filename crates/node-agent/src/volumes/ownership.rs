@@ -22,7 +22,7 @@ const DIRECTORY_MODE: u32 = 0o2770;
 pub(super) struct FsGroup {
     /// The group's ID.
     pub(super) id: u32,
-    /// True if the files are only changed when the volume's root directory does not belong to the group
+    /// True if the files' group is only changed when the volume's root directory does not belong to the group
     /// (`fsGroupChangePolicy: OnRootMismatch`).
     pub(super) on_root_mismatch: bool,
 }

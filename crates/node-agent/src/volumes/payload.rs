@@ -11,7 +11,7 @@ pub struct VolumeFile {
     pub content: Vec<u8>,
     /// Its permissions.
     pub mode: u32,
-    /// The owner's user ID. None means root.
+    /// The owner's user ID, or `None` for root.
     pub owner: Option<u32>,
 }
 

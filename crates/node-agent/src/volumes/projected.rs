@@ -67,8 +67,8 @@ async fn token_payload(
     let file = |text: String| Payload::from([(path.clone(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
     let last_token = std::fs::read_to_string(dir.join(&path)).ok();
     if context.lookup.is_restored(context.pod) {
-        // The pod is running from a checkpoint, because no server is reachable, so no tokens can be issued. Until a
-        // server is back, the pod keeps its last token, or has none after a reboot.
+        // No API server is reachable, so the pod is running from its on-disk checkpoint and no tokens can be issued.
+        // Until a server is back, the pod keeps its last token, or has none after a reboot.
         return Ok(last_token.map(file).unwrap_or_default());
     }
     let token = context.tokens.get(context.pod, projection, last_token, context.now).await?;

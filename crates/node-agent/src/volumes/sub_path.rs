@@ -73,8 +73,8 @@ pub fn remove_binds(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the text of a file in a volume, at most `limit` bytes. The volume's content is not trusted: links cannot
-/// escape the volume, and pipes and devices are not opened.
+/// Reads up to `limit` bytes of a file in a volume as text. The volume's content is not trusted: links cannot escape
+/// the volume, and pipes and devices are not opened.
 ///
 /// # Errors
 /// When the file does not exist or is not text.

@@ -42,7 +42,7 @@ pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out:
     let is_non_ephemeral =
         |c: &&ObservedContainer| spec::non_ephemeral(spec).any(|(spec_container, _)| spec_container.name == c.name);
     let mut containers: Vec<&ObservedContainer> = input.observed.containers.iter().filter(is_non_ephemeral).collect();
-    // The trigger is removed last, so that it is still there to trigger the restart if this plan is interrupted.
+    // The trigger is removed last, so that it is still there to trigger the restart if the removals are interrupted.
     containers.sort_by_key(|c| c.id == trigger.id);
     let running = || containers.iter().filter(|c| c.state == RuntimeState::Running);
     for c in running().filter(|c| !input.flags.stopping.contains(&c.id)) {

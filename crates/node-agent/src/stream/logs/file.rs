@@ -57,7 +57,7 @@ impl LogFile {
         }
         self.reader.seek(SeekFrom::Start(start)).await.map(drop)
     }
-    /// Returns the next complete line with its newline. None if there is none yet.
+    /// Returns the next complete line with its newline, or `None` if there is no complete line yet.
     pub(super) async fn next_line(&mut self) -> io::Result<Option<&[u8]>> {
         if self.has_complete_line() {
             self.line.clear();

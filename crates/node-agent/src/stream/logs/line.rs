@@ -44,7 +44,7 @@ pub(super) struct LogWriter {
     /// Lines before this time are skipped. Set to None once a line is recent enough.
     since: Option<jiff::Timestamp>,
     timestamps: bool,
-    /// The requested stream. None for both.
+    /// The requested stream, or `None` for both stdout and stderr.
     stream: Option<&'static [u8]>,
     /// The number of bytes that may still be written. None if there is no limit.
     remaining: Option<u64>,

@@ -85,7 +85,7 @@ impl Attachments {
     /// Waits until the status lists a volume as in use and as attached.
     pub(super) async fn wait_until_attached(&self, volume: &str) {
         let mut stored = self.stored.subscribe();
-        // The sender is a field of self, so this cannot fail.
+        // The sender is a field of `self`, so this cannot fail.
         stored.wait_for(|stored| stored.is_attached(volume)).await.map(drop).ok();
     }
 
@@ -117,7 +117,7 @@ impl Attachments {
     }
 
     /// Returns true if `volumes` has to be written to the Node's status: the status lists different volumes as in use,
-    /// or an earlier write is unconfirmed. False until the status has been read.
+    /// or an earlier write is unconfirmed. Returns false until the status has been read.
     fn must_report(&self, volumes: &BTreeSet<String>) -> bool {
         let stored = self.stored.borrow();
         stored.revision > 0 && (stored.in_use != *volumes || stored.pending_in_use.is_some())

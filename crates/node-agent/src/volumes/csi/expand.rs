@@ -1,5 +1,5 @@
-//! Expands the file systems of volumes. The control plane expands the volume first, and then requests the node
-//! expansion through the claim's status. The node reports the new capacity in that status too.
+//! Expands the file systems on volumes. The control plane expands the volume first, and then uses the claim's status to
+//! request the expansion on the node ("node expansion"). The node reports the new capacity in that status too.
 //!
 //! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
@@ -28,7 +28,8 @@ const RESIZE_CONDITIONS: [&str; 4] =
     ["Resizing", "FileSystemResizePending", "ControllerResizeError", NODE_RESIZE_ERROR];
 /// The claim condition that holds the driver's error.
 const NODE_RESIZE_ERROR: &str = "NodeResizeError";
-/// The state of a failed expansion that the node does not retry. The control plane may start a new expansion.
+/// The resize status of an expansion that has failed and that the node does not retry. The control plane may start a
+/// new expansion.
 const INFEASIBLE: &str = "NodeResizeInfeasible";
 /// The annotation on a claim whose last expansion did not require a `NodeExpandVolume` call.
 const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-required";
@@ -91,8 +92,8 @@ impl CsiVolumes {
         Some((local, reported))
     }
 
-    /// Returns the expansion that a volume needs. None if its file system already has the volume's size, is read-only,
-    /// or cannot grow.
+    /// Returns the expansion that a volume needs, or `None` if its file system already has the volume's size, is
+    /// read-only, or cannot grow.
     pub(super) async fn pending_expansion(
         &self,
         request: &VolumeRequest,
@@ -267,7 +268,7 @@ fn success_status(expansion: &Expansion) -> Value {
     })
 }
 
-/// Returns the patch for a claim's status after a driver error. None if the status already shows this error.
+/// Returns the patch for a claim's status after a driver error, or `None` if the status already shows this error.
 fn failure_status(claim: &PersistentVolumeClaim, error: &Error, now: Timestamp) -> Option<Value> {
     let is_infeasible =
         matches!(error, Error::Plugin { code: Code::InvalidArgument | Code::OutOfRange | Code::NotFound, .. });

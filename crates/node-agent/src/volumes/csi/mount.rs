@@ -218,7 +218,7 @@ impl CsiVolumes {
     }
 
     /// Unstages a volume that was force-detached while it was staged. The staging mount belongs to a device that is
-    /// gone, and its page cache is missing whatever other nodes have written since.
+    /// gone, and its page cache lacks whatever other nodes have written since.
     async fn unstage_if_detached(&self, request: &VolumeRequest, context: &MountContext) -> Result<()> {
         let record = {
             let volumes = self.volumes.lock();
@@ -374,7 +374,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Returns the pod that made the request. None if it no longer uses the volume.
+    /// Returns the pod that made the request, or `None` if it no longer uses the volume.
     pub(super) fn user(&self, request: &VolumeRequest) -> Option<VolumeUser> {
         self.volumes.lock().get(&request.id)?.mounts.get(request.pod_uid())?.user.clone()
     }

@@ -58,7 +58,8 @@ impl DriverInfo {
 pub(super) struct NodeInfoWriter {
     node: String,
     writer: Writer,
-    /// The changes that have not been written yet, by driver name. None removes the driver.
+    /// The changes that have not been written yet, by driver name. A value of `None` means that the driver is to be
+    /// removed.
     changes: Mutex<BTreeMap<String, Option<DriverInfo>>>,
     changed: Notify,
 }
@@ -75,8 +76,8 @@ impl NodeInfoWriter {
         self.changed.notify_one();
     }
 
-    /// Checks that a driver's topology does not conflict with the node's labels. The check passes if no server
-    /// responds, because pods with mounted volumes still need their drivers in that case.
+    /// Checks that a driver's topology does not conflict with the node's labels. The check passes if no API server
+    /// responds, because pods with mounted volumes need their drivers even then.
     pub(super) async fn check_topology(&self, info: &DriverInfo) -> Result<()> {
         if info.topology.is_empty() {
             return Ok(());
@@ -167,8 +168,8 @@ impl NodeInfoWriter {
         }
     }
 
-    /// Returns the drivers in the node's CSINode. None if there is no such object. A CSINode that belongs to an earlier
-    /// node with the same name is deleted.
+    /// Returns the drivers in the node's CSINode, or `None` if there is no such object. A CSINode that belongs to an
+    /// earlier node with the same name is deleted.
     async fn stored_drivers(&self, uid: &str) -> Result<Option<Vec<CSINodeDriver>>> {
         let resource = csi_nodes();
         let object = match self.writer.transport().get(&resource, "", &self.node).await {

@@ -53,7 +53,7 @@ impl CsiVolumes {
         Ok(secret.data.into_iter().flatten().map(|(key, value)| (key, text(value.0))).collect())
     }
 
-    /// Returns the pod's service account tokens for the driver as JSON. None if the driver needs none.
+    /// Returns the pod's service account tokens for the driver as JSON, or `None` if the driver requests no tokens.
     async fn pod_tokens(&self, request: &VolumeRequest, spec: &CSIDriverSpec) -> Result<Option<String>> {
         let mut tokens = serde_json::Map::new();
         for token_request in spec.token_requests.iter().flatten() {

@@ -209,7 +209,7 @@ fn write_data_file(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
 fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
     for dir in path.ancestors().skip(1).take_while(|dir| dir.starts_with(top)) {
         match std::fs::remove_dir(paths.on_machine(dir)) {
-            // Other volumes still use it.
+            // Other volumes still use the directory.
             Err(e) if e.kind() != ErrorKind::NotFound => return,
             _ => {}
         }

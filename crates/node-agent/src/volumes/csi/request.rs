@@ -64,7 +64,7 @@ pub(super) struct VolumeRequest {
     pub(super) name: String,
     /// The volume's name in the pod.
     pub(super) pod_volume: String,
-    /// The claim's name. None for an inline volume.
+    /// The claim's name, or `None` for an inline volume.
     pub(super) claim: Option<String>,
     /// True for a raw block device.
     pub(super) block: bool,

@@ -41,19 +41,20 @@ pub(super) struct PodMount {
     pub(super) may_mount_late: bool,
     /// Cancelled when the volume is to be unmounted.
     pub(super) cancel: CancellationToken,
-    /// The pod. None if it has not requested the volume since the agent started.
+    /// The pod that uses this mount, or `None` if it has not requested the volume since the agent started.
     pub(super) user: Option<VolumeUser>,
     /// The volume's name in the pod.
     pub(super) pod_volume: String,
-    /// The name of the PersistentVolumeClaim. None for an inline volume.
+    /// The name of the PersistentVolumeClaim, or `None` for an inline volume.
     pub(super) claim: Option<String>,
-    /// When to publish the volume again to update its content. None if the driver does not require that.
+    /// When to publish the volume again to update its content, or `None` if the driver does not require republishing.
     pub(super) republish_at: Option<Timestamp>,
     /// True while the volume is being republished.
     pub(super) is_republishing: bool,
     /// True while the file system is being expanded.
     pub(super) is_expanding: bool,
-    /// The message of the abnormal volume condition that the driver last reported. None if the volume is healthy.
+    /// The message from the abnormal volume condition that the driver last reported, or `None` if the volume is
+    /// healthy.
     pub(super) problem: Option<String>,
 }
 
@@ -110,8 +111,8 @@ pub(super) struct VolumeState {
     pub(super) size: Option<i64>,
     /// True while a task is unstaging the volume.
     pub(super) is_unstaging: bool,
-    /// The mounts by pod UID. The record lists the same pods. When there are none left, a task unstages and removes the
-    /// volume.
+    /// The mounts by pod UID. The record lists the same pods. When no mounts are left, a task unstages the volume and
+    /// stops tracking it.
     pub(super) mounts: HashMap<String, PodMount>,
 }
 
@@ -158,8 +159,8 @@ impl VolumeState {
         Self::with_record(record, Staging::Unknown, mounts)
     }
 
-    /// Adds back a removed pod for which the volume has to be unmounted again. `name` is the volume name from the pod's
-    /// [`PodRecord`].
+    /// Adds a removed pod back to the state, because the volume has to be unmounted for it again. `name` is the volume
+    /// name from the pod's [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
         self.record.pods.insert(uid.to_owned(), PodRecord { name: name.to_owned(), ready: false });
         self.mounts.entry(uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, true)).cancel.cancel();

@@ -58,7 +58,7 @@ struct VolumeUsage {
     time: Timestamp,
     bytes: Option<Amounts>,
     inodes: Option<Amounts>,
-    /// None if the driver does not check the volume's health.
+    /// True if the volume is unhealthy. `None` if the driver does not check the volume's health.
     is_abnormal: Option<bool>,
 }
 
@@ -120,7 +120,7 @@ impl CsiVolumes {
         mounts.filter_map(query).collect()
     }
 
-    /// Queries a driver. Returns None if the call fails.
+    /// Asks a driver for a volume's usage. Returns `None` if the call fails.
     async fn query_usage(&self, query: UsageQuery) -> Option<VolumeUsage> {
         let response = query.driver.stats(query.request.clone()).await;
         let response = response.inspect_err(|error| {

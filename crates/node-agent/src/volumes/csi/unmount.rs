@@ -1,5 +1,5 @@
-//! Unmounts volumes. A volume is unpublished for each pod, and unstaged after its last pod. Nothing here waits for the
-//! API.
+//! Unmounts volumes. A volume is unpublished for each pod, and unstaged once its last pod is gone. Nothing here waits
+//! for the API.
 
 use super::record::{VolumeId, WriteMode};
 use super::request::StepError;
@@ -99,9 +99,9 @@ impl CsiVolumes {
         if removed.is_some_and(|mount| mount.may_mount_late) {
             self.watch_for_late_mounts(record.clone(), uid.to_owned());
         }
-        // Don't return this error: nothing would retry, and the volume would stay staged. On a full disk the record's
-        // file cannot be rewritten, but it can still be removed later. If a restarted agent finds the pod in the
-        // record, it just unmounts the volume again.
+        // Don't return an error from saving the record: nothing would retry, and the volume would stay staged. On a
+        // full disk the record's file cannot be rewritten, but it can still be removed later. If a restarted agent
+        // finds the pod in the record, it just unmounts the volume again.
         if let Err(error) = self.save_record(id, WriteMode::Replace).await {
             tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot record that a volume is unmounted");
         }
