@@ -179,7 +179,7 @@ impl ReferenceManager {
             self.transport.get(&Resource::new("", "v1", resource), namespace, name).await
         };
         let object = get("persistentvolumeclaims", namespace, name).await?;
-        let owner_uid = object.metadata.controller().map(|owner_uid| owner_uid.uid.as_str());
+        let owner_uid = object.metadata.controller().map(|owner| owner.uid.as_str());
         if claim.created_for_pod && owner_uid != pod.metadata.uid.as_deref() {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =

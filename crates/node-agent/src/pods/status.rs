@@ -174,9 +174,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     }
     let latest = |c: &core::Container| ctx.observed.latest(&c.name);
     let will_restart = |c: &core::Container, container_type: ContainerType, code: i32| match latest(c) {
-        Some(ended_containers) => {
-            plan::should_restart(ctx.pod, ctx.observed, c, container_type, ended_containers, code)
-        }
+        Some(instance) => plan::should_restart(ctx.pod, ctx.observed, c, container_type, instance, code),
         None => spec::is_restartable(ctx.pod, c, container_type, code),
     };
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());

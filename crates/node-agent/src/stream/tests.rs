@@ -106,8 +106,8 @@ fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>
             server.deliver(id, body);
         }
     });
-    let (frame_sink, responses) = mpsc::unbounded_channel();
-    (server_end, PendingChannel { id: 1, channel: node_end, out: frame_sink }, responses)
+    let (out, responses) = mpsc::unbounded_channel();
+    (server_end, PendingChannel { id: 1, channel: node_end, out }, responses)
 }
 
 async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
