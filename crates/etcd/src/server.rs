@@ -19,7 +19,7 @@ use tonic::transport::server::Connected;
 use tonic::{Response, Status};
 
 /// Maximum size of a received message. Like etcd, this adds 512 KiB to [`MAX_REQUEST_SIZE`] for encoding overhead.
-pub(crate) const MAX_MESSAGE: usize = MAX_REQUEST_SIZE + (512 << 10);
+pub(crate) const MAX_MESSAGE_SIZE: usize = MAX_REQUEST_SIZE + (512 << 10);
 
 /// Maximum size of a message to the Cluster service. It is low because a list of URLs can take twelve times as much
 /// memory once decoded.
@@ -67,7 +67,7 @@ where
         .http2_keepalive_interval(Some(KEEP_ALIVE.0))
         .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
         .add_service(limits.apply(KvService::new(handler.clone())))
-        .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE)))
+        .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE)))
         .add_service(limits.apply(LeaseServer::new(handler.clone())))
         .add_service(
             limits.apply(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE_SIZE)),

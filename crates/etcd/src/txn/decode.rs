@@ -4,7 +4,7 @@
 //! small messages. Checking permissions first is not possible, because they depend on the decoded keys.
 
 use crate::error;
-use crate::server::{Handler, MAX_MESSAGE};
+use crate::server::{Handler, MAX_MESSAGE_SIZE};
 use bytes::Buf;
 use kybern_wire::etcd::kv_server::{Kv, KvServer};
 use kybern_wire::etcd::{TxnRequest, TxnResponse};
@@ -42,7 +42,7 @@ pub(crate) struct KvService {
 
 impl KvService {
     pub(crate) fn new(handler: Handler) -> Self {
-        let generated = KvServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE);
+        let generated = KvServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
         Self { handler, generated }
     }
 }
@@ -66,7 +66,7 @@ impl Service<http::Request<Body>> for KvService {
         }
         let method = TxnMethod(self.handler.clone());
         Box::pin(async move {
-            let mut grpc = Grpc::new(TxnCodec).max_decoding_message_size(MAX_MESSAGE);
+            let mut grpc = Grpc::new(TxnCodec).max_decoding_message_size(MAX_MESSAGE_SIZE);
             Ok(grpc.unary(method, request).await)
         })
     }

@@ -2,7 +2,7 @@
 
 use crate::api::Api;
 use crate::keys::{Entry, KeyRange};
-use crate::server::MAX_MESSAGE;
+use crate::server::MAX_MESSAGE_SIZE;
 use crate::watch::source::Batch;
 use futures::future::AbortHandle;
 use kybern_raftstore::model::{Event, KeyValue, Revision};
@@ -82,7 +82,7 @@ impl Watcher {
     /// Divides events into one list per response. If the client asked for fragments, the events are split as in etcd,
     /// so that each response stays below [`MAX_MESSAGE_SIZE`].
     pub(super) fn split_events(&self, events: Vec<wire::Event>) -> Vec<Vec<wire::Event>> {
-        if self.wants_fragments { split_events(events, MAX_MESSAGE) } else { vec![events] }
+        if self.wants_fragments { split_events(events, MAX_MESSAGE_SIZE) } else { vec![events] }
     }
 }
 

@@ -38,7 +38,7 @@ impl PodChanges {
     pub(super) fn ready_deleted_count(&self) -> i32 {
         self.ready_deleted
     }
-    pub(super) fn into_steps(self, plan: &mut Plan) {
+    pub(super) fn add_to_plan(self, plan: &mut Plan) {
         plan.batch(self.remove_finalizers);
         plan.batch(self.delete);
         plan.batch(self.create);

@@ -76,7 +76,7 @@ impl<'a> JobSync<'a> {
         plan.add_action(kybern_reconcile::plan::patch_object(self.job, &updated, "status")?);
         events.into_iter().for_each(|event| plan.add_event(event));
         plan.batch(finalizer_removals);
-        changes.into_steps(&mut plan);
+        changes.add_to_plan(&mut plan);
         if let Some(at) = outcome::deadline(&self).filter(|at| job_outcome.is_none() && *at > self.now) {
             plan.requeue_at(at, self.now);
         }
