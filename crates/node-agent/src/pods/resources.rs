@@ -4,7 +4,7 @@ use super::admitted_pods::PodRequests;
 use super::hugepages;
 use super::spec::{self, ContainerType};
 use crate::cgroup::{self, Limits, MemoryControl, QosClass, SwapControl};
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kybern_api::meta::quantity::Quantity;
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
@@ -61,8 +61,8 @@ pub fn qos_class(pod: &Pod) -> QosClass {
         Some("BestEffort") => return QosClass::BestEffort,
         _ => {}
     }
-    // Pod-level requests or limits take precedence over those of the containers.
-    let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone()).filter(has_requests_or_limits);
+    // Pod-level resources take precedence over those of the containers.
+    let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone());
     let pod_level = pod_level.map(|resources| Container { resources: Some(resources), ..Container::default() });
     let containers_to_check: Vec<&Container> =
         pod_level.as_ref().map_or_else(|| containers(pod).collect(), |pod_level| vec![pod_level]);
@@ -78,10 +78,6 @@ pub fn qos_class(pod: &Pod) -> QosClass {
     } else {
         QosClass::Burstable
     }
-}
-
-fn has_requests_or_limits(resources: &ResourceRequirements) -> bool {
-    resources.requests.iter().chain(&resources.limits).any(|amounts| !amounts.is_empty())
 }
 
 /// Returns the limits for the pod's cgroup: the pod-level limits or else, if every container has a limit, the peak sum
@@ -196,20 +192,6 @@ mod tests {
         let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
         assert_eq!(class(json!([{"name": "a", "resources": full}])), QosClass::Guaranteed);
         assert_eq!(class(json!([{"name": "a", "resources": full}, {"name": "b"}])), QosClass::Burstable);
-    }
-
-    #[test]
-    fn pod_level_resources_decide_the_qos_class_unless_they_are_empty() {
-        let containers = json!([{"name": "a", "resources": {"requests": {"cpu": "1"}}}]);
-        for (resources, expected) in [
-            (json!({}), QosClass::Burstable),
-            (json!({"requests": {}, "limits": {}}), QosClass::Burstable),
-            (json!({"limits": {"cpu": "1", "memory": "1Gi"}}), QosClass::Guaranteed),
-        ] {
-            let spec = json!({"resources": resources, "containers": containers});
-            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
-            assert_eq!(qos_class(&pod), expected, "{resources}");
-        }
     }
 
     #[test]
