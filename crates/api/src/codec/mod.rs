@@ -42,5 +42,5 @@ pub use json_reader::{Member, first_value, items, members};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};
 pub use protobuf::{ChunkedMessage, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
-pub use untyped::{Parsed, parse};
+pub use untyped::{Parsed, json_text, parse};
 pub use zeros::normalize as normalize_zeros;

@@ -29,7 +29,7 @@ pub fn parse(bytes: &[u8]) -> Result<Parsed, serde_json::Error> {
 }
 
 /// Returns a JSON body as text. Like Kubernetes, it replaces invalid UTF-8 with U+FFFD.
-pub(super) fn json_text(bytes: &[u8]) -> Cow<'_, str> {
+pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
     // For valid text, `from_utf8` is several times as fast as `from_utf8_lossy`.
     str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }

@@ -187,7 +187,7 @@ impl Event {
     }
 
     fn parse_object(&self, bytes: &[u8]) -> Option<Value> {
-        let mut object: Value = serde_json::from_slice(bytes).ok()?;
+        let mut object: Value = serde_json::from_str(&kybern_api::codec::json_text(bytes)).ok()?;
         if self.omit_managed_fields {
             let strip_managed_fields = |o: &mut Value| {
                 o.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
@@ -263,6 +263,12 @@ mod tests {
             details,
             ..Event::default()
         }
+    }
+
+    #[test]
+    fn a_request_body_with_invalid_utf8_is_recorded() {
+        let event = Event { request_object: Some(Bytes::from_static(b"{\"a\":\"1\xff\"}")), ..complete_event() };
+        assert_eq!(event.to_json()["requestObject"], json!({"a": "1\u{fffd}"}));
     }
 
     #[test]
