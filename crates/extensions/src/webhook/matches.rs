@@ -39,6 +39,11 @@ impl MatchResources {
         self.rules.is_empty()
     }
 
+    /// Returns true if there are `excludeResourceRules`.
+    pub fn has_exclusions(&self) -> bool {
+        !self.excluded_rules.is_empty()
+    }
+
     /// Returns true if a rule covers the request and none excludes it.
     pub fn matches(&self, request: &MatchAttributes<'_>) -> bool {
         self.rules.iter().any(|rule| rule.matches(request)) && !self.excludes(request)

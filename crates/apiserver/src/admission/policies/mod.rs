@@ -108,7 +108,7 @@ impl AdmissionPipeline<'_> {
 
     /// Returns true if one of the `excludeResourceRules` matches the request.
     fn is_excluded(&self, matches: &MatchResources, request: &Request<'_>) -> bool {
-        self.matches_any_version(matches, request, MatchResources::excludes)
+        matches.has_exclusions() && self.matches_any_version(matches, request, MatchResources::excludes)
     }
 
     /// Returns true if `predicate` holds for the requested version of the resource or, if the `matchPolicy` is
