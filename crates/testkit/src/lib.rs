@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full};
 use identity::{AllowAll, BearerIsUser};
 use kybern_admission::{Chain, ChainOptions};
 use kybern_api::attributes::UserInfo;
-use kybern_api::environment::{Clock, FixedClock, SystemIdGenerator};
+use kybern_api::environment::{Clock, FixedClock, IdGenerator, SystemIdGenerator};
 use kybern_api::kinds;
 use kybern_apiserver::audit::Audit;
 use kybern_apiserver::{ApiServer, Config, Dependencies, Encryptor, HealthStatus, IdentityEncryptor};
@@ -34,6 +34,7 @@ pub struct Builder {
     admission: ChainOptions,
     encryptor: Arc<dyn Encryptor>,
     store: Option<Arc<dyn Store>>,
+    ids: Arc<dyn IdGenerator>,
     issuer: Option<Arc<Issuer>>,
     bootstrap: bool,
     config: Config,
@@ -56,6 +57,7 @@ impl Default for Builder {
             admission: ChainOptions { disable: vec!["ServiceAccount".to_owned()], ..ChainOptions::default() },
             encryptor: Arc::new(IdentityEncryptor),
             store: None,
+            ids: Arc::new(SystemIdGenerator),
             issuer: None,
             bootstrap: true,
             config: Config::new(([192, 0, 2, 1], 6443).into()),
@@ -84,6 +86,11 @@ impl Builder {
     /// Uses an existing store, so that the server acts as a second server in the same cluster.
     pub fn store(mut self, store: Arc<dyn Store>) -> Self {
         self.store = Some(store);
+        self
+    }
+    /// Uses `ids` to generate UIDs and name suffixes.
+    pub fn ids(mut self, ids: Arc<dyn IdGenerator>) -> Self {
+        self.ids = ids;
         self
     }
     /// Uses `issuer` to issue service account tokens.
@@ -132,7 +139,7 @@ impl Builder {
             config: self.config,
             store: store.clone(),
             clock: clock.clone(),
-            ids: Arc::new(SystemIdGenerator),
+            ids: self.ids,
             authenticator: self.authenticator,
             authorizer: self.authorizer,
             admission: Arc::new(Chain::new(&self.admission).expect("known plugins")),

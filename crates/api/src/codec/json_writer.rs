@@ -39,9 +39,9 @@ pub(super) fn write_value(out: &mut Vec<u8>, value: &Value) {
     }
 }
 
-/// Appends a quoted string.
-pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
-    if !is_plain(text.as_bytes()) {
+/// Appends a string as JSON, in quotes.
+pub fn write_string(out: &mut Vec<u8>, text: &str) {
+    if !needs_no_escapes(text.as_bytes()) {
         return write_with_serde(out, text);
     }
     out.reserve(text.len() + 2);
@@ -52,7 +52,7 @@ pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
 
 /// True when no byte needs an escape. Examines all bytes without branches, so that the compiler can compare
 /// sixteen at once.
-fn is_plain(text: &[u8]) -> bool {
+pub fn needs_no_escapes(text: &[u8]) -> bool {
     !text.iter().fold(false, |found, b| found | (*b < 0x20) | (*b == b'"') | (*b == b'\\'))
 }
 

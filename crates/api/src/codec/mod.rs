@@ -39,6 +39,7 @@ pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
 pub(crate) use json_reader::without_managed_fields;
 pub use json_reader::{Member, first_value, items, members};
+pub use json_writer::{needs_no_escapes, write_string};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};
 pub use protobuf::{ChunkedMessage, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};

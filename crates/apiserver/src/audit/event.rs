@@ -1,11 +1,12 @@
 //! An audit event and its encoding as a JSON line (`audit.k8s.io/v1` Event).
 
 use super::details::AuditDetails;
-use super::json_writer::{ObjectWriter, write_string, write_strings, write_value};
+use super::json_writer::{ObjectWriter, write_strings, write_value};
 use super::policy::{Level, Stage};
 use bytes::Bytes;
 use jiff::Timestamp;
 use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_api::codec::{json_text, write_string};
 use kybern_api::error::Status;
 use kybern_api::meta::time::rfc3339_micro;
 use serde_json::Value;
@@ -187,7 +188,7 @@ impl Event {
     }
 
     fn parse_object(&self, bytes: &[u8]) -> Option<Value> {
-        let mut object: Value = serde_json::from_str(&kybern_api::codec::json_text(bytes)).ok()?;
+        let mut object: Value = serde_json::from_str(&json_text(bytes)).ok()?;
         if self.omit_managed_fields {
             let strip_managed_fields = |o: &mut Value| {
                 o.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));

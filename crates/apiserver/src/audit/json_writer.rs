@@ -1,6 +1,7 @@
 //! A fast JSON writer for audit events. Nearly every request produces an event, and serde is slower because it scans
 //! every field name and every value byte by byte for characters to escape.
 
+use kybern_api::codec::write_string;
 use serde::Serialize;
 
 /// Appends the members of a JSON object to a buffer.
@@ -54,20 +55,6 @@ impl<'a> ObjectWriter<'a> {
         if !std::mem::take(&mut self.is_empty) {
             self.out.push(b',');
         }
-    }
-}
-
-/// Appends a string.
-pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
-    // `fold` has no early exit, unlike `any`, so the compiler can vectorize the loop.
-    let needs_escaping =
-        text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
-    if needs_escaping {
-        write_value(out, text);
-    } else {
-        out.push(b'"');
-        out.extend_from_slice(text.as_bytes());
-        out.push(b'"');
     }
 }
 

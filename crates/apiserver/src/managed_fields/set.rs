@@ -213,9 +213,7 @@ fn push_name(out: &mut String, child: &Member<'_>) {
 
 /// Appends `prefix` and `text` as one JSON string. `prefix` must not contain characters that need escaping.
 pub(super) fn push_string(out: &mut String, prefix: &str, text: &str) {
-    // Most strings need no escapes. This loop has no branches, so the compiler can compare many bytes at once.
-    let needs_escaping =
-        text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\'));
+    let needs_escaping = !kybern_api::codec::needs_no_escapes(text.as_bytes());
     if needs_escaping && text.bytes().any(|byte| byte < b' ') {
         out.push_str(&Value::from([prefix, text].concat()).to_string());
         return;

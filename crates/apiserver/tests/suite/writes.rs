@@ -1,13 +1,8 @@
 //! Tests creating, updating and deleting objects.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
-use kybern_admission::{Chain, ChainOptions};
-use kybern_api::environment::{FixedClock, IdGenerator, SystemIdGenerator};
-use kybern_apiserver::{ApiServer, Config, Dependencies, IdentityEncryptor};
-use kybern_raftstore::memory::MemoryStore;
-use kybern_raftstore::store::Store;
-use kybern_testkit::identity::{AllowAll, BearerIsUser};
-use kybern_testkit::{TestResponse, TestServer, objects};
+use kybern_api::environment::{IdGenerator, SystemIdGenerator};
+use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use parking_lot::Mutex;
 use serde_json::json;
 use std::sync::Arc;
@@ -73,33 +68,10 @@ impl IdGenerator for PreparedSuffixes {
     }
 }
 
-async fn start_with_ids(ids: Arc<dyn IdGenerator>) -> TestServer {
-    let clock = Arc::new(FixedClock::new(kybern_testkit::START.parse().expect("a timestamp")));
-    let store: Arc<dyn Store> = MemoryStore::new();
-    let server = ApiServer::new(Dependencies {
-        config: Config::new(([192, 0, 2, 1], 6443).into()),
-        store: store.clone(),
-        clock: clock.clone(),
-        ids,
-        authenticator: Arc::new(BearerIsUser),
-        authorizer: Arc::new(AllowAll),
-        admission: Arc::new(Chain::new(&ChainOptions::default()).expect("known plugins")),
-        issuer: None,
-        encryptor: Arc::new(IdentityEncryptor),
-        kinds: kybern_api::kinds::table().iter().cloned().map(Arc::new).collect(),
-        path_handlers: Vec::new(),
-        audit: None,
-        health_checks: Vec::new(),
-        metrics: prometheus_client::registry::Registry::default(),
-    });
-    server.bootstrap().await.expect("the system objects are created");
-    TestServer { server, store, clock }
-}
-
 #[tokio::test]
 async fn a_generated_name_that_is_in_use_is_generated_again() {
     let suffixes = Arc::new(PreparedSuffixes::default());
-    let server = start_with_ids(suffixes.clone()).await;
+    let server = Builder::default().ids(suffixes.clone()).start().await;
     create_config_maps(&server, &["web-bbbbb"]).await;
     *suffixes.0.lock() = vec!["ccccc", "bbbbb", "bbbbb"];
     let created = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"generateName": "web-"}})).await;
