@@ -141,9 +141,9 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
         ('d', _) => "0-9",
         ('w', _) => "0-9A-Za-z_",
         ('s', _) => "\\t\\n\\x0C\\r ",
-        ('D', false) => "^0-9",
-        ('W', false) => "^0-9A-Za-z_",
-        ('S', false) => "^\\t\\n\\x0C\\r ",
+        ('D', _) => "^0-9",
+        ('W', _) => "^0-9A-Za-z_",
+        ('S', _) => "^\\t\\n\\x0C\\r ",
         ('b', false) => {
             out.push_str("(?-u:\\b)");
             return after;
@@ -168,7 +168,8 @@ fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s 
             return after;
         }
     };
-    if in_class {
+    // A negated class needs brackets of its own, even inside another class.
+    if in_class && !ascii_class.starts_with('^') {
         out.push_str(ascii_class);
     } else {
         out.push('[');
@@ -224,6 +225,8 @@ mod tests {
             (r"^\d+$", "12", true),
             (r"^\d+$", "\u{663}", false),
             (r"^\w$", "é", false),
+            (r"^[a\W]+$", "aé", true),
+            (r"^[^\D]$", "\u{663}", false),
             (r"^[\w.-]+$", "a.b-c", true),
             (r"^a{,2}$", "a{,2}", true),
             (r"^a{2}$", "aa", true),
