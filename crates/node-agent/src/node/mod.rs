@@ -3,6 +3,7 @@
 pub mod capacity;
 pub mod certificate;
 mod cgroup_stats;
+pub mod conditions;
 pub mod events;
 pub mod exposition;
 pub mod housekeeping;

@@ -1,0 +1,138 @@
+//! Derives the conditions in a node's status from its health.
+
+use super::pressure::Pressure;
+use jiff::Timestamp;
+use kybern_api::meta::time;
+use serde_json::{Value, json};
+
+/// The state from which the node's conditions are derived.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeHealth {
+    /// Why the container runtime is down or not ready. None if it works.
+    pub runtime_error: Option<String>,
+    /// True if the pod network is ready.
+    pub network_ready: bool,
+    /// The network error that the runtime reports, if any.
+    pub runtime_network_error: Option<String>,
+    /// The node's current pressure conditions.
+    pub pressures: Vec<Pressure>,
+    /// True while the machine is shutting down.
+    pub shutting_down: bool,
+    /// A problem that keeps the node from running some pods. It is appended to the Ready condition's message.
+    pub warning: Option<&'static str>,
+}
+
+/// Returns the node's conditions, given its `old` status. The heartbeat time is `now`. A condition's transition time
+/// only changes when its `status` changes.
+pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
+    let network = match &health.runtime_network_error {
+        _ if !health.network_ready => Some("waiting for the pod network"),
+        unmet => unmet.as_deref(),
+    };
+    let ready = match (&health.runtime_error, network) {
+        _ if health.shutting_down => ("False", "KubeletNotReady", "node is shutting down".to_owned()),
+        (Some(error), _) => ("False", "KubeletNotReady", error.clone()),
+        (None, Some(error)) => ("False", "KubeletNotReady", format!("container runtime network not ready: {error}")),
+        (None, None) => {
+            let warning = health.warning.map(|w| format!(". WARNING: {w}")).unwrap_or_default();
+            ("True", "KubeletReady", format!("kubelet is posting ready status{warning}"))
+        }
+    };
+    let pressure =
+        |condition_type: &'static str, resource: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
+            let (status, (reason, message)) =
+                if health.pressures.contains(&resource) { ("True", bad) } else { ("False", good) };
+            (condition_type, (status, reason, message.to_owned()))
+        };
+    let all = [
+        pressure(
+            "MemoryPressure",
+            Pressure::Memory,
+            ("KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
+            ("KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
+        ),
+        pressure(
+            "DiskPressure",
+            Pressure::Disk,
+            ("KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
+            ("KubeletHasDiskPressure", "kubelet has disk pressure"),
+        ),
+        pressure(
+            "PIDPressure",
+            Pressure::Pids,
+            ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
+            ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
+        ),
+        ("Ready", ready),
+    ];
+    let existing: Vec<Value> = old.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
+    let find = |condition_type: &str| existing.iter().find(|c| c["type"] == condition_type);
+    let stamp = time::rfc3339(now);
+    let updated = all.iter().map(|(condition_type, (status, reason, message))| {
+        let since = find(condition_type).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
+        json!({
+            "type": condition_type, "status": status, "reason": reason, "message": message,
+            "lastHeartbeatTime": stamp, "lastTransitionTime": since.unwrap_or_else(|| stamp.clone().into()),
+        })
+    });
+    let others =
+        existing.iter().filter(|c| !all.iter().any(|(condition_type, _)| c["type"] == *condition_type)).cloned();
+    others.chain(updated).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ready(v: &Value) -> &Value {
+        v.as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap()
+    }
+
+    #[test]
+    fn pressure_sets_its_condition() {
+        let health = NodeHealth { pressures: vec![Pressure::Disk], ..NodeHealth::default() };
+        let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
+        let condition = |condition_type: &str| {
+            result.as_array().unwrap().iter().find(|c| c["type"] == condition_type).unwrap().clone()
+        };
+        assert_eq!(
+            (condition("DiskPressure")["status"].clone(), condition("DiskPressure")["reason"].clone()),
+            (json!("True"), json!("KubeletHasDiskPressure"))
+        );
+        assert_eq!(condition("MemoryPressure")["status"], "False");
+    }
+
+    #[test]
+    fn ready_condition_includes_the_warning() {
+        let health = NodeHealth { network_ready: true, warning: Some("no memory limits"), ..NodeHealth::default() };
+        let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
+        assert_eq!(ready(&result)["status"], "True");
+        assert_eq!(ready(&result)["message"], "kubelet is posting ready status. WARNING: no memory limits");
+    }
+
+    #[test]
+    fn a_node_is_ready_once_its_runtime_and_network_are_ready() {
+        let at = |s| Timestamp::from_second(s).unwrap();
+        let first = conditions(&json!({}), &NodeHealth { network_ready: false, ..NodeHealth::default() }, at(0));
+        assert_eq!(ready(&first)["status"], "False");
+        let old = json!({ "conditions": first });
+        let second = conditions(&old, &NodeHealth { network_ready: true, ..NodeHealth::default() }, at(5));
+        assert_eq!(
+            (&ready(&second)["status"], &ready(&second)["lastTransitionTime"]),
+            (&json!("True"), &json!("1970-01-01T00:00:05Z"))
+        );
+        let old = json!({ "conditions": second });
+        let third = conditions(&old, &NodeHealth { network_ready: true, ..NodeHealth::default() }, at(9));
+        assert_eq!(ready(&third)["lastTransitionTime"], "1970-01-01T00:00:05Z");
+        assert_eq!(ready(&third)["lastHeartbeatTime"], "1970-01-01T00:00:09Z");
+        let network_error = Some("NetworkReady=false reason:NetworkPluginNotReady message:no plugin".to_owned());
+        let no_network = conditions(
+            &old,
+            &NodeHealth { network_ready: true, runtime_network_error: network_error, ..NodeHealth::default() },
+            at(9),
+        );
+        assert_eq!(ready(&no_network)["status"], "False");
+        let message = ready(&no_network)["message"].as_str().unwrap();
+        assert!(message.starts_with("container runtime network not ready: NetworkReady=false"), "{message}");
+    }
+}
