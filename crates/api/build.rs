@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 /// Environment variables that list additional directories in which bindgen searches for libclang.
 const LIBRARY_PATH_VARIABLES: [&str; 2] = ["LD_LIBRARY_PATH", "LIBRARY_PATH"];
-/// How many directory levels to search below a library directory such as /usr/lib. Distributions install libclang in
-/// places like /usr/lib/llvm-14/lib.
+/// The number of directory levels to search below a library directory such as /usr/lib. Distributions install libclang
+/// in places like /usr/lib/llvm-14/lib.
 const MAX_DEPTH: usize = 2;
 
 fn main() {

@@ -9,7 +9,7 @@ use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-/// How many years ahead to search. This bounds the search for schedules that never match (31 February).
+/// The number of years to search ahead. This bounds the search for schedules that never match (31 February).
 const MAX_YEARS: i16 = 5;
 /// Marks a field written as `*`. If the day of month or the day of week is `*`, a date must match both fields;
 /// otherwise it only needs to match one of them.

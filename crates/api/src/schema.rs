@@ -75,7 +75,7 @@ impl DefinitionRef {
     }
 }
 
-/// How server-side apply identifies the items of a list.
+/// The rule by which server-side apply identifies the items of a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ListType {
     /// The list is one atomic value.

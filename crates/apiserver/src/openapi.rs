@@ -289,7 +289,7 @@ fn quoted(hash: &str) -> String {
     format!("\"{hash}\"")
 }
 
-/// What a v3 document describes.
+/// The subject of a v3 document.
 enum DocumentSubject<'a> {
     /// A group version.
     Version(&'a str, &'a str),

@@ -32,7 +32,7 @@ pub struct DeclType {
     pub inner: Inner,
 }
 
-/// What a [`DeclType`] contains: items, values, fields or nothing.
+/// The content of a [`DeclType`]: items, values, fields or nothing.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Inner {
     /// No contents: a scalar, or data without a schema.

@@ -165,8 +165,8 @@ impl Lexer<'_> {
     }
 }
 
-/// How a string literal begins: optional letters (`r` for raw, `b` for bytes), then the opening quote. `length` counts
-/// only the letters.
+/// The start of a string literal: optional letters (`r` for raw, `b` for bytes), then the opening quote. `length`
+/// counts only the letters.
 #[derive(Clone, Copy)]
 struct Prefix {
     length: usize,

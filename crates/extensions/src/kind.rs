@@ -54,7 +54,7 @@ const VERBS: [&str; 8] = ["delete", "deletecollection", "get", "list", "patch", 
 pub struct CustomKind {
     /// One `KindDef` for each served version, with the preferred version first.
     pub defs: Vec<Arc<KindDef>>,
-    /// How the objects of this kind are stored.
+    /// The storage settings for the objects of this kind.
     pub storage: StorageFormat,
     /// The webhook that converts objects between versions; `None` if all versions have the same fields.
     pub conversion: Option<ConversionWebhook>,

@@ -128,7 +128,7 @@ struct Active {
     _listening: tokio_util::sync::DropGuard,
 }
 
-/// What the proxy must update after a change in the cluster.
+/// The update that the proxy needs after a change in the cluster.
 enum PendingUpdate {
     Routes,
     Certificates,

@@ -78,7 +78,7 @@ pub struct ServerConfig {
     pub admission: kybern_admission::ChainOptions,
     /// External authentication, authorization and audit webhooks.
     pub external: ExternalConfig,
-    /// How the cluster's keys are encrypted on disk. If `None`, their current encryption is left unchanged.
+    /// The encryption of the cluster's keys on disk. If `None`, their current encryption is left unchanged.
     pub encryption_provider: Option<EncryptionProvider>,
     /// Audit policy and log settings, or `None` if auditing is disabled.
     pub audit: Option<(Policy, LogSettings)>,

@@ -61,7 +61,7 @@ struct ReferencingPod {
     uid: SmolStr,
 }
 
-/// Which objects of a resource a node may access.
+/// The objects of a resource that a node may access.
 #[derive(Debug, Clone, Copy)]
 enum Scope {
     /// Objects that the node's pods reference, or that the node itself needs. The node may get them, or list or watch a

@@ -35,7 +35,7 @@ pub(crate) struct Attempt {
     pub(crate) started_at: Instant,
     /// When the pod started waiting for a node.
     pub(crate) queued_at: Instant,
-    /// Which attempt this is for the pod, counting from 1.
+    /// The number of this attempt for the pod, counting from 1.
     pub(crate) number: u32,
 }
 

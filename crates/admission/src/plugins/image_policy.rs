@@ -25,7 +25,7 @@ pub struct ImagePolicySettings {
     pub kubeconfig: PathBuf,
     /// Delay before a failed request is retried.
     pub retry: Duration,
-    /// How long "allow" and "deny" responses are cached, in seconds.
+    /// The cache lifetimes of "allow" and "deny" responses, in seconds.
     ttl: (i64, i64),
     /// True if images are allowed when the webhook call fails.
     default_allow: bool,

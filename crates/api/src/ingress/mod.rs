@@ -1,5 +1,5 @@
-//! How Kybern's built-in proxy interprets Ingress objects: which classes it serves, on which nodes, and which Ingress
-//! owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
+//! The rules by which Kybern's built-in proxy interprets Ingress objects: which classes it serves, on which nodes, and
+//! which Ingress owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
 
 mod ownership;
 mod settings;

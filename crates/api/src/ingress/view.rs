@@ -47,7 +47,7 @@ pub struct Rule {
 /// A path and its backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path {
-    /// How the path is matched.
+    /// The type of match for the path.
     pub kind: PathType,
     /// The path; begins with a slash.
     pub path: String,
@@ -72,7 +72,7 @@ impl Path {
     }
 }
 
-/// How a path is matched against the request path.
+/// The rule for matching a path against the request path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 pub enum PathType {
     /// Matches the request path exactly.

@@ -66,7 +66,7 @@ pub(crate) struct Auditor {
     ids: RequestIds,
 }
 
-/// What audit events record about a request, besides its user and attributes.
+/// The details that audit events record about a request, besides its user and attributes.
 #[derive(Debug, Default)]
 pub(crate) struct RequestMetadata {
     /// The request ID. If empty, a new ID is generated.

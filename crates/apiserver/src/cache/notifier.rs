@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
-/// How much each throttled (remote) watcher adds to the interval between two notifications. It is roughly the time that
-/// the server and the client together spend on one notification.
+/// The time that each throttled (remote) watcher adds to the interval between two notifications. It is roughly the time
+/// that the server and the client together spend on one notification.
 const DELAY_PER_WATCHER: Duration = Duration::from_micros(120);
 /// Delays below this are skipped, because a timer is not worthwhile.
 const MIN_DELAY: Duration = Duration::from_micros(500);

@@ -29,7 +29,7 @@ pub enum WatcherEvent {
     Bookmark(u64, bool),
 }
 
-/// Where a watch starts.
+/// The starting point of a watch.
 #[derive(Debug, Clone)]
 pub enum WatchStart {
     /// Starts at the current state. If the flag is true, the existing objects are sent first.

@@ -79,7 +79,7 @@ impl Default for Bounds {
     }
 }
 
-/// How many of the newest changes keep their encoded frames. Watchers that keep up share these frames, and slow
+/// The number of newest changes that keep their encoded frames. Watchers that keep up share these frames, and slow
 /// watchers encode the changes again. This avoids holding five minutes of changes in memory twice.
 const MAX_CHANGES_WITH_FRAMES: usize = 256;
 

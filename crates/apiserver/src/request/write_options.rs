@@ -10,7 +10,7 @@ use serde_json::Value;
 pub struct WriteOptions {
     /// True for a dry run, which responds as usual but stores nothing.
     pub dry_run: bool,
-    /// How to handle unknown and duplicate fields.
+    /// The handling of unknown and duplicate fields.
     pub field_validation: FieldValidation,
     /// The manager that owns the written fields.
     pub field_manager: String,

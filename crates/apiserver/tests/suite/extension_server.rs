@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
-/// How the extension API server responds.
+/// The behaviour of the extension API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
     #[default]

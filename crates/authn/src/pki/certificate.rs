@@ -19,7 +19,7 @@ const OID_EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 const OID_COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const OID_ORGANIZATION: &[u8] = &[0x55, 0x04, 0x0a];
 
-/// How far a certificate's validity is backdated, to allow for clients whose clocks are behind.
+/// The time by which a certificate's validity is backdated, to allow for clients whose clocks are behind.
 pub const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The contents of a leaf certificate.

@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 /// `1.3.6.1.5.5.7.3`, the OID prefix of the standard extended key usages (also called key purposes).
 const KEY_PURPOSE_PREFIX: [u8; 7] = [0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03];
 
-/// How a usage is encoded in a certificate: as a bit of keyUsage (counted from the most significant bit) or as an
+/// The encoding of a usage in a certificate: as a bit of keyUsage (counted from the most significant bit) or as an
 /// extended key usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum UsageEncoding {

@@ -30,7 +30,7 @@ pub enum WebhookClientConfig {
     },
 }
 
-/// How to call a webhook: its address, the CAs to trust and the timeout.
+/// The settings for calling a webhook: its address, the CAs to trust and the timeout.
 #[derive(Debug)]
 pub struct WebhookEndpoint {
     /// The address.

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// How a server's keys are stored on disk.
+/// The form in which a server's keys are stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EncryptionProvider {
     /// Encrypted by the key management service at this address, with this timeout.

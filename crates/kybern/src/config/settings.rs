@@ -41,7 +41,7 @@ const RELOADABLE_KEYS: [(&str, &[&str]); 2] = [
     ("agent", &["debug"]),
 ];
 
-/// Where a setting's value comes from.
+/// The source of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// A flag.
@@ -61,7 +61,7 @@ pub struct Setting {
     pub key: String,
     /// Its values as strings. Only a list setting has more than one.
     pub values: Vec<String>,
-    /// Where the value comes from. A list from a flag may also include values from the file.
+    /// The source of the value. A list from a flag may also include values from the file.
     pub source: Source,
     /// True if the setting takes a list of values.
     pub is_list: bool,

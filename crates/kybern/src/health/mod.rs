@@ -27,7 +27,7 @@ pub struct Problem {
     pub subject: String,
     /// The problem and its cause, worded to follow the subject, for example `is not Ready`.
     pub cause: String,
-    /// How to solve the problem.
+    /// The remedy for the problem.
     pub remedy: String,
 }
 

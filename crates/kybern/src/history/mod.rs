@@ -27,7 +27,7 @@ pub struct PastState {
     pub object: Option<Value>,
 }
 
-/// What happened to the object.
+/// The type of change to the object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeKind {
@@ -61,7 +61,7 @@ pub struct Change {
     /// The revision of the write. None if it is no longer known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// What happened to the object.
+    /// The type of change to the object.
     pub change: ChangeKind,
     /// The time of the change, or empty if it is not known.
     #[serde(skip_serializing_if = "String::is_empty")]

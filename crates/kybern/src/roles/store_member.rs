@@ -84,7 +84,7 @@ async fn start_store(
     Ok(store)
 }
 
-/// Which cluster this server belongs to, and how it becomes a member.
+/// The cluster that this server belongs to, and the way it becomes a member.
 struct Membership {
     /// ID of the cluster, if the server is creating or joining it now. None on a restart.
     cluster: Option<String>,

@@ -54,7 +54,7 @@ pub struct Header {
     /// True if the snapshot was taken from one server's local data, because the cluster had no quorum.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_quorum: bool,
-    /// How the file's key is derived.
+    /// The method for deriving the file's key.
     pub encryption: KeyDerivation,
 }
 

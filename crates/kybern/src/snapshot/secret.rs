@@ -29,7 +29,7 @@ pub enum SnapshotSecret {
     Key(Vec<u8>),
 }
 
-/// How a snapshot file's key is derived. This is stored in the file's header.
+/// The method for deriving a snapshot file's key. This is stored in the file's header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "secret", rename_all = "camelCase")]
 pub enum KeyDerivation {
@@ -63,7 +63,7 @@ impl fmt::Display for KeyDerivation {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FileKey {
-    /// How the key was derived.
+    /// The method by which the key was derived.
     pub derivation: KeyDerivation,
     /// The AES-256-GCM key.
     pub key: [u8; 32],

@@ -12,7 +12,7 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// How many times a program on trial may start. At the next start, the host rolls back to the old program.
+/// The number of times that a program on trial may start. At the next start, the host rolls back to the old program.
 const MAX_STARTS: u32 = 3;
 /// Maximum size of an uploaded file in bytes.
 const MAX_UPLOAD_BYTES: u64 = 1 << 30;
@@ -23,7 +23,7 @@ const UPLOAD_PREFIX: &str = "upload-";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct TrialRecord {
-    /// How many times the new program has started.
+    /// The number of times that the new program has started.
     starts: u32,
     /// The error with which the new program last exited.
     error: String,
@@ -31,7 +31,7 @@ struct TrialRecord {
     program: Option<FileHash>,
 }
 
-/// Why the last upgrade failed.
+/// The reason why the last upgrade failed.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FailureRecord {
     /// The reason.

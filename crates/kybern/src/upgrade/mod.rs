@@ -35,7 +35,7 @@ pub struct HostRequest {
     /// The node that the server forwards the request to. If `None`, the request is for the server itself.
     #[serde(default)]
     pub node: Option<String>,
-    /// What the host should do.
+    /// The action for the host to take.
     pub action: HostAction,
 }
 
@@ -91,7 +91,7 @@ pub struct HostStatus {
     pub is_installing: bool,
     /// True if the program is new and `kybern upgrade` has not yet confirmed that it works.
     pub is_on_trial: bool,
-    /// Why the last upgrade failed, in which case the host runs its old program.
+    /// The reason why the last upgrade failed, in which case the host runs its old program.
     pub failure: String,
     /// The host's clock, in milliseconds since 1970.
     pub time: i64,

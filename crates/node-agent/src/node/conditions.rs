@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// The state from which the node's conditions are derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeHealth {
-    /// Why the container runtime is down or not ready. None if it works.
+    /// The reason why the container runtime is down or not ready. None if it works.
     pub runtime_error: Option<String>,
     /// True if the pod network is ready.
     pub network_ready: bool,

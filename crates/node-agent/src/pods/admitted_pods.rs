@@ -32,7 +32,7 @@ impl HostPort {
     }
 }
 
-/// What a pod needs from the node: resources and host ports.
+/// The resources and host ports that a pod needs from the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodRequests {
     /// The pod's rank for preemption.

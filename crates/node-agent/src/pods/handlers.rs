@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How many characters of a failed command's output are included in the error.
+/// The number of characters of a failed command's output that are included in the error.
 const MAX_OUTPUT: usize = 1024;
 
 /// The failure of a probe or hook.

@@ -43,7 +43,7 @@ pub fn preemption() -> Termination {
     }
 }
 
-/// How much of each resource must still be freed for the critical pod to fit.
+/// The amount of each resource that must still be freed for the critical pod to fit.
 type MissingResources = Vec<(String, i64)>;
 
 /// Returns true if `pod` may be preempted for `preemptor`.

@@ -24,7 +24,7 @@ pub struct WaitingReason {
     pub message: String,
 }
 
-/// Why and how the node terminates a pod that has not been deleted, for example on eviction.
+/// The reason and settings with which the node terminates a pod that has not been deleted, for example on eviction.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Termination {
     /// `status.reason`, for example `DeadlineExceeded`.
@@ -51,7 +51,7 @@ pub struct StatusContext<'a> {
     pub flags: &'a ContainerFlags,
     /// The reasons why containers are waiting, by name.
     pub waiting: &'a BTreeMap<String, WaitingReason>,
-    /// Why the node is terminating the pod, or `None` if it is not.
+    /// The reason why the node is terminating the pod, or `None` if it is not.
     pub termination: Option<&'a Termination>,
     /// True if all containers have stopped and will not restart.
     pub finished: bool,

@@ -32,7 +32,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size in bytes above which the log is truncated.
 const MAX_LOG_BYTES: u64 = 64 << 20;
-/// How many bytes to read from the end of the log to find its last line.
+/// The number of bytes to read from the end of the log to find its last line.
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 /// Directories to search for programs, in addition to PATH.
 const PROGRAM_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/usr/local/sbin", "/usr/sbin"];

@@ -35,7 +35,7 @@ pub(super) enum LogQuery {
 pub(super) struct LogOptions {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
-    /// Which boot to read logs from: 0 for the current one, -1 for the previous one, and so on.
+    /// The boot to read logs from: 0 for the current one, -1 for the previous one, and so on.
     boot: Option<i64>,
     pattern: Option<String>,
     tail_lines: Option<i64>,

@@ -27,7 +27,7 @@ pub struct VirtualIps {
     links: Links,
     link: Link,
     sender: PacketSender,
-    /// How many times each address has been refreshed.
+    /// The number of times that each address has been refreshed.
     refreshes: BTreeMap<IpAddr, u32>,
 }
 

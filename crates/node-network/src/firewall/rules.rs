@@ -124,7 +124,7 @@ struct Outcomes<'a> {
     fell_through: bool,
 }
 
-/// How an unsupported condition is evaluated.
+/// The result to assume for an unsupported condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum UnsupportedCondition {
     /// The condition may or may not match. A packet counts as blocked only if it is dropped either way.

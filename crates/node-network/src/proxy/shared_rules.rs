@@ -46,7 +46,7 @@ impl<K: Ord> RefCounts<K> {
 /// The shared rules in the kernel.
 #[derive(Debug, Default)]
 pub struct SharedRules {
-    /// How many ports there are with each combination of family and endpoint count. Each count N above one has a chain
+    /// The number of ports with each combination of family and endpoint count. Each count N above one has a chain
     /// `of-N`.
     endpoint_counts: RefCounts<(IpFamily, usize)>,
     /// The endpoints on this node.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The plugin's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AffinityArgs {
-    /// How much it adds to the score if an existing pod has required affinity to the incoming pod
+    /// The amount added to the score if an existing pod has required affinity to the incoming pod
     /// (`hardPodAffinityWeight`).
     pub(crate) hard_weight: i64,
     /// If true, the terms of existing pods affect the score only if the incoming pod has preferred terms of its own.

@@ -26,7 +26,7 @@ pub(super) struct Volume {
     is_written: bool,
     /// The time that it took to reach the last goal.
     pub(super) time: Duration,
-    /// Why the volume failed to reach a goal, if it did fail.
+    /// The reason why the volume failed to reach a goal, if it did fail.
     pub(super) problem: Option<String>,
 }
 

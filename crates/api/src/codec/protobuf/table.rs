@@ -23,7 +23,7 @@ pub(super) struct MessageField {
     pub(super) kind: FieldKind,
 }
 
-/// What a protobuf field corresponds to in JSON.
+/// The JSON counterpart of a protobuf field.
 #[derive(Debug)]
 pub(super) enum FieldKind {
     /// A field in the JSON object.
@@ -59,7 +59,7 @@ impl Message {
     }
 }
 
-/// How the JSON form of an OpenAPI definition maps to its protobuf message.
+/// The mapping from the JSON form of an OpenAPI definition to its protobuf message.
 #[derive(Debug)]
 pub(in crate::codec) enum Layout {
     /// The definition has no protobuf message, or an empty one.

@@ -15,7 +15,7 @@ const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time after its start is treated as never having been ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
-/// How far the usage ratio may deviate from 1 without causing scaling.
+/// The amount by which the usage ratio may deviate from 1 without causing scaling.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tolerance {
     pub(super) up: f64,

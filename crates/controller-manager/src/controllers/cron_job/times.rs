@@ -15,7 +15,7 @@ pub(super) struct Times {
     zone_name: String,
     /// The last scheduled time, or the creation time if the CronJob has not run yet.
     earliest_time: Timestamp,
-    /// How late a Job may start (`startingDeadlineSeconds`).
+    /// The maximum delay with which a Job may start (`startingDeadlineSeconds`).
     deadline: Option<SignedDuration>,
 }
 

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 /// Maximum number of pods that one plan creates or deletes.
 const BURST_REPLICAS: usize = 500;
-/// How many early failures (pods that failed immediately after starting) a ReplicaSet keeps. If it has more replicas
-/// than this, it keeps one such pod per replica, because [`count_early_failures`] needs to count them.
+/// The number of early failures (pods that failed immediately after starting) that a ReplicaSet keeps. If it has more
+/// replicas than this, it keeps one such pod per replica, because [`count_early_failures`] needs to count them.
 const RETAINED_EARLY_FAILURES: usize = 10;
 
 /// Returns the definition of the ReplicaSet controller.

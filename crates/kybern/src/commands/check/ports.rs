@@ -26,7 +26,7 @@ pub(super) struct Port {
     /// The address to listen on. It need not be assigned to this machine yet.
     pub(super) address: SocketAddrV4,
     pub(super) purpose: &'static str,
-    /// What the user should do if another program uses the port.
+    /// The advice to the user if another program uses the port.
     pub(super) remedy: String,
 }
 

@@ -92,7 +92,7 @@ pub(crate) struct RotationState {
     pub(crate) request: String,
     /// The last completed request.
     pub(crate) done: String,
-    /// What the current step is waiting for, as a message to users.
+    /// The condition that the current step is waiting for, as a message to users.
     pub(crate) status: String,
     /// The generation that each server has installed, by server name.
     pub(crate) servers: BTreeMap<String, u64>,

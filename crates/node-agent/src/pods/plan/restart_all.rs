@@ -8,7 +8,7 @@ use super::{
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;
 
-/// What the agent remembers about a container that it removed in order to restart all containers of the pod.
+/// The state that the agent keeps for a container that it removed in order to restart all containers of the pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct RemovedContainer {

@@ -216,7 +216,7 @@ fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
     }
 }
 
-/// How a record is written.
+/// The write mode for a record.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WriteMode {
     /// Replaces all earlier versions of the record. After a power failure, the file has either the new version or the

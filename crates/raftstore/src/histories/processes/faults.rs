@@ -24,8 +24,8 @@ const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(10);
 /// A history with fewer acknowledged writes than this is inconclusive.
 const MIN_WRITES: usize = 100;
 
-/// How many times to check, at most a second apart, whether the other members have purged entries that a partitioned
-/// member needs. On a busy machine, the clients take a long time to fill a log.
+/// The number of times to check, at most a second apart, whether the other members have purged entries that a
+/// partitioned member needs. On a busy machine, the clients take a long time to fill a log.
 const MAX_PURGE_CHECKS: usize = 100;
 
 /// Free space left on a full disk, in bytes: less than the store wants to keep free, but enough for its log.
