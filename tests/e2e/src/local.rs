@@ -2,11 +2,15 @@
 
 use crate::ensure;
 use anyhow::Result;
+use socket2::{Domain, Socket, Type};
 use std::io::{Read, Write};
-use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
+
+/// The start of Linux's default range of ports for outgoing connections.
+const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// A directory that is deleted when this value is dropped.
 #[derive(Debug)]
@@ -40,14 +44,26 @@ impl Drop for TempDir {
 
 /// Returns an unused local port. It is below the kernel's ephemeral port range, so no outgoing connection takes it
 /// before the test uses it.
+///
+/// # Panics
+/// If no port is free.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(21_000);
-    loop {
-        let port = NEXT.fetch_add(1, Ordering::Relaxed);
-        if std::net::TcpListener::bind(("0.0.0.0", port)).is_ok() {
-            return port;
-        }
-    }
+    std::iter::repeat_with(|| NEXT.fetch_add(1, Ordering::Relaxed))
+        .take_while(|port| *port < FIRST_EPHEMERAL_PORT)
+        .find(|port| bind_without_listening(*port).is_ok())
+        .expect("a free port")
+}
+
+/// Binds a socket to `port` without preventing others from listening on that port.
+///
+/// A child process that another test starts at the same moment holds a copy of the socket until it calls `exec`. If
+/// the socket were listening, the port would stay in use for that time.
+fn bind_without_listening(port: u16) -> std::io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
+    Ok(socket)
 }
 
 /// The response to a plain HTTP request.
@@ -94,4 +110,18 @@ pub fn node_netns(cluster: &str, node: &str) -> String {
         name.contains(cluster) && name.ends_with(node)
     };
     found.into_iter().find(is_match).expect("the node's network namespace").display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn probing_a_port_detects_a_listener_but_does_not_block_one() {
+        let port = free_port();
+        let _inherited_probe = bind_without_listening(port).unwrap();
+        let _listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
+        assert!(bind_without_listening(port).is_err());
+    }
 }
