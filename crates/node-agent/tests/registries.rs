@@ -219,7 +219,7 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
 }
 
 #[test]
-fn mirror_gets_rewritten_names_and_its_credentials() {
+fn mirror_receives_rewritten_names_and_its_own_credentials() {
     on_a_node("registries", |paths, _| async move {
         std::fs::create_dir_all(paths.data_dir()).expect("directory");
         let registry = FakeRegistry::start(paths.data_dir(), &paths.data_dir().join("ca.pem")).await;

@@ -118,7 +118,7 @@ pub fn prepare(dual_stack: bool) {
     check_versions();
     load_modules();
     if dual_stack {
-        keep_router_advertisements();
+        keep_accepting_router_advertisements();
     }
     for (name, value) in sysctls(dual_stack) {
         let path = Path::new("/proc/sys").join(name);
@@ -133,7 +133,7 @@ pub fn prepare(dual_stack: bool) {
 
 /// Ensures that links that currently accept IPv6 router advertisements continue to do so. A machine that forwards
 /// packets ignores them by default, and would lose its own IPv6 default route.
-fn keep_router_advertisements() {
+fn keep_accepting_router_advertisements() {
     for link in std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let path = link.path().join("accept_ra");
         if std::fs::read_to_string(&path).is_ok_and(|v| v.trim() == "1")

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_is_written_as_the_data_of_a_new_cluster() {
+    async fn a_snapshot_is_restored_as_a_new_cluster() {
         let store = MemoryStore::with_retention(Retention::default());
         for n in 0..300 {
             let value = Bytes::from(vec![b'x'; n * 50]);

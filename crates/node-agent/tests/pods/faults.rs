@@ -68,8 +68,8 @@ fn a_pod_deleted_during_startup_starts_no_containers() {
         api.put("pods", simple_pod("p"));
         wait_until("a sandbox is requested", || !fake.state.lock().calls.is_empty()).await;
         api.delete_pod("default", "p", 30);
-        let has_deletion = || node.pods.list().iter().all(|p| p.object.metadata.deletion_timestamp.is_some());
-        wait_until("the agent sees the deletion", has_deletion).await;
+        let is_deletion_observed = || node.pods.list().iter().all(|p| p.object.metadata.deletion_timestamp.is_some());
+        wait_until("the agent sees the deletion", is_deletion_observed).await;
         // The pod's worker has its own copy of the pod, which is updated after the informer's.
         tokio::time::sleep(Duration::from_millis(50)).await;
         permits.add_permits(1);
@@ -164,7 +164,7 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
 }
 
 #[test]
-fn a_failed_pull_stays_in_the_status_during_retries() {
+fn a_pull_error_stays_in_the_status_during_retries() {
     on_a_node("pull", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
@@ -261,8 +261,8 @@ fn containers_survive_failures_of_containerd() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         node.stop().await;
         send(Signal::SIGKILL);
-        let command = format!("/proc/{}/cmdline", pid());
-        wait_until("containerd has ended", || std::fs::read(&command).unwrap_or_default().is_empty()).await;
+        let cmdline_path = format!("/proc/{}/cmdline", pid());
+        wait_until("containerd has ended", || std::fs::read(&cmdline_path).unwrap_or_default().is_empty()).await;
         api.delete_pod("default", "deleted", 0);
         let node = start_node(&paths, &cgroup, api.clone()).await;
         api.wait_until("pods", "default", "deleted", Value::is_null).await;

@@ -27,7 +27,7 @@ pub(super) struct ClusterState {
 struct Service {
     addresses: Vec<IpAddr>,
     /// True if only nodes with ready endpoints may serve the Service (`externalTrafficPolicy: Local`).
-    local: bool,
+    is_traffic_policy_local: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl ClusterState {
     pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
         let service =
             object.metadata.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", object.metadata.namespace));
-        self.changed |= service.and_then(|key| self.services.get(&key)).is_some_and(|s| s.local);
+        self.changed |= service.and_then(|key| self.services.get(&key)).is_some_and(|s| s.is_traffic_policy_local);
         Ok(())
     }
 
@@ -94,7 +94,7 @@ impl ClusterState {
     pub(super) fn addresses(&self, slices: &Store) -> Vec<AnnouncedAddress> {
         let mut nodes: BTreeMap<IpAddr, BTreeSet<&str>> = BTreeMap::new();
         for (key, service) in &self.services {
-            let endpoint_nodes = service.local.then(|| nodes_with_ready_endpoints(key, slices));
+            let endpoint_nodes = service.is_traffic_policy_local.then(|| nodes_with_ready_endpoints(key, slices));
             let is_eligible = |name: &&str| endpoint_nodes.as_ref().is_none_or(|n| n.contains(*name));
             let eligible: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
             for address in &service.addresses {
@@ -207,8 +207,8 @@ impl ServiceView {
     fn into_service(self) -> Service {
         let announced = self.status.conditions.iter().any(|c| c.kind == ANNOUNCED_CONDITION && c.status == "True");
         let ingress = self.status.load_balancer.ingress.into_iter().filter(|_| announced);
-        let local = self.spec.external_traffic_policy == "Local";
-        Service { addresses: ingress.filter_map(|i| i.ip).collect(), local }
+        let is_traffic_policy_local = self.spec.external_traffic_policy == "Local";
+        Service { addresses: ingress.filter_map(|i| i.ip).collect(), is_traffic_policy_local }
     }
 }
 

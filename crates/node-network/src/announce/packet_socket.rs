@@ -10,7 +10,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use tokio::io::unix::AsyncFd;
 
 /// ARP's protocol number in network byte order.
-const ARP: i32 = 0x0806_u16.to_be() as i32;
+const ARP_PROTOCOL: i32 = 0x0806_u16.to_be() as i32;
 
 /// Sends frames on a link.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl PacketSender {
 impl ArpReceiver {
     #[expect(deprecated, reason = "AsyncFd::new is sound for an owned descriptor, and its replacement is unsafe")]
     pub(crate) fn open(link: &Link) -> io::Result<Self> {
-        Ok(Self(AsyncFd::new(PacketSocket(open_socket(link, ARP)?))?))
+        Ok(Self(AsyncFd::new(PacketSocket(open_socket(link, ARP_PROTOCOL)?))?))
     }
 
     /// Waits for the next announcement. Cancelling the future loses no announcements.

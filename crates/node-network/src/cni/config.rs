@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_addresses_have_the_same_offset() {
+    fn a_pods_ipv4_and_ipv6_addresses_have_the_same_offset() {
         let text =
             r#"{"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.7.0/24", "podCIDR6": "fd42:0:0:7::/64"}"#;
         let conf: NetConf = serde_json::from_str(text).unwrap();

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_uses_up_no_addresses() {
+    fn a_full_disk_does_not_leak_addresses() {
         let dir = scratch_dir("full");
         std::fs::create_dir_all(&dir).unwrap();
         let disk = dir.clone();

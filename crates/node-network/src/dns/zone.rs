@@ -120,22 +120,22 @@ impl Zone {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(owner) = self.service_by_slice.remove(&key)
-            && let Some(slices) = self.slices.get_mut(&owner)
+        if let Some(service_key) = self.service_by_slice.remove(&key)
+            && let Some(slices) = self.slices.get_mut(&service_key)
         {
             slices.remove(&key);
             if slices.is_empty() {
-                self.slices.remove(&owner);
+                self.slices.remove(&service_key);
             }
         }
         let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
             return Ok(());
         };
-        let owner = format!("{service}.{}", object.metadata.namespace);
+        let service_key = format!("{service}.{}", object.metadata.namespace);
         let view: EndpointSlice = object.deserialize()?;
         if IpFamily::from_name(&view.address_type).is_some() {
-            self.slices.entry(owner.clone()).or_default().insert(key.clone(), view);
-            self.service_by_slice.insert(key, owner);
+            self.slices.entry(service_key.clone()).or_default().insert(key.clone(), view);
+            self.service_by_slice.insert(key, service_key);
         }
         Ok(())
     }

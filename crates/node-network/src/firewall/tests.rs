@@ -252,8 +252,8 @@ fn iptables_legacy_rules_are_supported() {
             ClusterCidrs::from_str("10.42.0.0/16").map_err(io::Error::other)?,
         )
         .await;
-        let accepted = async |program: &str| accept_range(program.as_ref(), pods).await.map(|changed| !changed);
-        Ok((before, accepted("iptables").await?, accepted("iptables-legacy").await?))
+        let already_accepts = async |program: &str| accept_range(program.as_ref(), pods).await.map(|changed| !changed);
+        Ok((before, already_accepts("iptables").await?, already_accepts("iptables-legacy").await?))
     });
     // The three tables are the rules of iptables, the rules of iptables-legacy, and nft's view of the iptables rules.
     assert_eq!(outcome.unwrap(), (vec![true, true, true], true, true));

@@ -84,7 +84,7 @@ fn a_namespace_answers_checks_and_is_removed() {
 }
 
 #[test]
-fn the_next_agent_removes_the_namespace_of_an_interrupted_check() {
+fn a_restarted_agent_removes_the_namespace_left_by_an_interrupted_check() {
     let node = format!("kybern-ni-{}", std::process::id());
     netns::create(&node).unwrap();
     let dir = tempfile::tempdir().unwrap();

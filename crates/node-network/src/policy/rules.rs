@@ -63,18 +63,18 @@ fn port_matches(family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String>
     if rule.any_port {
         return vec![String::new()];
     }
-    let mut numbers: BTreeMap<&str, Vec<PortRange>> = BTreeMap::new();
+    let mut ranges_by_protocol: BTreeMap<&str, Vec<PortRange>> = BTreeMap::new();
     let mut out = Vec::new();
     for port in &rule.ports {
         let Some(protocol) = protocol_name(port) else { continue };
         if port.targets.is_empty() {
-            numbers.entry(protocol).or_default().extend(port_range(port));
+            ranges_by_protocol.entry(protocol).or_default().extend(port_range(port));
         } else if sets.get(&port.targets).is_some_and(|s| s.with_ports) {
             let targets = format!("{} . ct reply proto-src @s-{}", server_address(family), port.targets);
             out.push(format!("{}{targets} ", protocol_match(protocol)));
         }
     }
-    for (protocol, ranges) in numbers {
+    for (protocol, ranges) in ranges_by_protocol {
         match merge_ranges(ranges).as_slice() {
             [] => {}
             [ALL_PORTS] => out.push(protocol_match(protocol)),

@@ -60,7 +60,7 @@ struct Flow<'a> {
 
 /// The criteria for stale entries.
 #[derive(Debug)]
-struct StaleFlows {
+struct StaleFlowCriteria {
     /// The ports whose endpoints have changed.
     ports: Vec<ChangedPort>,
     /// The cluster's DNS addresses. They are assigned to the node, but node ports do not apply to them.
@@ -77,7 +77,7 @@ pub(super) async fn clean_stale_entries(
     new_service_cidrs: Option<ClusterCidrs>,
     dns: &[IpAddr],
 ) {
-    let stale_flows = StaleFlows {
+    let stale_flows = StaleFlowCriteria {
         ports: changes.iter().filter_map(changed_udp_port).collect(),
         dns: dns.to_vec(),
         new_service_cidrs,
@@ -130,7 +130,7 @@ impl ChangedPort {
     }
 }
 
-impl StaleFlows {
+impl StaleFlowCriteria {
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.to.0)));
         // Only the node's DNS server replies from an address in the Service CIDRs. All other Service addresses are
@@ -270,7 +270,7 @@ mod tests {
             node_ports: [53].into(),
             endpoints: [port_53("10.42.1.5")].into(),
         };
-        let stale_flows = StaleFlows { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
+        let stale_flows = StaleFlowCriteria { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
         let node_ips = ["10.0.0.2", "127.0.0.1"].map(|a| a.parse().unwrap()).into();
         for (to, from, is_stale) in [
             ("9.9.9.9", "9.9.9.9", false),
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_nodes_addresses_do_not_include_cluster_dns() {
-        let stale_flows = |dns: &[&str]| StaleFlows {
+        let stale_flows = |dns: &[&str]| StaleFlowCriteria {
             ports: Vec::new(),
             dns: dns.iter().map(|a| a.parse().unwrap()).collect(),
             new_service_cidrs: None,

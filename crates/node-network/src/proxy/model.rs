@@ -130,23 +130,23 @@ impl Model {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(owner) = self.service_by_slice.remove(&key) {
-            if let Some(slices) = self.slices.get_mut(&owner) {
+        if let Some(service_key) = self.service_by_slice.remove(&key) {
+            if let Some(slices) = self.slices.get_mut(&service_key) {
                 slices.remove(&key);
                 if slices.is_empty() {
-                    self.slices.remove(&owner);
+                    self.slices.remove(&service_key);
                 }
             }
-            self.changed.insert(owner);
+            self.changed.insert(service_key);
         }
         let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
             return Ok(());
         };
-        let owner = format!("{}/{service}", object.metadata.namespace);
+        let service_key = format!("{}/{service}", object.metadata.namespace);
         let slice: EndpointSlice = object.deserialize()?;
-        self.slices.entry(owner.clone()).or_default().insert(key.clone(), slice);
-        self.service_by_slice.insert(key, owner.clone());
-        self.changed.insert(owner);
+        self.slices.entry(service_key.clone()).or_default().insert(key.clone(), slice);
+        self.service_by_slice.insert(key, service_key.clone());
+        self.changed.insert(service_key);
         Ok(())
     }
 

@@ -17,7 +17,7 @@ enum FrontendKey {
 }
 
 impl FrontendKey {
-    fn of(frontend: Frontend) -> Self {
+    fn from_frontend(frontend: Frontend) -> Self {
         match frontend {
             Frontend::ClusterIp(a, p) => Self::Cluster(a, p),
             Frontend::ExternalIp(a, p) | Frontend::LoadBalancerIp(a, p) => Self::Address(a, p),
@@ -60,7 +60,7 @@ impl PortOwners {
     pub(super) fn claim(&mut self, key: &str, port: &mut ServicePort) {
         let (family, protocol, mut seen) = (port.family, port.protocol, BTreeSet::new());
         port.frontends.retain(|f| {
-            let map_key = (family, protocol, FrontendKey::of(*f));
+            let map_key = (family, protocol, FrontendKey::from_frontend(*f));
             let holder = self.owners.entry(map_key).or_insert_with(|| key.to_owned());
             if holder != key {
                 tracing::warn!(port = key, %holder, "cannot serve {f:?}/{protocol}: it is already in use");
@@ -72,7 +72,7 @@ impl PortOwners {
 }
 
 fn map_keys(port: &ServicePort) -> impl Iterator<Item = MapKey> {
-    port.frontends.iter().map(|f| (port.family, port.protocol, FrontendKey::of(*f)))
+    port.frontends.iter().map(|f| (port.family, port.protocol, FrontendKey::from_frontend(*f)))
 }
 
 #[cfg(test)]

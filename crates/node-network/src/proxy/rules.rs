@@ -261,7 +261,7 @@ pub(super) mod tests {
     /// Because an ordinary Service has no chains of its own, the cost of a change is independent of the number of
     /// Services.
     #[test]
-    fn a_plain_service_only_needs_elements_of_shared_maps() {
+    fn a_plain_service_only_needs_elements_in_shared_maps() {
         let plain =
             |e: &[[u8; 4]]| ServicePort { frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80)], ..port(e) };
         let (cidrs, mut shared) = (network(), SharedRules::default());
@@ -282,7 +282,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn session_affinity_survives_changes_of_other_endpoints() {
+    fn session_affinity_survives_changes_to_other_endpoints() {
         let sticky = |e: &[[u8; 4]]| ServicePort { affinity_seconds: Some(60), ..port(e) };
         let text = transaction_for(None, Some(sticky(&TWO_ENDPOINTS)));
         assert_eq!(text.lines().filter(|l| l.starts_with("add set") && l.contains("timeout 60s")).count(), 2, "{text}");

@@ -254,7 +254,7 @@ fn host_port_53_does_not_affect_cluster_dns() {
 }
 
 #[test]
-fn masquerading_follows_the_nodes_pod_cidr() {
+fn masquerading_uses_the_nodes_current_pod_cidr() {
     let listings = run_scenario("pod-cidr", |mut recorder| async move {
         recorder.step().await?;
         recorder.proxy.set_own_pod_cidrs(Some("10.42.7.0/24".parse().unwrap()));

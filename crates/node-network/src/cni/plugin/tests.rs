@@ -108,7 +108,7 @@ fn gc_removes_unused_attachments() {
     let dir = tempfile::tempdir().unwrap();
     let mut conf = serde_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();
     let network = "10.42.7.0/24".parse().unwrap();
-    let addresses = || ipam::allocations(&ipam::store_dir(dir.path())).unwrap().into_values().map(|h| h.owner);
+    let owners = || ipam::allocations(&ipam::store_dir(dir.path())).unwrap().into_values().map(|h| h.owner);
     for (container, pod) in [("a", "d/a"), ("b", "d/b"), ("check", ipam::NODE_PSEUDO_POD)] {
         AddressStore::open(dir.path(), network).unwrap().allocate(&owner(container, "eth0"), pod).unwrap();
     }
@@ -120,10 +120,10 @@ fn gc_removes_unused_attachments() {
     assert_eq!(run("STATUS", &conf), Ok(Value::Null));
     // A power failure may leave an empty address file behind.
     std::fs::write(ipam::store_dir(dir.path()).join("10.42.7.99"), "").unwrap();
-    assert_eq!((run("GC", &conf), addresses().count()), (Ok(Value::Null), 4), "without a list, nothing is removed");
+    assert_eq!((run("GC", &conf), owners().count()), (Ok(Value::Null), 4), "without a list, nothing is removed");
     conf["cni.dev/valid-attachments"] = json!([{"containerID": "b", "ifname": "eth0"}]);
     assert_eq!(run("GC", &conf), Ok(Value::Null));
-    assert_eq!(addresses().collect::<Vec<_>>(), ["b\neth0", "check\neth0"]);
+    assert_eq!(owners().collect::<Vec<_>>(), ["b\neth0", "check\neth0"]);
     assert_eq!(run("ADD", &conf).unwrap_err().code, error_code::INVALID_ENVIRONMENT);
     conf["podCIDR"] = "10.42.7.0/31".into();
     assert_eq!(run("STATUS", &conf).unwrap_err().code, error_code::INVALID_CONFIG);
