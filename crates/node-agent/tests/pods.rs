@@ -285,7 +285,8 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
 
         std::fs::remove_file(dir.join("web.json")).expect("remove");
         api.wait_until("pods", "default", "web-n1", Value::is_null).await;
-        // The restarted agent may never have read the manifest. Then the pod is removed as an orphan.
+        // The restarted agent may not have read the manifest before it was deleted. In that case, the pod is removed as
+        // an orphan.
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
         while !node.runtime.sandboxes(None).await.expect("list").is_empty() {
             assert!(tokio::time::Instant::now() < deadline, "the sandbox was not removed");
@@ -359,7 +360,7 @@ fn exits_restarts_and_invalid_pods_are_reported() {
         let expected = "Pod was rejected: Node didn't have enough resource: cpu, requested: 5000, used: ";
         assert!(message.starts_with(expected) && message.ends_with(", capacity: 4000"), "{message}");
 
-        // A ConfigMap that is created later is used immediately, not at the next retry.
+        // Create the missing ConfigMap, which wakes the pod `nocm`, and then delete all pods.
         api.put("configmaps", json!({ "metadata": { "name": "gone", "namespace": "default" }, "data": {} }));
         for name in ["done", "failed", "loop", "nocm", "never", "iscsi", "greedy"] {
             api.delete_pod("default", name, 0);

@@ -175,7 +175,7 @@ fn after_real_time(wait: Duration) -> oneshot::Receiver<()> {
     receiver
 }
 
-/// A retried pull resumes the first pull's downloads, and stalls as well.
+/// Each case makes three attempts, because a retried pull resumes the first pull's downloads and stalls as well.
 #[test]
 fn a_stalled_pull_fails_until_the_registry_recovers() {
     on_a_node("hang", |paths, _| async move {
@@ -188,7 +188,7 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
             let [credentials] = registries.credentials(image).try_into().expect("the mirror's login");
             cri.pull(image, Some(credentials)).await
         };
-        // The second image has the same content, so that only its manifest is requested.
+        // The second image has the same content as the first, so only its manifest is requested.
         for (fault, image) in
             [(&registry.stalls_blobs, "127.0.0.1:9/slow/tool:1"), (&registry.is_silent, "127.0.0.1:9/silent/tool:1")]
         {

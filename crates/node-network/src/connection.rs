@@ -8,11 +8,11 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use tokio::sync::watch;
 
-/// The part of the node's connection to the servers that the network uses. API objects come from the node's informers
-/// instead.
+/// The operations that the node's networking needs from the connection to the servers. API objects are not read through
+/// this trait, but from the node's informers.
 #[async_trait::async_trait]
 pub trait ClusterConnection: Debug + Send + Sync {
-    /// Returns true while a server is connected.
+    /// Returns true while the node is connected to a server.
     fn is_connected(&self) -> bool;
     /// Returns the addresses of the servers that this node currently cannot reach. The node detects a lost server
     /// before the cluster does.

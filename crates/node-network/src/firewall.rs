@@ -33,11 +33,13 @@ const TABLE: &str = "filter";
 pub(crate) const FORWARD_CHAIN: &str = "FORWARD";
 /// The comment that marks Kybern's iptables rules. The names of Kybern's nftables tables also start with it.
 const OWN_PREFIX: &str = "kybern";
-/// How long to wait after a rule change before checking the rules, because firewalls change many rules in a row.
+/// How long to wait after a rule change before checking the rules, because firewalls change many rules in quick
+/// succession.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 /// Ensures that iptables accepts pod traffic, even if a firewall is started or reloaded later. The kernel does not
-/// report changes to iptables-legacy rules, so these are checked at startup and whenever the nftables rules change.
+/// report changes to iptables-legacy rules, so those rules are only checked at startup and whenever the nftables rules
+/// change.
 pub async fn accept_pod_traffic(pods: ClusterCidrs) {
     let mut table = match nft::NftTable::open(TABLE) {
         Ok(table) => table,

@@ -21,7 +21,8 @@ const MODULES: [(&str, &str); 4] = [
 const SYSCTLS: [(&str, &str); 4] = [
     ("net/ipv4/ip_forward", "1"),
     ("net/bridge/bridge-nf-call-iptables", "1"),
-    // Loose mode, because a response may leave through a different interface than the one on which the request arrived.
+    // Loose reverse path filtering, because a response may leave through a different interface than the one on which
+    // the request arrived.
     ("net/ipv4/conf/all/rp_filter", "2"),
     ("net/ipv4/conf/default/rp_filter", "2"),
 ];
@@ -131,8 +132,8 @@ pub fn prepare(dual_stack: bool) {
     }
 }
 
-/// Ensures that links that currently accept IPv6 router advertisements continue to do so. A machine that forwards
-/// packets ignores them by default, and would lose its own IPv6 default route.
+/// Ensures that links that currently accept IPv6 router advertisements continue to do so. By default, a machine that
+/// forwards packets ignores router advertisements, so it would lose its own IPv6 default route.
 fn keep_accepting_router_advertisements() {
     for link in std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let path = link.path().join("accept_ra");

@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for the API to report its podCIDR before it falls back to the stored one.
 const API_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The settings of the node's network.
+/// The settings for the node's network.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
     /// The connection to the servers.
@@ -151,8 +151,8 @@ impl NodeNetwork {
         Self { ready: ready_rx }
     }
 
-    /// Returns a receiver whose value becomes true once pods can be connected: the node has its podCIDR and the overlay
-    /// is up.
+    /// Returns a receiver whose value becomes true once pods can be attached to the network: the node has its podCIDR
+    /// and the overlay is up.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()
     }
@@ -328,8 +328,8 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     // The bridge needs its address before the first pod starts.
     let links = Links::open()?;
     cni::ensure_bridge(&links, &conf).await?;
-    // A machine may have no IPv6 default route, and packets to Services only reach the proxy's rules if there is a
-    // route for them.
+    // Add a route for the IPv6 Service CIDR. Packets to Services only reach the proxy's rules if there is a route for
+    // them, and a machine may have no IPv6 default route.
     if let Some(services) = config.service_cidr.v6 {
         links.add_route(services.into(), None, cni::BRIDGE, false).await?;
     }

@@ -11,7 +11,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::io::unix::AsyncFd;
 use tokio::process::Command;
 
-/// The multicast group bit of nftables notifications, and the nftables subsystem number in a message's type.
+/// The multicast group bit for nftables notifications, and the number that identifies the nftables subsystem in a
+/// message's type.
 const NFTABLES_GROUP: u32 = 1 << 6;
 const NFTABLES_SUBSYSTEM: u16 = 10;
 /// The netlink attribute that holds the table's name. It has the same number in messages about tables, chains, rules,
@@ -92,7 +93,7 @@ impl NftTable {
         Ok(command.kill_on_drop(true).status().await.map_err(NftError::Run)?.success())
     }
 
-    /// Waits until another program has changed the table, or may have. Safe to cancel: no change is lost.
+    /// Waits until another program has, or may have, changed the table. Safe to cancel: no change is lost.
     pub async fn wait_for_external_change(&mut self) {
         self.wait_for_change().await;
         tracing::warn!(table = self.name, "another program has changed the nftables rules");
@@ -132,7 +133,8 @@ impl NftTable {
         }
         if overflowed {
             // Notifications were lost. Only large transactions such as our own overflow the buffer, so it is enough to
-            // check that the table still exists.
+            // check that the table still exists. The flag stays set during the check, in case the check fails or is
+            // cancelled.
             let already_changed = std::mem::replace(&mut self.changed_externally, true);
             self.changed_externally = already_changed || !self.exists().await?;
         }

@@ -17,7 +17,7 @@ pub struct PlannedMachine {
     pub pod_cidrs: Option<ClusterCidrs>,
     /// The addresses of the cluster's DNS service.
     pub dns: Vec<IpAddr>,
-    /// The port of the API, if the machine will serve it.
+    /// The API server's port, if the machine will run one.
     pub api_port: Option<u16>,
     /// The address of another machine in the cluster, if one is known.
     pub peer: Option<IpAddr>,
@@ -73,7 +73,7 @@ fn find_neighbour(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
     candidates.into_iter().find(|address| *address != machine_ip && network.contains(address))
 }
 
-/// Returns the podCIDRs that the first node of a cluster gets.
+/// Returns the podCIDRs that the first node in a cluster gets.
 fn first_node_cidrs(pods: ClusterCidrs) -> ClusterCidrs {
     let v6 = pods.v6.map(|v6| Ipv6Net::new(v6.network(), 64).unwrap_or(v6));
     ClusterCidrs { v4: Ipv4Net::new(pods.v4.network(), 24).unwrap_or(pods.v4), v6 }

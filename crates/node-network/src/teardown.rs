@@ -88,7 +88,8 @@ async fn remove_loopback_addresses(addresses: &[IpAddr]) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the network namespaces that `kybern net check` created. A running agent would remove them after a minute.
+/// Removes the network namespaces that `kybern net check` created. An agent would remove them after a minute, but none
+/// is running.
 fn remove_check_namespaces() -> io::Result<()> {
     let entries = std::fs::read_dir(netns::NETNS_DIR).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());

@@ -17,7 +17,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest backoff. A task that ran for longer than this before it panicked starts with [`MIN_BACKOFF`] again.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// Panics since the process started, by task.
+/// The number of panics since the process started, by task.
 static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
 /// Runs a future to completion. Returns `None` if it panicked; the panic is logged and counted for `task`.
@@ -145,7 +145,7 @@ mod tests {
         assert!(!metrics().contains("test-catch"));
     }
 
-    /// The first run is dropped before the next one, which may need its resources.
+    /// A run that panicked is dropped before the next one starts, because the next run may need its resources.
     #[tokio::test(start_paused = true)]
     async fn a_panicked_run_is_dropped_and_cancellation_ends_the_task() {
         let (cancel, counter) = (CancellationToken::new(), Arc::new(AtomicU32::new(0)));

@@ -134,7 +134,7 @@ impl StoreBuilder {
         self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.write_error(&error))
     }
 
-    /// Adds the deletion of the replaced cluster's data to the final batch, which also makes the new data valid.
+    /// Queues the deletion of the replaced cluster's data in the final batch. That same batch makes the new data valid.
     fn remove_old_data(&mut self) {
         if self.generation == 0 {
             return;

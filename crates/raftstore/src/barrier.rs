@@ -1,5 +1,5 @@
 //! The read barrier, which makes reads linearizable: it waits until this member has applied everything that the leader
-//! has committed. One round trip to the leader (a round) serves all callers that are waiting.
+//! has committed. A single round trip to the leader (called a round) serves all callers that are waiting.
 //!
 //! A caller joins the next round, never the round in progress: its read must see everything that was committed before
 //! the call.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct ProposalId {
     /// Identifies one run of a member, from start to stop. See `pending::new_run_id`.
     pub(crate) run: u64,
-    /// Counts from 0 in each run.
+    /// The sequence number, which starts at 0 in each run.
     pub(crate) number: u64,
 }
 
@@ -66,8 +66,8 @@ impl Batch {
         Ok(proposals)
     }
 
-    /// Returns true if any proposal adds new data. Returns false for a batch that cannot be decoded, which fails later
-    /// when it is applied.
+    /// Returns true if any proposal adds new data. Returns false if the batch cannot be decoded; that error surfaces
+    /// later, when the batch is applied.
     pub(crate) fn adds_data(&self) -> bool {
         self.decode().is_ok_and(|proposals| proposals.iter().any(|(_, txn)| txn.adds_data()))
     }

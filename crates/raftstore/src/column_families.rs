@@ -33,8 +33,8 @@ use std::sync::Arc;
 pub(crate) const FORMAT: u32 = 1;
 
 /// The format version of the database on a witness (a member that votes and keeps the log, but holds no state). The
-/// encodings are the same. Releases without witness support would mistake it for an empty store, so they must not open
-/// it.
+/// encodings are the same as in `FORMAT`. The version differs so that releases without witness support refuse to open
+/// the database, which they would mistake for an empty store.
 pub(crate) const WITNESS_FORMAT: u32 = 2;
 
 /// The newest version that can be opened.
@@ -89,7 +89,7 @@ pub(crate) struct Identity {
     pub(crate) cluster: String,
     /// The member's ID.
     pub(crate) member: u64,
-    /// Number of times that this member has been started. Older versions derive proposal IDs from it.
+    /// Number of times that this member has been started. Older Kybern versions derive proposal IDs from it.
     pub(crate) runs: u32,
 }
 
@@ -172,9 +172,9 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     options.set_arena_block_size(64 << 10);
     options.set_target_file_size_base(8 << 20);
     options.set_max_bytes_for_level_base(64 << 20);
-    // Log and event rows are added and removed in key order, so their files can move down a level unchanged and later
-    // be deleted whole. That is not possible in level 0, so they leave it at once. Files in the other families must be
-    // merged, and merging more of them at a time is cheaper.
+    // Log and event rows are added and removed in key order, so their SST files can move down a level unchanged and
+    // later be deleted whole. RocksDB cannot delete whole files in level 0, so these files are compacted out of it at
+    // once. Files in the other families must be merged, and merging more of them at a time is cheaper.
     let in_order = matches!(family, Family::Log | Family::Events);
     options.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
     options.set_compression_type(DBCompressionType::Lz4);
@@ -202,7 +202,7 @@ struct ValueHeader {
     mod_revision: Revision,
     version: u64,
     lease: i64,
-    /// The offset in the value of the digits of `mod_revision`, if the value contains them.
+    /// If the value contains the digits of `mod_revision`, the offset at which they start.
     revision_offset: Option<u32>,
     ttl: u64,
 }

@@ -52,7 +52,7 @@ impl Default for LogLimits {
 }
 
 impl LogLimits {
-    /// Returns the limits for a witness (a member that keeps the log but no objects) on this disk. Up to that size, the
+    /// Returns the limits for a witness (a member that keeps the log but no objects) on this disk. Up to the limit, the
     /// witness keeps every entry that a server still needs. 1 GiB holds weeks of writes in a small cluster.
     pub fn for_witness(disk: DiskUsage) -> Self {
         Self { bytes: (1 << 30).min(disk.total / 4) }

@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a request waits for a leader to be elected. Only a request that has definitely not been sent to any leader
-/// waits like this.
+/// How long a request waits for a leader to be elected. A request only waits if it has definitely not been sent to any
+/// leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.
@@ -33,7 +33,7 @@ pub(crate) struct Leader {
     pub(crate) term: u64,
 }
 
-/// Destination of a request to the leader.
+/// Where to send a request that is meant for the leader.
 #[derive(Debug)]
 pub(crate) enum Route {
     /// This member is the leader, in the given term.

@@ -40,7 +40,8 @@ impl MemberData {
     /// other members have are missing.
     ///
     /// # Errors
-    /// `Open`, `NewerFormat` or `Damaged`. `WrongRole` if the directory belongs to a witness, a member without keys.
+    /// `Open`, `NewerFormat` or `Damaged`. `WrongRole` if the directory belongs to a witness (a member that stores no
+    /// keys).
     pub fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
         let mut data = read_once(data_dir);
         for _ in 1..ATTEMPTS {
@@ -52,7 +53,7 @@ impl MemberData {
         data
     }
 
-    /// Returns one key.
+    /// Returns the key-value pair for `key`, if it exists.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.state.get(key)
     }

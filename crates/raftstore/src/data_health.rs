@@ -66,7 +66,7 @@ pub(crate) struct DataHealth {
     metrics: Metrics,
     /// Set if this member's data differs from the others' data. Contains the reason given when a request is refused.
     difference: watch::Sender<Option<String>>,
-    /// An error if the data differs, or if the disk returns damaged rows.
+    /// Holds an error if this member's data differs from the others' data, or if the disk returns damaged rows.
     health: watch::Sender<Result<(), String>>,
     /// The last term in which this member compared its applied entries with the leader's log. 0 at startup.
     compared_term: AtomicU64,
@@ -123,8 +123,8 @@ impl DataHealth {
         self.difference.send_replace(Some(reason));
     }
 
-    /// Reads all rows on disk, and reports damaged ones. Even if there are any, this member keeps serving its state in
-    /// memory, which is intact and may be the only copy that can still be saved.
+    /// Reads all rows on disk, and reports damaged ones. Even if some are damaged, this member keeps serving its
+    /// in-memory state, which is intact and may be the only copy that can still be saved.
     async fn verify_disk(&self) {
         let Some(disk) = self.disk.upgrade() else { return };
         // Reading takes a long time and keeps the database open, so it must stop when this task is aborted.
@@ -267,7 +267,7 @@ fn describe_difference(revision: Revision) -> String {
 /// refuses all requests from now on.
 pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<Types>) {
     let (leader, compared_term) = (request.vote.leader_id, &context.data.compared_term);
-    // A witness has no state.
+    // A witness has no applied state to compare.
     if context.is_witness || compared_term.load(Ordering::Relaxed) >= leader.term {
         return;
     }
@@ -369,7 +369,8 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_all_servers_decides_which_data_is_damaged() {
-        // (checksums with the leader's first, number of servers, expected majority checksum)
+        // Each case is (the checksums, starting with the leader's; the number of servers; the expected majority
+        // checksum).
         let cases: [(&[u32], usize, Option<u32>); 9] = [
             (&[1, 1, 2], 3, Some(1)),
             (&[2, 1, 1], 3, Some(1)),

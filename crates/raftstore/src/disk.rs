@@ -1,8 +1,9 @@
-//! The only thread that writes to the database. It writes jobs in order, and syncs all waiting jobs in one batch.
+//! The only thread that writes to the database. It executes write jobs in order, and syncs all waiting jobs in one
+//! batch.
 //!
-//! Votes and log entries are synced before their callbacks run. Rows of the state machine skip the write-ahead log,
-//! whose size they would triple, and stay in memory until RocksDB flushes all column families together. After a crash
-//! they are derived again from the Raft log, and the `purge` module keeps the entries needed for that.
+//! Votes and log entries are synced before their callbacks run. The state machine's rows skip RocksDB's write-ahead
+//! log, which they would triple in size, and stay in memory until RocksDB flushes all column families together. After a
+//! crash they are derived again from the Raft log, and the `purge` module keeps the entries needed for that.
 
 use crate::column_families::Family;
 use crate::metrics::Metrics;
@@ -47,7 +48,7 @@ impl RowChange {
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-/// When a job's rows become safe from a crash.
+/// The point at which a job's rows become durable, so that they survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Durability {
     /// Immediately: the rows are written to the write-ahead log and synced.
@@ -73,7 +74,7 @@ pub(crate) struct Database {
     db: Arc<DB>,
     jobs: Option<JobQueue>,
     thread: Option<JoinHandle<()>>,
-    /// A callback that simulations set to be told about each flush.
+    /// A callback that runs after each flush. Only simulations set it.
     #[cfg(test)]
     pub(crate) on_flush: Option<Box<dyn Fn() + Send + Sync>>,
 }
@@ -279,8 +280,8 @@ fn write(db: &DB, batch: WriteBatch, options: &WriteOptions) {
     }
 }
 
-/// For each family, the key up to which rows will be dropped after the next sync. If they were dropped earlier, a power
-/// failure could lose the record that they were purged, which would leave an unexplained gap in the log.
+/// For each family, the key up to which rows will be dropped after the next sync. If the rows were dropped before the
+/// sync, a power failure could lose the record of their purge, which would leave an unexplained gap in the log.
 #[derive(Default)]
 struct PendingDrops(HashMap<Family, Bytes>);
 

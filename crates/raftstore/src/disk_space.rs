@@ -7,7 +7,7 @@
 //! leader.
 //!
 //! A member with a full disk gives up leadership, and stands for election only if no other member does. The same is
-//! true of a member with damaged data, and of a witness.
+//! true of a member with damaged data, and of a witness (a member that votes but stores no objects).
 
 use crate::context::MemberContext;
 use crate::leadership::{DEAD_AFTER, transfer_leadership};
@@ -104,7 +104,7 @@ pub struct FullDisks {
 enum DiskState {
     Free,
     Full,
-    /// The member does not respond, so it stores nothing.
+    /// The member does not respond, so it cannot store new data either.
     Unreachable,
 }
 
@@ -127,7 +127,7 @@ pub(crate) struct DiskSpace {
     /// True while this member's disk is full.
     full: AtomicBool,
     full_disks: watch::Sender<FullDisks>,
-    /// Holds an error while this member's disk is full and others have free space.
+    /// Holds an error while this member's disk is full and other members' disks have free space.
     health: watch::Sender<Result<(), String>>,
     /// For every other member, the time of its last report and whether its disk was full.
     reports: Mutex<HashMap<MemberId, (Instant, bool)>>,

@@ -62,8 +62,8 @@ impl Deadlines {
     }
 
     /// Drops the deadlines of overwritten values once the heap has doubled in size since it was last pruned. Only the
-    /// leader removes expired keys, so a key that is renewed constantly would otherwise fill the memory of the other
-    /// members.
+    /// leader pops expired deadlines, so on the other members, the deadlines of a constantly renewed key would
+    /// otherwise fill up memory.
     fn prune_stale(&self, heap: &mut BinaryHeap<Deadline>, view: &dyn View) {
         if heap.len() < 2 * self.live_count.load(Ordering::Relaxed).max(MIN_PRUNE_SIZE) {
             return;

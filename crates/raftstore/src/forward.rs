@@ -81,7 +81,8 @@ impl Forwarder {
         };
         let mut group = group;
         // If the leader refuses the group because the disks are full, the proposals that add data fail, and the others
-        // are sent again right away. In the queue they would be grouped with new data again, and refused with it.
+        // are sent again right away. If they were requeued instead, they would be grouped with new data again, and
+        // refused with it.
         for _ in 0..2 {
             group = group.claim(&context.pending, leader.term)?;
             context.metrics.record_forward();

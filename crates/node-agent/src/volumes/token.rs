@@ -15,7 +15,8 @@ use std::time::Duration;
 const RENEW_AT_PERCENT: i32 = 80;
 /// The maximum age of a token before it is renewed.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(24);
-/// The timeout for a renewal. It is short, because the pod is blocked meanwhile and still has a valid token.
+/// The timeout for a renewal. It is short, because the pod is blocked while it waits, and its current token is still
+/// valid.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before a failed renewal is retried.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(30);
@@ -65,8 +66,8 @@ impl TokenManager {
         Self { writer, tokens: Mutex::default() }
     }
 
-    /// Returns the token for a projection. `last_token` is the token that the pod currently has. It stays in use if it
-    /// cannot be renewed, so that containers can restart while no server can be reached.
+    /// Returns the token for a projected volume source. `last_token` is the token that the pod currently has. It stays
+    /// in use if it cannot be renewed, so that containers can restart while the API server is unreachable.
     ///
     /// # Errors
     /// When `last_token` is None and the request for a new token fails.

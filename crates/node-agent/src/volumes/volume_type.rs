@@ -15,8 +15,8 @@ pub(super) trait VolumeType: Sync {
     /// matches no type stays pending.
     fn pod_fields(&self) -> &'static [&'static str];
 
-    /// Returns the kubelet's directory name for this volume plugin, under which the agent exposes the volumes to node
-    /// tools. None if they are not exposed.
+    /// Returns the kubelet's directory name for this volume plugin. The agent exposes the volumes under that name for
+    /// tools that expect the kubelet's layout. Returns `None` if volumes of this type are not exposed.
     fn plugin_dir(&self) -> Option<&'static str>;
 
     /// Returns true if the files are on a file server, which may be unresponsive.
@@ -24,9 +24,9 @@ pub(super) trait VolumeType: Sync {
         false
     }
 
-    /// Returns true if a volume has this type and is read-only for containers, regardless of their `volumeMounts`. This
-    /// must be true for volumes whose files and links the agent writes, because the agent trusts that containers cannot
-    /// change them (CVE-2017-1002102).
+    /// Returns true if the volume is of this type and is read-only for containers, regardless of their `volumeMounts`.
+    /// This must be true for volumes whose files and links the agent writes, because the agent relies on containers
+    /// being unable to change them (CVE-2017-1002102).
     fn is_read_only(&self, _volume: &Volume) -> bool {
         false
     }

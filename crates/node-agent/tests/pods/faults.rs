@@ -277,7 +277,7 @@ fn containers_survive_failures_of_containerd() {
     });
 }
 
-/// If a container is missing, containerd fails to remove its sandbox and returns "not found".
+/// If one of a sandbox's containers is missing, containerd fails to remove the sandbox and returns "not found".
 #[test]
 fn a_pod_is_deleted_even_if_the_runtime_has_lost_a_container() {
     on_a_node("lost", |paths, cgroup| async move {

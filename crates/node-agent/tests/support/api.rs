@@ -1,5 +1,5 @@
-//! An in-memory API with objects, merge patches and watches. It treats all kinds alike. As in the real API, a deleted
-//! pod only disappears once the node has confirmed the deletion.
+//! An in-memory API that stores objects and supports merge patches and watches. It treats all kinds alike. As in the
+//! real API, a deleted pod only disappears once the node has confirmed the deletion.
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -55,8 +55,8 @@ impl FakeApi {
     pub fn get(&self, plural: &str, namespace: &str, name: &str) -> Option<Value> {
         self.state.lock().objects.get(&(plural.into(), namespace.into(), name.into())).cloned()
     }
-    /// When the next patch arrives, first applies `change` to its object, as if another client had written it just
-    /// before.
+    /// When the next patch arrives, first applies `change` to the target object, as if another client had updated the
+    /// object just before the patch.
     pub fn before_next_patch(&self, change: impl FnOnce(&mut Value) + Send + 'static) {
         *self.next_patch_hook.lock() = Some(Box::new(change));
     }

@@ -1,8 +1,8 @@
 //! Ethernet frames that announce which machine has an address: gratuitous ARP (RFC 5227) and unsolicited neighbour
 //! advertisements (RFC 4861).
 //!
-//! Nodes also use these frames as heartbeats. Whatever else a network filters, it has to let these frames through, or
-//! addresses could not move between machines.
+//! Nodes also use these frames as heartbeats. Even a network that filters other traffic has to let these frames
+//! through, or addresses could not move between machines.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,7 +20,7 @@ const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
 pub(crate) enum ArpOperation {
     /// Sent while the node is connected to a server.
     Request,
-    /// Sent when the node has lost all servers.
+    /// Sent while the node cannot reach any server.
     Reply,
 }
 

@@ -28,8 +28,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// A node is considered lost after this time without a heartbeat. A new node listens for this long before it takes an
-/// address.
+/// A node is considered lost after this time without a heartbeat. A new node listens for heartbeats for this long
+/// before it claims an address.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that cannot reach any server for this long reports itself as disconnected. Failover from one server to
 /// another takes less time.
@@ -69,7 +69,8 @@ impl Neighbours {
 }
 
 impl Announcer {
-    /// Creates the announcer for the node at `address`. It uses the link that has this address.
+    /// Creates the announcer for the node at `address`. It announces on the network interface (link) that has this
+    /// address.
     pub(crate) async fn new(
         address: Ipv4Addr,
         api: Arc<dyn ClusterConnection>,
@@ -200,8 +201,8 @@ fn handle_arp(
         // latest announcement.
         virtual_ips.contains(announced_ip)
     } else {
-        // A node whose heartbeats were missing may also have missed ours, and may have taken over this node's
-        // addresses.
+        // If this node has been missing the sender's heartbeats, the sender may have been missing ours too, and may
+        // have taken over this node's addresses.
         neighbours.observe(arp, Instant::now())
     };
     if must_reannounce {

@@ -72,7 +72,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Applies a change to an EndpointSlice. It matters only for Services with `externalTrafficPolicy: Local`.
+    /// Applies a change to an EndpointSlice. Such changes matter only for Services with `externalTrafficPolicy: Local`.
     pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
         let service =
             object.metadata.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", object.metadata.namespace));
@@ -127,7 +127,7 @@ impl AnnouncedAddress {
     /// which may have missed changes.
     pub(super) fn owner(&self, connectivity_of: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
         let alive = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
-        // `min_by_key` returns the first of equal elements.
+        // On a tie, `min_by_key` returns the first element, which is the most preferred node.
         alive.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
     }
 }

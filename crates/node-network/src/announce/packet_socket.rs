@@ -1,4 +1,4 @@
-//! Sockets for Ethernet frames on one link.
+//! Sockets that send and receive raw Ethernet frames on one network interface (link).
 
 use super::frame::GratuitousArp;
 use crate::net::link::Link;

@@ -121,8 +121,8 @@ fn holders(network: &TestNetwork) -> Vec<&'static str> {
     NODES.iter().filter(has_address).copied().collect()
 }
 
-/// Waits until exactly one node has had the address for longer than the nodes need to detect each other. A shorter wait
-/// could give the wrong node, because at first each node assumes that it is alone.
+/// Waits until exactly one node has had the address for longer than it takes the nodes to detect each other. A shorter
+/// wait could return the wrong node, because at first each node assumes that it is alone.
 fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
     let (deadline, mut last_change) = (Instant::now() + Duration::from_secs(30), (holders(network), Instant::now()));
     loop {
@@ -162,7 +162,7 @@ fn address_has_one_owner_and_fails_over_to_the_next_node() {
     // The node loses its network, as in a power failure.
     network.run_ip("switch", &format!("link set to-{first} nomaster"));
     let second = answering_node(&network, first);
-    // The node returns, and the nodes must agree again.
+    // The node comes back, and the nodes must agree on one owner again.
     network.run_ip("switch", &format!("link set to-{first} master bridge0"));
     wait_for_owner(&network, first);
     assert_eq!(answering_node(&network, &second), first);

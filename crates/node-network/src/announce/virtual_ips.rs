@@ -21,7 +21,7 @@ const INITIAL_ANNOUNCEMENTS: u32 = 6;
 /// After the initial announcements, this many refreshes pass between two announcements of an address.
 const ANNOUNCEMENT_PERIOD: u32 = 10;
 
-/// The additional addresses on the link that has the machine's own address.
+/// Manages the virtual IPs on the network interface (link) that has the machine's own address.
 #[derive(Debug)]
 pub struct VirtualIps {
     links: Links,
@@ -35,7 +35,7 @@ impl VirtualIps {
     /// Opens the link that has the address `primary_address`. No virtual IPs are added yet.
     ///
     /// # Errors
-    /// When there is no such link, or the process lacks the privileges.
+    /// When there is no such link, or the process lacks the required privileges.
     pub async fn open(primary_address: IpAddr) -> io::Result<Self> {
         let links = Links::open()?;
         let link = links.find_by_address(primary_address).await?;

@@ -1,4 +1,4 @@
-//! The CNI plugin's configuration and its installation for the runtime.
+//! Defines the CNI plugin's configuration, and installs the plugin for the container runtime.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use kybern_api::net::ClusterCidrs;
@@ -63,8 +63,8 @@ pub struct RuntimeConfig {
 }
 
 /// A pod's bandwidth limits in bits per second. 0 means unlimited. Runtimes also send burst sizes, but those are
-/// ignored: at half a gigabyte, they would leave most connections unlimited. The aliases exist because the CNI
-/// conventions start field names with a lower-case letter, but containerd capitalises them.
+/// ignored, because bursts of half a gigabyte would leave most connections unlimited. The serde aliases exist because
+/// the CNI conventions start field names with a lower-case letter, but containerd capitalises them.
 #[derive(Debug, Clone, Copy, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Bandwidth {
@@ -92,7 +92,7 @@ impl NetConf {
     pub fn pod_cidrs(&self) -> ClusterCidrs {
         ClusterCidrs { v4: self.pod_cidr, v6: self.pod_cidr6 }
     }
-    /// Given a pod's IPv4 address, returns its addresses of both families with their prefix lengths.
+    /// Given a pod's IPv4 address, returns the pod's address in each IP family, with the prefix length.
     pub fn addresses(&self, address: Ipv4Addr) -> impl Iterator<Item = IpNet> + use<> {
         let (v4, v6) = (IpAddr::V4(address), paired_ipv6(self.pod_cidrs(), address).map(IpAddr::V6));
         let ranges = self.pod_cidrs().ranges();
@@ -125,9 +125,9 @@ const CONFIG_FILE: &str = "10-kybern.conflist";
 /// The directories in which the runtime looks for plugins and their configuration.
 #[derive(Debug, Clone)]
 pub struct PluginDirs {
-    /// The directory of the plugins' binaries.
+    /// The directory that holds the plugin binaries.
     pub bin_dir: PathBuf,
-    /// The directory of the network configuration.
+    /// The directory that holds the network configuration.
     pub conf_dir: PathBuf,
 }
 
@@ -154,7 +154,8 @@ pub fn install(dirs: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<
 /// Replaces a file atomically, so that a partly written file is never read or executed.
 fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let partial = path.with_extension("partial");
-    // Remove any leftover first. It may be a link to the Kybern binary, which the write would overwrite.
+    // Remove any leftover temporary file first. If it were a link to the Kybern binary, the write would overwrite the
+    // binary.
     let _ = std::fs::remove_file(&partial);
     std::fs::write(&partial, content)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(mode))?;

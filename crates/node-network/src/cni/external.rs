@@ -93,7 +93,7 @@ fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(entries.flatten().map(|entry| entry.path()).collect())
 }
 
-/// Creates a file beside the target and renames it, so that no runtime reads a partial file.
+/// Creates a temporary file next to `target` and renames it to `target`, so that no runtime reads a partial file.
 fn write_atomically(target: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let partial = target.with_extension("partial");
     // An interrupted write may have left this file behind.

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 const LAST_ADDRESS_FILE: &str = "last";
 
-/// The pod name under which the node's own connectivity checks get an address. No network policy applies to them. No
-/// real pod can have this name.
+/// The pod name under which the node's own connectivity checks get an address. No network policy applies to these
+/// checks. No real pod can have this name.
 pub const NODE_PSEUDO_POD: &str = "the node";
 
 /// The address allocations for one network. The store is locked against other processes until it is dropped.
@@ -69,8 +69,8 @@ impl AddressStore {
         Err(io::Error::new(io::ErrorKind::QuotaExceeded, format!("all addresses of {} are in use", self.network)))
     }
 
-    /// Releases the owner's address, if it has one. With an empty owner, releases all addresses whose files are empty,
-    /// which can happen after a power failure.
+    /// Releases the owner's address, if it has one. If `owner` is empty, releases all addresses whose files are empty.
+    /// A power failure can leave such files behind.
     ///
     /// # Errors
     /// When the store cannot be read or written.
@@ -156,7 +156,7 @@ fn write_allocation(directory: &Path, address: Ipv4Addr, owner: &str, pod: &str)
     let mut file = File::options().write(true).create_new(true).open(&path)?;
     let written = io::Write::write_all(&mut file, format!("{owner}\n{pod}").as_bytes());
     if written.is_err() {
-        // Otherwise, on a full disk, every attempt would use up another address.
+        // Remove the empty file. Otherwise, on a full disk, every attempt would use up another address.
         let _ = std::fs::remove_file(&path);
     }
     written

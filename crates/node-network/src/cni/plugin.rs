@@ -26,7 +26,7 @@ mod error_code {
 /// The name of the interface that [`attach`] creates in a namespace.
 const ATTACHED_INTERFACE: &str = "eth0";
 
-/// An error result of the plugin.
+/// An error that the plugin reports to the runtime.
 #[derive(Debug, PartialEq, Eq)]
 struct CniError {
     code: u32,

@@ -117,7 +117,7 @@ pub struct Overlay {
     backend: Backend,
     this_node: PeerNode,
     device: Link,
-    /// The nodes to which routes have been added, possibly only in part.
+    /// The nodes to which routes have been added. A node's routes may be incomplete.
     peers: BTreeMap<String, PeerNode>,
     /// The changes still to be applied, by node name: routes that could not be added or removed, and routes that may
     /// have been lost. None means that the node's routes must be removed.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// The maximum TTL, the same as for CoreDNS in Kubernetes clusters. A change to a name outside the cluster may go
 /// unnoticed for this long.
 const MAX_TTL: Duration = Duration::from_secs(30);
-/// The maximum number of answers in each of the cache's two generations.
+/// The maximum number of answers in each of the cache's two generations (see `Generations`).
 const GENERATION_SIZE: usize = 4096;
 
 /// The upstream servers and the question. The servers are part of the key, so that cached answers no longer match once
@@ -25,8 +25,8 @@ struct CacheEntry {
     expires_at: Instant,
 }
 
-/// Two generations of entries. When the young generation is full or `MAX_TTL` old, it replaces the old one, which is
-/// dropped. This bounds the size without a scan for expired answers.
+/// Two generations of entries. When the young generation is full or its age reaches `MAX_TTL`, it replaces the old
+/// generation, which is dropped. This bounds the cache's size without a scan for expired answers.
 #[derive(Debug)]
 struct Generations {
     young: HashMap<CacheKey, CacheEntry>,

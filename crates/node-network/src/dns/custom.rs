@@ -31,7 +31,8 @@ const IGNORED_PLUGINS: [&str; 12] = [
     "bufsize",
     "lameduck",
 ];
-/// The options that may appear in a `hosts` block. All are ignored: a name that is not listed always falls through.
+/// The options that may appear in a `hosts` block. All are ignored: a query for a name that is not listed is always
+/// forwarded.
 const HOSTS_OPTIONS: [&str; 4] = ["fallthrough", "ttl", "reload", "no_reverse"];
 
 /// A line of a Corefile, with the nested lines between its braces.

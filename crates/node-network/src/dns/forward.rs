@@ -9,10 +9,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// The timeout for a server's answer. After that, the next server is tried.
+/// How long to wait for a server's answer before the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The parts of a query that determine the answer. Clients with equal questions get the same answer.
+/// The parts of a query that determine the answer. Clients that ask the same question get the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Question {
     /// The name, type and class.

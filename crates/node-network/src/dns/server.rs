@@ -186,7 +186,7 @@ impl RequestHandler for DnsServer {
         metadata.authoritative = reply.authoritative;
         metadata.truncation = reply.truncated;
         metadata.recursion_available = true;
-        // The EDNS record confirms the payload size that the client accepts.
+        // The EDNS record echoes the maximum payload size that the client accepts.
         let edns = request.edns.as_ref().map(|client_edns| {
             let mut edns = Edns::new();
             edns.set_max_payload(client_edns.max_payload()).set_dnssec_ok(client_edns.flags().dnssec_ok);
@@ -213,7 +213,8 @@ async fn serve_on(
     tcp: TcpListener,
     cancel: CancellationToken,
 ) -> Result<(), DnsError> {
-    // Each socket has its own server, because a server reports an error only after all of its sockets have closed.
+    // Each socket has its own hickory `Server`, because a `Server` reports an error only after all of its sockets have
+    // closed.
     let (mut udp_server, mut tcp_server) = (Server::new(handler.clone()), Server::new(handler));
     udp_server.register_socket(udp);
     tcp_server.register_listener(tcp, TCP_IDLE_TIMEOUT, 64);

@@ -17,7 +17,7 @@ pub fn resolv_conf() -> String {
     choose_resolv_conf(RESOLV_CONF_FILES.map(|file| std::fs::read_to_string(file).unwrap_or_default()))
 }
 
-/// Given the contents of both files, returns the first that names a server outside the machine. If neither does,
+/// Given the contents of both files, returns whichever names a server outside the machine. If both or neither do,
 /// returns `first`.
 fn choose_resolv_conf([first, second]: [String; 2]) -> String {
     let has_servers = |text: &str| !Upstream::from_resolv_conf(text).is_empty();

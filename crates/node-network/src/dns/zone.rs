@@ -1,5 +1,5 @@
-//! The cluster's DNS zone. Implements the Kubernetes DNS specification (schema version 1.1.0) as in-memory lookups in
-//! Services and EndpointSlices.
+//! The cluster's DNS zone. Implements the Kubernetes DNS specification (schema version 1.1.0) by looking names up in an
+//! in-memory copy of the Services and EndpointSlices.
 
 use kybern_api::endpoints::{EndpointSlice, Port, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
@@ -68,7 +68,7 @@ impl ServiceSpec {
     }
 }
 
-/// The cluster's names, updated by watch events.
+/// The cluster's DNS names, kept up to date by watch events.
 #[derive(Debug)]
 pub struct Zone {
     domain: String,

@@ -48,7 +48,7 @@ fn split_words(line: &str) -> Vec<String> {
     words
 }
 
-/// Parses the words that follow `-A CHAIN`. Returns None if the rule has no target, and so only counts packets.
+/// Parses the words that follow `-A CHAIN`. Returns `None` for a rule without a target, which only counts packets.
 fn parse_rule(words: &[String]) -> Option<Rule> {
     let (mut matches, mut negated) = (Vec::new(), false);
     let mut words = words.iter().map(String::as_str);
@@ -94,8 +94,8 @@ fn parse_rule(words: &[String]) -> Option<Rule> {
 
 fn parse_target(name: &str) -> Verdict {
     match name {
-        // A queue leaves the verdict to a program such as an intrusion detection system, which is assumed to accept
-        // ordinary traffic.
+        // A queue target leaves the verdict to a user-space program such as an intrusion detection system, which is
+        // assumed to accept ordinary traffic.
         "ACCEPT" | "NFQUEUE" | "QUEUE" => Verdict::Accept,
         "DROP" | "REJECT" => Verdict::Drop,
         "RETURN" => Verdict::Return,

@@ -14,7 +14,7 @@ const NEUTRAL_STATEMENTS: [&str; 8] =
 /// The elements of each named set or map in the table, by name.
 type Sets<'a> = BTreeMap<&'a str, &'a Value>;
 
-/// The conditions of a rule. None stands for an unsupported condition.
+/// The conditions in a rule. `None` stands for a condition that this parser does not support.
 type Matches = Vec<Option<Match>>;
 
 /// Parses a table. Returns None unless its family is `ip`, `ip6` or `inet`: other families do not filter routed IP
@@ -93,7 +93,7 @@ fn parse_verdict(kind: &str, body: &Value) -> Option<Verdict> {
     }
 }
 
-/// Converts a verdict map into one rule per element. If the map is unsupported, it is assumed that it may accept the
+/// Converts a verdict map into one rule per element. An unsupported map becomes a single rule that may accept the
 /// packet.
 fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Match>]) -> Vec<Rule> {
     let branch = |element: &Value| {

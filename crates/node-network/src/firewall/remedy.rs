@@ -1,4 +1,4 @@
-//! Names the firewall that blocks a packet, and suggests the command that makes it accept such packets.
+//! Identifies the firewall that blocks a packet, and suggests the command that makes it accept such packets.
 
 use super::rules::{PacketPath, Table};
 use crate::net::nft_family::NftFamily;
@@ -10,11 +10,11 @@ use kybern_api::net::IpFamily;
 pub(super) struct AllowRule {
     /// The remote addresses: the source of incoming and forwarded packets, or the destination of outgoing ones.
     pub(super) range: IpNet,
-    /// The protocol and port. None means all.
+    /// The protocol and port. If `None`, the rule covers all protocols and ports.
     pub(super) port: Option<(&'static str, u16)>,
 }
 
-/// For a packet on `path` that `chain` in `table` blocks, returns a description of the cause and a command that fixes
+/// Given that `chain` in `table` blocks a packet on `path`, returns a description of the cause and a command that fixes
 /// it.
 pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow: &AllowRule) -> (String, String) {
     let family = IpFamily::of(allow.range.addr());

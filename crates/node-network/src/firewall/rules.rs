@@ -15,7 +15,7 @@ const MAX_DEPTH: usize = 16;
 /// An nftables or iptables table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Table {
-    /// None for both families (`inet`).
+    /// The IP family, or `None` if the table applies to both families (`inet`).
     pub(crate) family: Option<IpFamily>,
     pub(crate) name: String,
     /// The iptables program that manages the table, if any.
@@ -49,7 +49,7 @@ pub(crate) enum Verdict {
     Goto(String),
 }
 
-/// A condition: the field has one of these values, or none of them if `negated`.
+/// A condition: the field matches one of the patterns, or none of them if `negated` is true.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Match {
     pub(crate) field: Field,
@@ -95,7 +95,7 @@ pub(crate) enum PacketPath {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Packet<'a> {
     pub(crate) path: PacketPath,
-    /// The name of the input interface. It is empty if there is none, and so is `output`.
+    /// The name of the input interface, or an empty string if there is none. The same goes for `output`.
     pub(crate) input: &'a str,
     pub(crate) output: &'a str,
     pub(crate) source: IpAddr,
@@ -187,7 +187,7 @@ impl Match {
 }
 
 impl Rule {
-    /// Returns whether the rule applies to the packet. None if unknown.
+    /// Returns whether the rule applies to the packet, or `None` if that depends on an unsupported condition.
     fn applies_to(&self, packet: &Packet<'_>, unsupported: UnsupportedCondition) -> Option<bool> {
         let mut applies = Some(true);
         for condition in &self.matches {

@@ -158,7 +158,7 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
     }
 }
 
-/// The required traffic differs between nodes.
+/// The traffic that a node requires depends on its peers, its backend and whether it serves the API.
 #[test]
 fn only_required_traffic_is_reported() {
     let count_reports = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
@@ -275,7 +275,7 @@ esac
 async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let iptables = dir.path().join("iptables");
-    // A separate process writes the program, because a file that is open for writing cannot be executed.
+    // A separate process writes the script, because a file that is open for writing cannot be executed.
     let write = r#"printf %s "$1" > "$0" && chmod +x "$0""#;
     let written = Command::new("sh").arg("-c").arg(write).arg(&iptables).arg(FAKE_IPTABLES).status().await.unwrap();
     assert!(written.success());

@@ -27,7 +27,7 @@ pub(crate) struct RequiredTraffic {
     /// The name of the network interface that has the node's address.
     pub(crate) link: String,
     pub(crate) backend: Backend,
-    /// The port of the API, if this node serves it.
+    /// The API server's port, if this node runs one.
     pub(crate) api_port: Option<u16>,
     /// The other nodes' addresses.
     pub(crate) peers: Vec<IpAddr>,
@@ -41,7 +41,7 @@ struct RequiredPacket<'a> {
     allow: AllowRule,
 }
 
-/// Returns the API's port if one of the servers (`host:port`) has this address.
+/// Returns the API server's port if one of the `servers` (`host:port`) has this address.
 pub(crate) fn api_port(servers: &[String], address: IpAddr) -> Option<u16> {
     let mut servers = servers.iter().filter_map(|server| server.parse::<SocketAddr>().ok());
     servers.find(|server| server.ip() == address).map(|server| server.port())

@@ -22,7 +22,7 @@ const ENODEV: i32 = 19;
 const ENOENT: i32 = 2;
 const ESRCH: i32 = 3;
 
-/// A netlink connection to the network namespace in which it was opened.
+/// A netlink connection that manages the links in the network namespace in which it was opened.
 #[derive(Debug, Clone)]
 pub struct Links {
     pub(super) handle: Handle,
@@ -141,8 +141,8 @@ impl Links {
         ignore_errors(self.handle.link().add(LinkBridge::new(name).up().build()).execute().await, &[EEXIST])?;
         self.set_up(name).await?;
         let link = self.get(name).await?;
-        // Without an explicit MAC address, a bridge takes the lowest address of its ports whenever a port is added.
-        // Neighbours that have cached the old address could then no longer reach it.
+        // Set the MAC address explicitly. Otherwise, whenever a port is added, the bridge takes the lowest MAC address
+        // among its ports, and neighbours that have cached the old address can no longer reach it.
         self.change_link(name, |b| b.address(link.mac.to_vec())).await?;
         Ok(link)
     }
@@ -216,7 +216,7 @@ impl Links {
         }))
     }
 
-    /// Brings a link up.
+    /// Brings a link up, like `ip link set NAME up`.
     ///
     /// # Errors
     /// On a netlink failure.
@@ -241,8 +241,8 @@ impl Links {
         self.change_link(name, |b| b.nocontroller()).await
     }
 
-    /// Lets the bridge send frames back out of the port they arrived on, so that a pod can reach itself through a
-    /// Service.
+    /// Enables hairpin mode on a bridge port: the bridge may send frames back out of the port they arrived on. This
+    /// lets a pod reach itself through a Service.
     ///
     /// # Errors
     /// On a netlink failure.

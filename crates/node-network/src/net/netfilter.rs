@@ -8,7 +8,7 @@ use nix::sys::socket::{
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-/// Message types that belong to no subsystem.
+/// Generic netlink message types, which do not belong to any netfilter subsystem.
 pub(crate) const ERROR: u16 = 2;
 pub(crate) const DONE: u16 = 3;
 /// Request flags.
@@ -18,7 +18,7 @@ pub(crate) const DUMP: u16 = 0x300;
 /// The flag that marks an attribute as containing nested attributes.
 pub(crate) const NESTED: u16 = 0x8000;
 
-/// [`NESTED`] and the flag for network byte order.
+/// The flag bits in an attribute's type: [`NESTED`] and the flag for network byte order.
 const ATTRIBUTE_FLAGS: u16 = 0xc000;
 const NETLINK_HEADER_LEN: usize = 16;
 /// The combined length of the netlink header and the netfilter header.

@@ -43,8 +43,8 @@ pub fn create(name: &str) -> io::Result<()> {
     mounted
 }
 
-/// Makes the directory a shared mount, while holding the lock that `ip netns add` takes. If that command found no
-/// shared mount, it would mount one over the existing namespaces, and they could then no longer be removed.
+/// Makes the directory a shared mount, while holding the lock that `ip netns add` takes. If `ip netns add` later found
+/// no shared mount, it would mount one over the existing namespaces, which could then no longer be removed.
 fn make_shared(dir: &Path) -> io::Result<()> {
     let lock = std::fs::File::open(dir)?;
     lock.lock()?;
@@ -80,7 +80,8 @@ pub fn remove(target: &Path) -> io::Result<()> {
     }
 }
 
-/// Runs `work` on a new thread inside the namespace at `netns`. Its sockets and processes stay in that namespace.
+/// Runs `work` on a new thread inside the namespace at `netns`. Any sockets and processes that `work` creates stay in
+/// that namespace.
 ///
 /// # Errors
 /// When the namespace cannot be entered, or `work` fails.

@@ -15,8 +15,8 @@ const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;
 /// Packet lengths include the Ethernet header.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
-/// A burst may contain a twentieth of a second's worth of traffic, but at least `MIN_BURST` bytes, which fits the
-/// largest packet that the kernel forwards unsegmented.
+/// A burst may contain a twentieth of a second's worth of traffic, but at least `MIN_BURST` bytes, which is enough for
+/// the largest packet that the kernel forwards unsegmented.
 const BURSTS_PER_SECOND: u64 = 20;
 const MIN_BURST: u64 = 72 << 10;
 

@@ -12,7 +12,7 @@ const EADDRNOTAVAIL: i32 = 99;
 
 impl Links {
     /// Adds an address with a lifetime of `seconds` to the link with index `link`, or renews the address if it exists.
-    /// Outgoing connections do not use it as their source address.
+    /// Outgoing connections do not use this address as their source address.
     ///
     /// # Errors
     /// On a netlink failure.

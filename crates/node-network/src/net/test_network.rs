@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Counts the networks created, to make namespace names unique: tests run in parallel, and two may pass the same name.
 static NETWORK_COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// One uniquely named namespace for each simulated host. The namespaces are deleted on drop.
+/// A simulated network, with one uniquely named namespace for each host. The namespaces are deleted on drop.
 pub(crate) struct TestNetwork {
     name: String,
     hosts: &'static [&'static str],
@@ -60,8 +60,8 @@ impl TestNetwork {
         self.run(host, set).unwrap();
     }
 
-    /// Connects two hosts with a veth pair. The end on `host` is called `eth0` and gets `address`. The end on `to` is
-    /// called `link`.
+    /// Connects the hosts `host` and `to` with a veth pair. The end on `host` is called `eth0` and gets `address`.
+    /// `link` is the name for the other end.
     pub(crate) fn connect(&self, host: &str, address: &str, to: &str, link: &str) {
         let peer = self.namespace(host);
         self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {peer}"));

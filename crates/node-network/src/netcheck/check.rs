@@ -30,7 +30,7 @@ pub(super) struct NetworkCheck {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CheckKind {
-    /// Contacts another node's responder, which sends a large payload over TCP and a small one over UDP.
+    /// Contacts another node's responder, which replies with a large payload over TCP and a small one over UDP.
     Pod,
     /// Checks that a port accepts connections.
     Port,

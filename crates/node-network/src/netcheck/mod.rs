@@ -26,13 +26,13 @@ use tokio_util::task::AbortOnDropHandle;
 pub const PORT: u16 = 10_999;
 /// The URL path prefix for the check requests that servers send to a node.
 pub const PATH: &str = "/netcheck/";
-/// The time after which a namespace is removed if no `end` request arrives.
+/// The time after which the network namespace for a check is removed if no `end` request arrives.
 const LIFETIME: Duration = Duration::from_secs(60);
 /// The maximum number of checks that run concurrently, and the maximum number in one request.
 const MAX_CONCURRENT: usize = 32;
 const MAX_CHECKS: usize = 4096;
 const CONTAINER_ID: &str = "net-check";
-/// The prefix of the namespaces' names.
+/// The name prefix for the network namespaces in which checks run.
 pub(crate) const NETNS_PREFIX: &str = "kybern-check-";
 
 /// The settings for a node's network check.

@@ -5,7 +5,7 @@ use crate::cni::{NetConf, PluginDirs};
 use std::path::Path;
 use std::process::Command;
 
-/// Returns the settings of a node with the address 10.0.0.2.
+/// Returns the settings for a node with the address 10.0.0.2.
 fn config(node: &str, plugin_dirs: PluginDirs) -> NetCheckConfig {
     NetCheckConfig {
         node: node.into(),

@@ -1,4 +1,4 @@
-//! The DNS tasks of the node's network.
+//! The tasks that serve the cluster's DNS on this node.
 
 use super::{NetworkInformers, NetworkTasks, RETRY_INTERVAL, apply_delta};
 use crate::dns::{self, CustomConfig, DnsServer, Zone};
@@ -86,7 +86,7 @@ async fn watch_zone(
 }
 
 /// Serves DNS on `address` once the zone has synced. If `is_cluster_ip` is true, the address is first added to the
-/// loopback link, because every node answers on it.
+/// loopback link, because every node answers on the DNS Service's cluster IP.
 async fn serve_dns(
     dns: DnsServer,
     address: IpAddr,
@@ -110,7 +110,7 @@ async fn serve_dns(
     }
 }
 
-/// Keeps `custom_config` in sync with the ConfigMap that contains the stub domains and static hosts.
+/// Keeps `custom` in sync with the ConfigMap that contains the stub domains and static hosts.
 async fn watch_custom_config(config_maps: Arc<Informer>, custom: Arc<ArcSwap<CustomConfig>>) {
     let mut deltas = config_maps.subscribe();
     while let Some(delta) = deltas.recv().await {

@@ -8,8 +8,8 @@
 //! dropped.
 //!
 //! An accepted connection is marked with a number derived from the rules, and is not checked again until the rules
-//! change. Only its first packet is evaluated against the rules, however many rules there are. The chain `passed` sets
-//! the mark, and the set `judged` contains its current value.
+//! change. So only its first packet is evaluated against the rules, however many rules there are. The nftables chain
+//! `passed` sets the mark, and the nftables set `judged` contains the mark's current value.
 
 use crate::cni::HOST_LINK_PREFIX;
 use crate::net::nft_family::NftFamily;
@@ -36,14 +36,14 @@ impl Direction {
             Self::Egress => "egress",
         }
     }
-    /// Returns the nftables expression for the address of the selected pod's peer.
+    /// Returns the nftables expression for the address of the peer, which is the other end of the pod's connection.
     pub(super) fn peer_address(self, family: IpFamily) -> &'static str {
         match self {
             Self::Ingress => client_address(family),
             Self::Egress => server_address(family),
         }
     }
-    /// Returns the nftables expression for the address of the selected pod.
+    /// Returns the nftables expression for the address of the pod that the policy applies to.
     fn pod_address(self, family: IpFamily) -> &'static str {
         match self {
             Self::Ingress => server_address(family),
@@ -151,7 +151,7 @@ mld-listener-report, mld-listener-done, mld2-listener-report } accept
 
 /// Returns the bridge rules. A pod may only send from its own addresses. Pods on one node reach each other only over
 /// IP, which the policy rules filter. If the kernel does not apply the policy rules to bridged packets, all IP traffic
-/// between them is dropped. Other bridges on the node are not affected.
+/// between these pods is dropped. Other bridges on the node are not affected.
 fn bridge_table(dual_stack: bool, is_bridge_filtered: bool) -> String {
     let (ipv6_rules, ipv6_jump) = match dual_stack {
         true => (IPV6_BRIDGE_RULES, "    ether type ip6 goto six\n"),

@@ -54,7 +54,7 @@ pub async fn install_default_deny(pod_cidrs: ClusterCidrs) -> Result<(), NftErro
     }
 }
 
-/// Returns true if the kernel applies IP rules, and so network policies, to bridged packets.
+/// Returns true if the kernel applies IP rules, and therefore network policies, to bridged packets.
 fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
     let is_enabled = |setting: &str| std::fs::read_to_string(setting).is_ok_and(|v| v.trim() == "1");
     is_enabled(BRIDGE_NF_CALL_IPTABLES) && (pod_cidrs.v6.is_none() || is_enabled(BRIDGE_NF_CALL_IP6TABLES))

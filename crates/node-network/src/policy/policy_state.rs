@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// Pairs of address and port. The port is meaningful only if the set has `with_ports`.
+/// The members of a `MemberSet`, as pairs of address and port. The port is meaningful only if the set's `with_ports` is
+/// true.
 pub(super) type Members = BTreeSet<(IpAddr, u16)>;
 
 /// A set of pod addresses.

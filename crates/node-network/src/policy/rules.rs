@@ -1,4 +1,5 @@
-//! Converts a NetworkPolicy rule to as few nftables rules as possible. Parts that cannot be expressed allow no traffic.
+//! Converts a NetworkPolicy rule to as few nftables rules as possible. Any part of the rule that cannot be expressed in
+//! nftables allows no traffic.
 
 use super::base_rules::{Direction, server_address};
 use super::policy_state::MemberSet;

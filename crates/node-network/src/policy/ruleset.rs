@@ -16,7 +16,7 @@ use std::net::IpAddr;
 /// The maximum number of set elements in one nft command.
 const CHUNK_SIZE: usize = 512;
 
-/// The content of the tables that depends on policies and pods.
+/// The part of the nftables tables that depends on policies and pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Ruleset {
     family: IpFamily,
@@ -82,7 +82,8 @@ impl Ruleset {
         state: &PolicyState,
     ) -> String {
         let applies = |name: &&String| {
-            // A policy that is listed but has not been received counts as applicable, and allows nothing.
+            // A policy that is listed for the pod but has not been received yet counts as applicable, and allows
+            // nothing.
             state.policies.get(*name).is_none_or(|p| if direction == Ingress { p.ingress } else { p.egress })
         };
         let applicable: Vec<&String> = policies.iter().filter(applies).collect();

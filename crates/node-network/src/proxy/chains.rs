@@ -4,7 +4,7 @@
 //! - `svc-` handles traffic to the cluster IP. It is only needed if the port has session affinity.
 //! - `ext-` handles traffic from outside the cluster.
 //! - `lb-` comes before `ext-` if the load balancer restricts the source ranges.
-//! - `all-` selects among all endpoints, for clients inside the cluster, if `ext-` selects only local ones.
+//! - `all-` selects among all endpoints. It serves clients inside the cluster when `ext-` selects only local endpoints.
 //! - `ep-` leads to one endpoint, and the set `aff-` contains the clients with affinity to that endpoint.
 
 use super::endpoints::Endpoint;
@@ -230,8 +230,8 @@ fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapEle
     MapElement::new(map, map_key, format!("goto {}", chain_name(chain_prefix, key)))
 }
 
-/// Returns the element that rejects traffic to a cluster IP without endpoints. It is only needed outside the primary
-/// Service CIDRs, because those already have a reject rule.
+/// Returns the map element that rejects traffic to a cluster IP without endpoints. It is only needed for an IP outside
+/// the primary Service CIDRs, because those CIDRs already have a reject rule.
 fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
     let Frontend::ClusterIp(ip, p) = frontend else { return None };
     let in_primary_cidr = cidrs.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));

@@ -1,6 +1,6 @@
 //! Removes stale connection tracking entries. Without this, a UDP client that keeps sending would stay pinned to its
-//! old endpoint even after that endpoint is gone, or to no endpoint if the Service had none at first. Likewise, a
-//! client that started connecting to a Service before the rules existed would never reach it.
+//! old endpoint even after that endpoint is gone, or would never reach an endpoint if the Service had none at first.
+//! Likewise, a client that started connecting to a Service before the rules existed would never reach it.
 
 use super::model::{Frontend, ServicePort};
 use super::rules::PortChange;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-/// Messages of netlink's connection tracking subsystem.
+/// Message types in netlink's connection tracking subsystem.
 const IPCTNL_MSG_CT_GET: u16 = (1 << 8) | 1;
 const IPCTNL_MSG_CT_DELETE: u16 = (1 << 8) | 2;
 /// The netlink attribute types for a conntrack entry, and for the tuples (addresses, protocol and ports) in it.
@@ -27,7 +27,7 @@ const IPS_SEEN_REPLY: u32 = 1 << 1;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const UDP: u8 = 17;
-/// Address attributes of a tuple, for IPv4 and IPv6.
+/// The attribute types for the addresses in a tuple, each as `[IPv4, IPv6]`.
 const SOURCE_ATTRIBUTES: [u16; 2] = [1, 3];
 const DESTINATION_ATTRIBUTES: [u16; 2] = [2, 4];
 
@@ -36,7 +36,7 @@ const DESTINATION_ATTRIBUTES: [u16; 2] = [2, 4];
 struct ChangedPort {
     family: IpFamily,
     addresses: BTreeSet<AddressPort>,
-    /// Ports on all of the node's addresses.
+    /// The node ports and host ports, which are served on all of the node's addresses.
     node_ports: BTreeSet<u16>,
     endpoints: BTreeSet<AddressPort>,
 }
@@ -133,8 +133,8 @@ impl ChangedPort {
 impl StaleFlowCriteria {
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.to.0)));
-        // Only the node's DNS server replies from an address in the Service CIDRs. All other Service addresses are
-        // translated by DNAT.
+        // Among the addresses in the Service CIDRs, only the node's DNS server replies directly. All the others must be
+        // translated by DNAT, so an untranslated flow without a reply started before the rules existed.
         let is_untranslated = !flow.seen_reply && flow.from == flow.to && range.is_some_and(|r| r.contains(&flow.to.0));
         is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }

@@ -1,6 +1,6 @@
 //! The service proxy. It turns Services and EndpointSlices into nftables verdict maps. Each change is one atomic
-//! transaction, computed as a difference from an in-memory copy of what is in the kernel. Other programs' tables are
-//! not changed.
+//! transaction, computed by comparing the desired rules with an in-memory copy of the rules in the kernel. Other
+//! programs' tables are not changed.
 
 mod chains;
 mod conntrack;
@@ -68,8 +68,8 @@ impl Proxy {
         &mut self.model
     }
 
-    /// Applies the changes since the last call as one transaction. Returns the changed Services and pods. After an
-    /// error, the kernel has the old rules, and the next call writes the whole table again.
+    /// Applies the changes since the last call as one transaction. Returns the keys of the changed Services and pods.
+    /// After an error, the kernel still has the old rules, and the next call writes the whole table again.
     ///
     /// # Errors
     /// When `nft` rejects the transaction.
@@ -121,7 +121,7 @@ impl Proxy {
     }
 
     /// Computes the port changes that bring the kernel in line with the model. If two Services or pods request the same
-    /// address and port, the current owner keeps it, and the other one gets it once it is released.
+    /// address and port, the current owner keeps them, and the other gets them once they are released.
     fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
         let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
         let mut touched = self.dirty.clone();

@@ -25,7 +25,7 @@ pub enum Frontend {
     HostPort(u16),
 }
 
-/// The routing of traffic from outside the cluster.
+/// How traffic from outside the cluster is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExternalTraffic {
     /// Goes to any endpoint, with the node's address as the source.
@@ -51,11 +51,11 @@ pub struct ServicePort {
     pub local_endpoints: Vec<Endpoint>,
     /// True for `internalTrafficPolicy: Local`.
     pub internal_policy_local: bool,
-    /// The routing of traffic from outside the cluster.
+    /// How traffic from outside the cluster is routed.
     pub external_traffic: ExternalTraffic,
     /// The session affinity timeout in seconds. None if there is no affinity.
     pub affinity_seconds: Option<u32>,
-    /// The source ranges of the load balancer. None allows everyone.
+    /// The source ranges that may use the load balancer. If `None`, all sources are allowed.
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
@@ -177,8 +177,8 @@ impl Model {
         Ok(())
     }
 
-    /// Excludes these servers from the endpoints of the `kubernetes` Service, unless that would leave none. The cluster
-    /// itself removes a dead server's address only after its lease has expired.
+    /// Excludes these servers from the endpoints of the `kubernetes` Service, unless that would leave none. This is
+    /// faster than waiting for the cluster, which removes a dead server's address only after its lease has expired.
     pub fn set_unreachable_servers(&mut self, servers: BTreeSet<IpAddr>) {
         if self.unreachable_servers != servers {
             self.unreachable_servers = servers;
@@ -267,7 +267,7 @@ impl Model {
             internal_policy_local: internal_local,
             external_traffic: if external_local { ExternalTraffic::Local } else { ExternalTraffic::Cluster },
             affinity_seconds: (spec.session_affinity == "ClientIP").then_some(seconds),
-            // If all ranges belong to the other family, no client of this family is allowed.
+            // If all ranges belong to the other IP family, the list is empty, so no client in this family is allowed.
             source_ranges: (!ranges.is_empty())
                 .then(|| ranges.iter().filter_map(|r| r.trim().parse().ok()).filter(is_same_family).collect()),
         }
@@ -286,8 +286,8 @@ pub(crate) fn replace_entry<T: PartialEq>(map: &mut BTreeMap<String, T>, key: &s
     true
 }
 
-/// Returns the key for a port of the Service or pod `key`. IPv6 ports get the suffix `6`. `port` is the port number or,
-/// for a host port, `hostIP:hostPort`.
+/// Returns the key for a port of the Service or pod `key`. Keys for IPv6 ports end in `6`. `port` is the port number
+/// or, for a host port, `hostIP:hostPort`.
 fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
     let suffix = if family == IpFamily::V6 { "6" } else { "" };
     format!("{key}:{port}/{protocol}{suffix}")

@@ -56,7 +56,7 @@ impl PortOwners {
         waiting
     }
 
-    /// Claims the port's frontends, and removes from the port any that already have another owner.
+    /// Claims the port's frontends. Any frontend that already has another owner is removed from `port`.
     pub(super) fn claim(&mut self, key: &str, port: &mut ServicePort) {
         let (family, protocol, mut seen) = (port.family, port.protocol, BTreeSet::new());
         port.frontends.retain(|f| {

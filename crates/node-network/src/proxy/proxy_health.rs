@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The taint with which the cluster autoscaler marks a node that it will delete.
 const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
-/// Go's zero time, for a proxy that has not written its rules yet.
+/// Go's zero time, which is reported as `lastUpdated` if the proxy has not written its rules yet.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 /// The health of the service proxy.

@@ -43,7 +43,8 @@ pub struct PortChange {
 /// errors, and would wait a second before retrying.
 const REJECT_RULE: &str = "meta l4proto tcp reject with tcp reset; reject;";
 
-/// Returns the base tables, one per family, with maps and hooks. They replace existing tables.
+/// Returns the transaction that creates the base tables, one per family, with their maps and hooks. It replaces any
+/// existing tables.
 pub fn base_tables(cidrs: &NetworkCidrs) -> String {
     IpFamily::ALL.into_iter().filter_map(|family| base_table(cidrs, family)).collect()
 }
@@ -138,7 +139,7 @@ pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[Po
     out
 }
 
-/// Returns the elements of `rules` that `other` does not have.
+/// Returns the map elements that are in `rules` but not in `other`.
 fn element_diff<'a>(
     family: IpFamily,
     rules: &'a PortRules,

@@ -46,8 +46,8 @@ impl<K: Ord> RefCounts<K> {
 /// The shared rules in the kernel.
 #[derive(Debug, Default)]
 pub struct SharedRules {
-    /// The number of ports with each combination of family and endpoint count. Each count N above one has a chain
-    /// `of-N`.
+    /// For each combination of family and endpoint count, the number of ports that have it. Each endpoint count N above
+    /// one has a chain `of-N`.
     endpoint_counts: RefCounts<(IpFamily, usize)>,
     /// The endpoints on this node.
     local_endpoints: RefCounts<IpAddr>,

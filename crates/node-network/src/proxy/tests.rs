@@ -44,7 +44,7 @@ where
     outcome.unwrap()
 }
 
-/// Lists the rules with `nft` instead of the proxy's own code.
+/// Lists the kernel's rules with `nft`, independently of the proxy's own code.
 fn list_rules() -> String {
     let out = std::process::Command::new("nft").args(["list", "table", "ip", "kybern"]).output().unwrap();
     String::from_utf8_lossy(&out.stdout).into_owned()
@@ -186,8 +186,8 @@ fn packets_to_an_external_ip_reach_the_pod() {
     assert!(!test_network.reaches("c", external), "the external IP was removed");
 }
 
-/// The connection's first packet was sent while there were no rules. Without the conntrack cleanup, its retransmissions
-/// would not be translated either.
+/// The connection's first packet is sent while there are no rules, so it is not translated by DNAT. Without the
+/// conntrack cleanup, its retransmissions would not be translated either.
 #[test]
 fn connection_opened_before_the_rules_existed_is_established() {
     let (test_network, _listener) = three_hosts("gap");

@@ -1,4 +1,4 @@
-//! Checks a history, the record of all that the clients observed, against the store's guarantees.
+//! Checks a history (the record of everything that the clients observed) against the store's guarantees.
 
 use super::replay::Log;
 use super::{History, Request, Response, operations, watches};
@@ -7,7 +7,7 @@ use crate::store::Error;
 /// Maximum number of violations that a report lists.
 const MAX_LISTED_VIOLATIONS: usize = 10;
 
-/// Statistics of a history that passed the check.
+/// Statistics for a history that passed the check.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Summary {
     /// Number of acknowledged writes.

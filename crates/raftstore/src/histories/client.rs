@@ -35,7 +35,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before a watch is reopened, or before a client retries when no member is running.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Time after which a watcher reopens its watch. Slow watchers keep theirs open.
+/// Time after which a watcher reopens its watch. Slow watchers, which pause at random, keep theirs open.
 const WATCH_DURATION: Duration = Duration::from_secs(5);
 
 /// Longest pause of a slow watcher, in milliseconds.
@@ -135,7 +135,8 @@ impl Client {
         response
     }
 
-    /// Returns a transaction that only writes this client's marker: its own key, which holds its transaction count.
+    /// Returns a transaction that only writes this client's marker, the per-client key that holds its transaction
+    /// count.
     pub(crate) fn marker_request(&mut self) -> Request {
         self.transaction(Vec::new(), Vec::new())
     }
@@ -219,9 +220,9 @@ impl Client {
     }
 }
 
-/// Watches a prefix from the first revision on the member that `find_member` returns, and resumes whenever the watch
-/// ends. Returns when it reaches the revision in `until`. If `pause_random` is set, the watcher is slow: it uses that
-/// generator to pause at random.
+/// Watches a prefix on the member that `find_member` returns, starting at the first revision, and resumes whenever the
+/// watch ends. Returns when it reaches the revision in `until`. If `pause_random` is set, the watcher is slow: it uses
+/// that random number generator to decide when to pause.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
@@ -264,8 +265,8 @@ struct Watcher<F> {
 }
 
 impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
-    /// Watches from a revision and reads at most `max_items` items. Returns the last revision received, and the error
-    /// that refused or ended the watch.
+    /// Watches from a revision and reads at most `max_items` items. Returns the last revision received, and the error,
+    /// if any, with which the watch was rejected or ended.
     async fn watch(&mut self, from: Revision, max_items: usize) -> (Option<Revision>, Option<Error>) {
         let Some(member) = (self.find_member)() else { return (None, None) };
         let Some(open_result) = member.watch(self.prefix.into(), from).await else { return (None, None) };

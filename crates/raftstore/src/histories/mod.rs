@@ -1,4 +1,5 @@
-//! Records a history, the requests and responses of a cluster's clients, and checks it against the store's guarantees.
+//! Records a history (the requests and responses that a cluster's clients observe), and checks it against the store's
+//! guarantees.
 //!
 //! Every client transaction also writes a sequence number to the client's own key, which is called its marker. The
 //! transaction's revision can therefore be found even if the response was lost. This makes the check simple, because
@@ -40,7 +41,7 @@ pub(crate) const KEYS: &str = "k/";
 /// Prefix of the clients' marker keys.
 pub(crate) const MARKERS: &str = "marker/";
 
-/// Number of keys in a page of a list.
+/// Number of keys per page when keys are listed.
 const PAGE_SIZE: usize = 3;
 
 /// A client's request.

@@ -19,8 +19,8 @@ fn cmd_args(id: &str, netns: &str) -> CmdArgs {
     CmdArgs { container: id.into(), netns: Some(netns::path(netns)), interface: "eth0".into(), pod: String::new() }
 }
 
-/// Two pods on a bridge, in a namespace that represents the node, reach each other and themselves. DEL removes
-/// everything.
+/// Attaches two pods to a bridge in a network namespace that represents the node. One pod listens, and both pods must
+/// be able to connect to it.
 #[test]
 fn attached_pods_reach_each_other() {
     let pid = std::process::id();
@@ -57,8 +57,8 @@ fn attached_pods_reach_each_other() {
     assert_eq!((a.to_string(), b.to_string(), reached), ("10.42.7.2".into(), "10.42.7.3".into(), vec![true; 4]));
 }
 
-/// Runs the main steps of ADD with the calling thread's network namespace as the node's, because each thread of a test
-/// process may be in a different one.
+/// Runs the main steps of ADD, and treats the calling thread's network namespace as the node's. Each thread in a test
+/// process may be in a different namespace.
 fn setup_veth_here(conf: &NetConf, args: &CmdArgs) -> io::Result<Ipv4Addr> {
     let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
     setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, args.netns.as_deref().unwrap(), address)?;
@@ -101,14 +101,14 @@ fn results_have_the_format_of_the_requested_version() {
     assert_eq!((version(""), version(r#"{"cniVersion": "9"}"#)), ("1.1.0", "1.1.0"));
 }
 
-/// Also covers STATUS. Unlike ADD, these two commands need no container in the environment.
+/// Also covers STATUS. Unlike ADD, GC and STATUS need no container in the environment variables.
 #[test]
 fn gc_removes_unused_attachments() {
     let test_network = TestNetwork::new("gc", &["node"]);
     let dir = tempfile::tempdir().unwrap();
     let mut conf = serde_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();
     let network = "10.42.7.0/24".parse().unwrap();
-    let owners = || ipam::allocations(&ipam::store_dir(dir.path())).unwrap().into_values().map(|h| h.owner);
+    let owners = || ipam::allocations(&ipam::store_dir(dir.path())).unwrap().into_values().map(|a| a.owner);
     for (container, pod) in [("a", "d/a"), ("b", "d/b"), ("check", ipam::NODE_PSEUDO_POD)] {
         AddressStore::open(dir.path(), network).unwrap().allocate(&owner(container, "eth0"), pod).unwrap();
     }
@@ -120,7 +120,7 @@ fn gc_removes_unused_attachments() {
     assert_eq!(run("STATUS", &conf), Ok(Value::Null));
     // A power failure may leave an empty address file behind.
     std::fs::write(ipam::store_dir(dir.path()).join("10.42.7.99"), "").unwrap();
-    assert_eq!((run("GC", &conf), owners().count()), (Ok(Value::Null), 4), "without a list, nothing is removed");
+    assert_eq!((run("GC", &conf), owners().count()), (Ok(Value::Null), 4), "no list, so nothing is removed");
     conf["cni.dev/valid-attachments"] = json!([{"containerID": "b", "ifname": "eth0"}]);
     assert_eq!(run("GC", &conf), Ok(Value::Null));
     assert_eq!(owners().collect::<Vec<_>>(), ["b\neth0", "check\neth0"]);

@@ -162,8 +162,8 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
     tokio::time::timeout(Duration::from_secs(5), repair_loop).await.map_or(Ok(false), |result| result.map(|()| true))
 }
 
-/// Checks that routes are in place again within seconds if they could not be added, if another program deleted them, or
-/// if their link went down.
+/// Checks that routes are repaired within seconds if they could not be added, if another program deleted them, or if
+/// their link went down.
 fn check_route_repair(tag: &str, backend: Backend) {
     let names = two_nodes(tag);
     let (targets, listeners) = listen(&names[1]);

@@ -158,7 +158,7 @@ fn rules_apply_to_new_and_existing_connections() {
     client.read_exact(&mut byte).unwrap();
 
     sync(&state_with_rule(None, Vec::new()), &allocations());
-    assert!(!node.reaches("a", direct) && !node.reaches("a", service), "denied, by address and by Service");
+    assert!(!node.reaches("a", direct) && !node.reaches("a", service), "denied, directly and via the Service");
     accepted.write_all(b"2").unwrap();
     assert!(client.read_exact(&mut byte).is_err(), "an existing connection is blocked in both directions");
 
@@ -213,7 +213,7 @@ fn rules_apply_to_new_and_existing_connections() {
     assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address are dropped");
 }
 
-/// Uses the same node as the test above, with IPv6. Also checks that forged packets and neighbour advertisements are
+/// Repeats the previous test with IPv6. Also checks that forged packets and forged neighbour advertisements are
 /// dropped.
 #[test]
 fn packets_over_ipv6_follow_the_same_rules() {

@@ -27,10 +27,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the harness polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The highest member ID that the certificate covers.
+/// The highest member ID whose address the members' shared TLS certificate covers.
 const MAX_MEMBER_ID: MemberId = 20;
 
-/// Size of a small disk in bytes.
+/// Size in bytes of the file system that a member gets with `has_small_disk`.
 const SMALL_DISK_BYTES: u64 = 400 << 20;
 
 /// A member that was started at least once.
@@ -170,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for a process to abort by itself. Returns false if it does not.
+    /// Waits for a member's process to abort by itself. Returns false if it does not.
     pub(super) async fn wait_for_abort(&mut self, id: MemberId) -> bool {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
