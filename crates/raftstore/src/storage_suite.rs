@@ -51,7 +51,7 @@ async fn openraft_storage_suite() {
     Suite::<Types, Log, Applier, Builder, TempDir>::test_all(Builder).await.unwrap();
 }
 
-fn blank(term: u64, index: u64) -> Entry {
+fn blank_entry(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Blank }
 }
 
@@ -65,9 +65,9 @@ async fn acknowledged_entries_survive_a_reopen() {
     {
         let (mut log, mut applier) = open(dir.path());
         log.save_vote(&vote(2)).await.unwrap();
-        log.blocking_append((0..10).map(|index| blank(2, index))).await.unwrap();
+        log.blocking_append((0..10).map(|index| blank_entry(2, index))).await.unwrap();
         log.truncate_after(Some(log_id(2, 7))).await.unwrap();
-        log.blocking_append([blank(3, 8)]).await.unwrap();
+        log.blocking_append([blank_entry(3, 8)]).await.unwrap();
         log.purge(log_id(2, 3)).await.unwrap();
         let membership = Membership::new_with_defaults(vec![[1].into()], []);
         let entry = Entry { log_id: log_id(2, 4), payload: EntryPayload::Membership(membership) };
@@ -84,7 +84,7 @@ async fn acknowledged_entries_survive_a_reopen() {
 }
 
 /// Returns a log entry for `index` that writes `value` to the key `k{index}`.
-fn put(index: u64, value: &Bytes) -> Entry {
+fn put_entry(index: u64, value: &Bytes) -> Entry {
     let op =
         Op::Put { key: format!("k{index}").into(), value: value.clone(), revision_offset: None, lease: 0, ttl: None };
     let txn = Txn { ops: vec![op], ..Txn::default() };
@@ -118,7 +118,7 @@ async fn state_lost_in_a_crash_is_rebuilt_from_the_log() {
     let dir = TempDir::new().unwrap();
     let (mut log, mut applier) = open(dir.path());
     let value = Bytes::from(vec![7; 10_000]);
-    log.blocking_append((0..100).map(|index| put(index, &value))).await.unwrap();
+    log.blocking_append((0..100).map(|index| put_entry(index, &value))).await.unwrap();
     apply(&mut log, &mut applier, 0..40).await;
     log.disk().flush().unwrap();
     apply(&mut log, &mut applier, 40..100).await;
@@ -138,7 +138,7 @@ async fn an_update_is_written_to_the_write_ahead_log_once() {
     let (mut log, mut applier) = open(dir.path());
     let value = Bytes::from(vec![7; 10_000]);
     for index in 0..100 {
-        log.blocking_append([put(index, &value)]).await.unwrap();
+        log.blocking_append([put_entry(index, &value)]).await.unwrap();
         apply(&mut log, &mut applier, index..index + 1).await;
     }
     let written_bytes = std::fs::metadata(newest_wal(dir.path())).unwrap().len();
@@ -150,7 +150,7 @@ async fn entries_needed_after_a_crash_are_not_purged() {
     let dir = TempDir::new().unwrap();
     let (mut log, mut applier) = open(dir.path());
     for from in [0, 100, 200] {
-        log.blocking_append((from..from + 100).map(|index| put(index, &Bytes::new()))).await.unwrap();
+        log.blocking_append((from..from + 100).map(|index| put_entry(index, &Bytes::new()))).await.unwrap();
         log.disk().flush().unwrap();
     }
     assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), None, "nothing is applied yet");
@@ -178,7 +178,7 @@ async fn a_witness_follows_the_log_without_a_state() {
     let (mut log, applier) = open(dir.path());
     let mut applier = applier.into_witness();
     let payload = EntryPayload::Membership(Membership::new_with_defaults(vec![[1].into()], []));
-    let entries = (0..3).map(|index| put(index, &Bytes::from_static(b"v")));
+    let entries = (0..3).map(|index| put_entry(index, &Bytes::from_static(b"v")));
     log.blocking_append(entries.chain([Entry { log_id: log_id(1, 3), payload }])).await.unwrap();
     apply(&mut log, &mut applier, 0..4).await;
     let snapshot = applier.get_current_snapshot().await.unwrap().unwrap();
@@ -194,7 +194,7 @@ async fn purging_the_log_does_not_wait_for_the_disk() {
         Database::start(column_families::open(dir.path()).unwrap(), Metrics::new(&mut Registry::default())).unwrap();
     let disk = Arc::new(disk);
     let mut log = Log::open(disk.clone(), LogLimits::default()).unwrap();
-    log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
+    log.blocking_append((0..10).map(|index| blank_entry(1, index))).await.unwrap();
     let (release, blocker) = std::sync::mpsc::channel::<()>();
     disk.write_synced(Vec::new(), move || {
         blocker.recv().ok();
@@ -216,7 +216,7 @@ async fn a_fully_purged_log_is_empty_after_a_reopen() {
     let log_state = log.get_log_state().await.unwrap();
     assert_eq!((log_state.last_purged_log_id, log_state.last_log_id), (Some(log_id(1, 9)), Some(log_id(1, 9))));
     assert!(log.try_get_log_entries(..).await.unwrap().is_empty());
-    log.blocking_append([blank(1, 10)]).await.unwrap();
+    log.blocking_append([blank_entry(1, 10)]).await.unwrap();
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 1);
 }
 
@@ -251,7 +251,7 @@ async fn dir_with_ten_entries() -> TempDir {
     let dir = TempDir::new().unwrap();
     let (mut log, _applier) = open(dir.path());
     for index in 0..10 {
-        log.blocking_append([blank(1, index)]).await.unwrap();
+        log.blocking_append([blank_entry(1, index)]).await.unwrap();
     }
     dir
 }

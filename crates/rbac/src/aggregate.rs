@@ -45,13 +45,13 @@ impl Expression {
 
 /// Returns the rules of an aggregated ClusterRole: the rules of all other ClusterRoles that match one of its selectors,
 /// ordered by role name and without duplicates. Returns `None` if the role has no aggregation rule.
-pub fn aggregate(role: &Value, own_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
+pub fn aggregate(role: &Value, role_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?;
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;
     let mut matching: Vec<&(&ObjectMeta, Value)> = others
         .iter()
         .filter(|(metadata, _)| {
-            metadata.name != own_name && selectors.iter().any(|selector| selector.matches(metadata))
+            metadata.name != role_name && selectors.iter().any(|selector| selector.matches(metadata))
         })
         .collect();
     matching.sort_by(|a, b| a.0.name.cmp(&b.0.name));

@@ -98,8 +98,9 @@ impl WebhookAuthorizer {
     }
 
     async fn send_review(&self, spec: &[u8]) -> Result<Decision, String> {
-        let head = br#"{"apiVersion":"authorization.k8s.io/v1","kind":"SubjectAccessReview","metadata":{},"spec":"#;
-        let response = self.client.post(&self.url, [&head[..], spec, b"}"].concat()).await?;
+        let review_prefix =
+            br#"{"apiVersion":"authorization.k8s.io/v1","kind":"SubjectAccessReview","metadata":{},"spec":"#;
+        let response = self.client.post(&self.url, [&review_prefix[..], spec, b"}"].concat()).await?;
         let review: Review =
             serde_json::from_slice(&response).map_err(|e| format!("the response is not a SubjectAccessReview: {e}"))?;
         let Status { allowed, denied, reason, evaluation_error } = review.status;

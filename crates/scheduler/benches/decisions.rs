@@ -121,7 +121,7 @@ fn preemption_time(extra_spec: &Value) -> Duration {
 
 /// Returns how long it takes to allocate one device to each of 1,000 pods on a node with 1,000 devices.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn allocate_devices() -> Duration {
+fn device_allocation_time() -> Duration {
     let mut simulation = Simulation::new(7);
     let status = json!({"allocatable": {"cpu": "1000", "memory": "1Ti", "pods": "1000"}});
     simulation.add_node(&object(&json!({"metadata": {"name": "n"}, "status": status}))).expect("a node");
@@ -175,6 +175,6 @@ fn main() -> ExitCode {
     let spread_spec = json!({"topologySpreadConstraints": [{"maxSkew": 5000, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(1)}]});
     report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&spread_spec), limit);
-    report_duration("1,000 claims for 1,000 devices on a node", allocate_devices(), Duration::from_millis(100));
+    report_duration("1,000 claims for 1,000 devices on a node", device_allocation_time(), Duration::from_millis(100));
     if is_target_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Session<F> {
     client_count: usize,
     max_pause: Duration,
     stop: CancellationToken,
-    until: watch::Sender<Revision>,
+    final_revision: watch::Sender<Revision>,
 }
 
 impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
@@ -40,7 +40,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         random: &mut Random,
     ) -> Self {
         let recorder = Arc::new(Recorder::new());
-        let (stop, until) = (CancellationToken::new(), watch::Sender::new(Revision::MAX));
+        let (stop, final_revision) = (CancellationToken::new(), watch::Sender::new(Revision::MAX));
         let (mut clients, mut watches) = (JoinSet::new(), JoinSet::new());
         for number in 0..client_count {
             let client = Client::new(recorder.clone(), number, random.number(), max_pause);
@@ -57,10 +57,16 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
                     members.iter().find(|member| member.member() == id).or(other).cloned()
                 };
                 let pause_random = is_slow.then(|| Random::new(random.number()));
-                watches.spawn(watch_continuously(find, prefix, pause_random, recorder.clone(), until.subscribe()));
+                watches.spawn(watch_continuously(
+                    find,
+                    prefix,
+                    pause_random,
+                    recorder.clone(),
+                    final_revision.subscribe(),
+                ));
             }
         }
-        Self { recorder, find_members, clients, watches, client_count, max_pause, stop, until }
+        Self { recorder, find_members, clients, watches, client_count, max_pause, stop, final_revision }
     }
 
     /// Stops the clients, makes a final write, and waits until every watch has reached that write's revision. Returns
@@ -73,7 +79,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
         let write_result =
             tokio::time::timeout(RECOVERY_TIMEOUT, write_until_applied(client, &self.find_members)).await;
         let last_revision = write_result.map_err(|_| "the cluster accepts no writes after the faults have ended")?;
-        self.until.send_replace(last_revision);
+        self.final_revision.send_replace(last_revision);
         let watch_result = tokio::time::timeout(RECOVERY_TIMEOUT, self.watches.join_all()).await;
         watch_result.map_err(|_| format!("watch progress: a watch did not reach revision {last_revision}"))?;
         Ok((self.recorder.history(), last_revision))

@@ -106,7 +106,7 @@ impl Service {
     }
 
     /// Returns the read index if this member is the caller's leader and a quorum confirms its leadership.
-    async fn confirmed_index(&self, caller: Option<u64>) -> Result<wire::ReadIndexResponse, Status> {
+    async fn read_index_response(&self, caller: Option<u64>) -> Result<wire::ReadIndexResponse, Status> {
         if !self.is_leader_for(caller) {
             return Ok(wire::ReadIndexResponse::default());
         }
@@ -258,7 +258,7 @@ impl Peer for Service {
             let service = service.clone();
             async move {
                 message?;
-                service.confirmed_index(caller).await
+                service.read_index_response(caller).await
             }
         });
         Ok(Response::new(responses.boxed()))

@@ -57,7 +57,7 @@ async fn acknowledged_writes_survive_a_kill() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_window_released_from_memory_is_reloaded_after_a_restart() {
+async fn the_full_replay_window_is_reloaded_after_a_shrink_and_a_restart() {
     let mut cluster = Cluster::new(1).await;
     let (large_value, write_count) = ("x".repeat(1 << 20), 12);
     let last_revision = {

@@ -186,7 +186,7 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_stopped_while_joining_joins_after_its_restart() {
+async fn a_member_killed_before_joining_can_join_after_a_restart() {
     let mut cluster = Cluster::new(1).await;
     let joining = start_new_member(&cluster, free_port()).await;
     let port = joining.port;

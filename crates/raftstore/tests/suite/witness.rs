@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The index of the witness in a new cluster.
 const WITNESS: usize = 2;
 
-fn as_witness(config: &mut Config) {
+fn make_witness(config: &mut Config) {
     config.advertise = std::mem::take(&mut config.advertise).into_witness();
 }
 
@@ -21,7 +21,7 @@ fn store(node: &Node) -> Arc<dyn Store> {
 /// Starts two servers and a witness.
 async fn cluster_with_witness() -> Cluster {
     let mut cluster = Cluster::new(2).await;
-    cluster.add(as_witness).await;
+    cluster.add(make_witness).await;
     cluster
 }
 
@@ -52,7 +52,7 @@ async fn two_servers_and_a_witness_survive_the_loss_of_any_one() {
             (Some(before_outage), Some(during_outage)),
             "without member {lost_index}"
         );
-        let configure: fn(&mut Config) = if lost_index == WITNESS { as_witness } else { |_| {} };
+        let configure: fn(&mut Config) = if lost_index == WITNESS { make_witness } else { |_| {} };
         cluster.restart_with((dir, port), configure).await;
         let servers: Vec<&Node> = cluster.nodes.iter().filter(|node| !is_witness(node)).collect();
         assert_same_data(servers[0], servers[1]).await;
@@ -96,7 +96,7 @@ async fn no_write_is_lost_if_the_witness_log_is_too_short() {
     let mut cluster = Cluster::new(2).await;
     cluster
         .add(|config| {
-            as_witness(config);
+            make_witness(config);
             config.log = LogLimits { bytes: 10_000 };
         })
         .await;
@@ -151,7 +151,7 @@ async fn a_witness_that_joins_late_gets_no_state() {
     for n in 0..800 {
         put(&first, &format!("k{}", n % 50), &n.to_string()).await;
     }
-    cluster.add(as_witness).await;
+    cluster.add(make_witness).await;
     assert_eq!(cluster.nodes[WITNESS].store.view().count(b"", b""), 0);
     cluster.kill(1);
     write(&cluster.nodes[0], "after").await;
@@ -164,7 +164,7 @@ async fn a_data_directory_is_refused_if_it_belongs_to_the_other_role() {
         let (dir, port) = cluster.kill(index);
         let mut wrong_config = config(dir.path(), None, port, &cluster.tls);
         if index != WITNESS {
-            as_witness(&mut wrong_config);
+            make_witness(&mut wrong_config);
         }
         let error = RaftStore::start(wrong_config, &mut Default::default()).await.err();
         assert!(matches!(&error, Some(StartError::WrongRole { found: f, .. }) if *f == found), "{error:?}");
@@ -186,7 +186,7 @@ async fn servers_relay_messages_to_the_witness() {
     let mut cluster = Cluster::new(2).await;
     let result = cluster.nodes[0].store.ask_witness(Bytes::new()).await;
     assert_eq!(result, Err(MessageError::NoWitness));
-    cluster.add(as_witness).await;
+    cluster.add(make_witness).await;
     for server in &cluster.nodes[..WITNESS] {
         retry(|| async { server.store.read_barrier().await }).await;
     }

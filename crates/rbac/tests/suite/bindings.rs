@@ -65,7 +65,7 @@ fn service_account_without_a_namespace_defaults_to_the_binding_namespace() {
 }
 
 #[test]
-fn changes_take_effect_immediately_and_only_changes_rebuild_the_index() {
+fn changes_take_effect_immediately_and_the_index_is_rebuilt_only_after_a_change() {
     let (authorizer, lister) = (UnionAuthorizer::new(), sample_bindings());
     let is_allowed = |request: &str| is_allowed_for(&authorizer, &lister, "ann", request);
     assert!(is_allowed("list blue - pods"));

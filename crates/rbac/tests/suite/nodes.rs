@@ -223,7 +223,7 @@ struct NodeCase {
     namespace: &'static str,
     /// The object name and the allowed verbs for three cases: the node's own object, another node's object, and a
     /// request without a name.
-    names: [(&'static str, &'static str); 3],
+    verbs_by_name: [(&'static str, &'static str); 3],
 }
 
 fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
@@ -232,8 +232,8 @@ fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let words: Vec<&str> = columns[0].split(' ').collect();
         let group = if words[0] == "core" { "" } else { words[0] };
-        let names = [(words[3], columns[1]), (words[4], columns[2]), ("", columns[3])];
-        ((group, words[1]), NodeCase { namespace: if words[2] == "-" { "" } else { words[2] }, names })
+        let verbs_by_name = [(words[3], columns[1]), (words[4], columns[2]), ("", columns[3])];
+        ((group, words[1]), NodeCase { namespace: if words[2] == "-" { "" } else { words[2] }, verbs_by_name })
     };
     text.lines().filter(|l| !l.starts_with('#')).map(line).collect()
 }
@@ -244,7 +244,7 @@ fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
 fn node_permissions_match_the_case_file_exactly() {
     let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
     let (lines, mut checks, mut mismatches) = (node_cases(), 0, Vec::new());
-    let no_access = NodeCase { namespace: "ns", names: [("n1", "-"), ("n2", "-"), ("", "-")] };
+    let no_access = NodeCase { namespace: "ns", verbs_by_name: [("n1", "-"), ("n2", "-"), ("", "-")] };
     let resources = crate::matrix::resources();
     for target in lines.keys() {
         let is_served = resources.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
@@ -253,7 +253,7 @@ fn node_permissions_match_the_case_file_exactly() {
     for target in resources {
         let line = lines.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
         for verb in crate::matrix::verbs() {
-            for (name, allowed) in line.names {
+            for (name, allowed) in line.verbs_by_name {
                 let mut request = crate::matrix::request_for(&node, &target, verb);
                 (request.name, request.namespace) = (name.into(), line.namespace.into());
                 let decision = authorizer.authorize(&request, &lister);

@@ -105,7 +105,7 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
     let (find_members, members) = (cluster.find_members(), cluster.ids());
     let session = Session::start(find_members, &members, (CLIENT_COUNT, MAX_CLIENT_PAUSE), &mut cluster.random);
     for _ in 0..ROUNDS {
-        pause(cluster, 500).await;
+        sleep_up_to(cluster, 500).await;
         let operations_before = session.recorder.history().operations.len();
         *injected_faults += usize::from(inject(cluster, fault).await?);
         cluster.recover().await?;
@@ -123,7 +123,7 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
 }
 
 /// Sleeps for a random time between half of `max_millis` and `max_millis`.
-async fn pause(cluster: &mut Cluster, max_millis: usize) {
+async fn sleep_up_to(cluster: &mut Cluster, max_millis: usize) {
     let millis = max_millis / 2 + cluster.random.below(max_millis / 2 + 1);
     tokio::time::sleep(Duration::from_millis(millis as u64)).await;
 }
@@ -137,12 +137,12 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     match fault {
         Fault::Kill => {
             cluster.kill(victim);
-            pause(cluster, 2_000).await;
+            sleep_up_to(cluster, 2_000).await;
         }
         Fault::KillAll => ids.iter().for_each(|id| cluster.kill(*id)),
         Fault::Pause => {
             cluster.signal(victim, Signal::SIGSTOP);
-            pause(cluster, 4_000).await;
+            sleep_up_to(cluster, 4_000).await;
             cluster.signal(victim, Signal::SIGCONT);
         }
         Fault::Partition => return Ok(partition(cluster, victim, &others, (true, true), 4_000).await),
@@ -157,7 +157,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
         Fault::SlowSync => {
             let delay = 50 + cluster.random.below(400) as u64;
             let slow_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay)).await;
-            pause(cluster, 4_000).await;
+            sleep_up_to(cluster, 4_000).await;
             let reset_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(0)).await;
             return Ok(slow_response.and(reset_response).is_some());
         }
@@ -203,7 +203,7 @@ async fn partition(
             cluster.hosts.cut(victim, *other);
         }
     }
-    pause(cluster, max_millis).await;
+    sleep_up_to(cluster, max_millis).await;
     others.iter().chain([&victim]).map(|id| cluster.hosts.heal(*id)).sum::<u64>() > 0
 }
 
@@ -215,7 +215,7 @@ async fn force_snapshot(cluster: &mut Cluster, victim: MemberId, others: &[Membe
         cluster.hosts.cut(victim, *other);
     }
     for _ in 0..MAX_PURGE_CHECKS {
-        pause(cluster, 1_000).await;
+        sleep_up_to(cluster, 1_000).await;
         if needs_snapshot(cluster, victim, others).await {
             break;
         }
@@ -224,7 +224,7 @@ async fn force_snapshot(cluster: &mut Cluster, victim: MemberId, others: &[Membe
         cluster.hosts.heal(*id);
     }
     cluster.recover().await?;
-    pause(cluster, 3_000).await;
+    sleep_up_to(cluster, 3_000).await;
     Ok(oldest_revision(cluster, victim).await > oldest_before)
 }
 
@@ -255,7 +255,7 @@ async fn fill_disks(cluster: &mut Cluster, ids: &[MemberId]) -> Result<(), Strin
         let size = usage.available.saturating_sub(FULL_DISK_FREE_BYTES).to_string();
         super::hosts::run("fallocate", &["--length", &size, &path.to_string_lossy()]);
     }
-    pause(cluster, 5_000).await;
+    sleep_up_to(cluster, 5_000).await;
     files.iter().try_for_each(std::fs::remove_file).map_err(|error| error.to_string())
 }
 
