@@ -3,7 +3,7 @@
 //!
 //! Outside test builds, [`is_on`] always returns false, and the compiler removes the buggy code.
 
-/// A known bug. Where there is one, the comment names the issue that first described it.
+/// A known bug. A variant's comment names the issue that first described the bug, if there is one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KnownBug {
     /// Log entries are acknowledged before they are synced (etcd#14370).
@@ -16,7 +16,8 @@ pub(crate) enum KnownBug {
     WatchOutlivesSnapshot,
     /// A slow watcher loses events (etcd#17529).
     SlowWatcherSkipsEvents,
-    /// After a restart, the store takes its revision from the newest key, although a deletion came later (etcd#17780).
+    /// After a restart, the store takes its revision from the newest key, even if a later deletion has advanced the
+    /// revision (etcd#17780).
     RevisionOfNewestKey,
     /// A watch from the oldest revision misses a deletion (etcd#18089).
     CompactionDropsDeletion,

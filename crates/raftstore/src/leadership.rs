@@ -1,4 +1,4 @@
-//! Tracks the current leader. One task derives it from Raft's metrics and keeps it up to date.
+//! Tracks which member is the leader. A background task derives this from Raft's metrics.
 
 use crate::context::MemberContext;
 use crate::membership::members;
@@ -69,8 +69,8 @@ pub(crate) async fn watch_leadership(
     abort_if_raft_failed(&context).await;
 }
 
-/// Aborts the process if Raft has failed, for example after reading a damaged log. Without Raft this member would hang.
-/// The next start reads the disk again and reports the damage.
+/// Aborts the process if Raft has failed, for example after reading a damaged log. Without Raft, this member would
+/// hang. When it restarts, it reads the disk again and reports the damage.
 async fn abort_if_raft_failed(context: &MemberContext) {
     let running_state = context.raft.metrics().borrow_watched().running_state.clone();
     // After a panic, Raft cannot update its metrics. Only a call into Raft then reveals the failure.
@@ -81,15 +81,16 @@ async fn abort_if_raft_failed(context: &MemberContext) {
     }
 }
 
-/// Returns true if member `id` has acknowledged this leader recently, or is this leader itself.
+/// Returns true if member `id` has recently acknowledged the leader, or is the leader itself. `metrics` must be the
+/// leader's.
 pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
     let since_last_ack =
         metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(&id)?.as_ref().map(|at| at.elapsed()));
     id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < DEAD_AFTER)
 }
 
-/// Transfers leadership to the most up-to-date running server for which `is_eligible` returns true, so that the others
-/// need not wait for an election timeout. Waits up to `TRANSFER_TIMEOUT` for the transfer.
+/// Transfers leadership to the most up-to-date live voter that is not a witness and for which `is_eligible` returns
+/// true, so that the others need not wait for an election timeout. Waits up to `TRANSFER_TIMEOUT` for the transfer.
 pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: impl Fn(MemberId) -> bool) {
     const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
     if !context.leadership.borrow().leading {

@@ -1,4 +1,5 @@
-//! The Raft log and vote. Both are on disk before they are acknowledged; the newest entries are also in memory.
+//! Stores the Raft log and this member's vote. Both are on disk before they are acknowledged. The newest entries are
+//! also cached in memory.
 
 use crate::column_families::{CorruptRow, Family, decode, decode_entry, encode, encode_entry, meta, parse_index};
 use crate::config::LogLimits;
@@ -17,18 +18,19 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Entries stay in memory to be replicated and applied. Above this many bytes, those already on disk are evicted.
+/// Size limit for the cache that holds entries for replication and for applying. Above this limit, entries that are
+/// already on disk are evicted.
 const CACHE_BYTES: usize = 8 << 20;
 
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
 const MAX_READ_BYTES: usize = 2 << 20;
 
-/// A purge is triggered when the entries appended since the last one reach 1/`GROWTH_DIVISOR` of the log's size limit,
-/// or `MAX_GROWTH_BYTES` if that is less.
+/// A purge is triggered when the size of the entries appended since the last purge reaches 1/`GROWTH_DIVISOR` of the
+/// log's size limit, or `MAX_GROWTH_BYTES` if that is less.
 const GROWTH_DIVISOR: u64 = 4;
 const MAX_GROWTH_BYTES: u64 = 8 << 20;
 
-/// The Raft log. Clones share it.
+/// The Raft log. Clones refer to the same log.
 #[derive(Clone)]
 pub(crate) struct Log {
     disk: Arc<Database>,

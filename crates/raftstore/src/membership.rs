@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Key that counts the members added after the first one. It sorts before all user keys.
+/// The key under which the number of members added after the first one is stored. It sorts before all user keys.
 pub(crate) const ALLOCATED_KEY: &[u8] = b"\0store/members-allocated";
 
 /// Prefix of the keys that mark removed members. Each key ends with the member's ID.
@@ -42,7 +42,7 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time within which a new leader receives a heartbeat response from every running member.
 const FIRST_HEARTBEATS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Delay before a request that a member could not handle is retried.
+/// Delay before retrying a request that a member could not handle.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reasons why the leader does not admit a member.
@@ -92,8 +92,8 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
     }
 }
 
-/// Checks that no other process is running as the member that wants to join. `run` is the run ID of the joining
-/// process; old versions send 0.
+/// Checks that no other process is running under the ID of the member that wants to join. `run` is the run ID of the
+/// joining process; old versions send 0.
 pub(crate) async fn check_not_copied(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
@@ -154,7 +154,8 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
     Ok(())
 }
 
-/// Fails if the servers' data differs without a majority, because a new server could then get a damaged copy.
+/// Fails if the servers (the members that are not witnesses) have different data, and no majority decides which copy is
+/// right. A new server could then receive a damaged copy.
 fn check_servers_agree(context: &MemberContext, joining: &Member) -> Result<(), String> {
     if joining.is_witness() || context.reports.undecided(|id| context.has_member(id)).is_empty() {
         return Ok(());
@@ -175,8 +176,8 @@ fn removed_key(id: MemberId) -> Bytes {
     format!("{REMOVED_PREFIX}{id}").into()
 }
 
-/// Waits until a member has the log up to `index`, before it is made a voter. A new voter counts towards the quorum
-/// immediately, so a small cluster would stop permanently if the leader could not reach that voter.
+/// Waits until a member has the log up to `index`, so that it can safely become a voter. A new voter counts towards the
+/// quorum immediately, so a small cluster would stall permanently if the leader could not reach that voter.
 async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
     let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
     let wait_result = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
@@ -229,7 +230,8 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
             check_removal(&context.raft.metrics().borrow_watched(), id)?;
         }
     }
-    // The key that marks the member as removed is a counter, because those can be written even when all disks are full.
+    // The key that marks the member as removed is a counter, because counters can be written even when all disks are
+    // full.
     let mark_removed = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
     propose(context, &Txn { ops: vec![mark_removed], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
@@ -260,8 +262,9 @@ async fn change_members(
 /// On the leader, completes voter changes that were interrupted. Runs until the member stops.
 ///
 /// A change has two steps (joint consensus). Between them, a quorum needs a majority of the old voters and a majority
-/// of the new voters, so the cluster can stall although most members are running. The leader normally takes the second
-/// step right away. That step is skipped if the leader, or the member that requested the change, fails in between.
+/// of the new voters, so the cluster can stall even though most members are running. The leader normally takes the
+/// second step right away. However, that step never happens if the leader, or the member that requested the change,
+/// fails in between.
 pub(crate) async fn complete_interrupted_changes(context: Arc<MemberContext>) {
     // This receiver is also notified when the membership changes.
     let mut leadership = context.leadership.subscribe();
@@ -340,7 +343,7 @@ impl From<Option<wire::Elsewhere>> for LeaderResponse {
     }
 }
 
-/// Sends a join request for this member, starting with the members at `addresses`. Gives up after `timeout`.
+/// Sends a join request for this member, trying the members at `addresses` first. Gives up after `timeout`.
 pub(crate) async fn join(
     context: &MemberContext,
     member: &Member,
@@ -371,7 +374,7 @@ pub(crate) async fn join(
     send_to_leader(addresses, timeout, send).await
 }
 
-/// Asks the leader to remove member `id`, starting with the members at `addresses`.
+/// Asks the leader to remove member `id`. The leader is found through the members at `addresses`.
 pub(crate) async fn request_removal(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
     let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;

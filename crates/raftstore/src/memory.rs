@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The leadership of a memory store, which is the only member of its cluster and therefore the leader.
+/// A memory store is the only member of its cluster, so it is always the leader.
 const SINGLE_MEMBER: Leadership = Leadership { term: 1, leading: true, leader: Some(1) };
 
 /// A store in memory. Its data is lost when it is dropped.
@@ -51,7 +51,7 @@ impl MemoryStore {
         StoreSnapshot::new(&self.replica.state())
     }
 
-    /// Ends every watch and refuses further requests, like the shutdown of a server.
+    /// Ends every watch and refuses further requests, as a server does when it shuts down.
     pub fn stop(&self) {
         self.leadership.send_replace(Leadership::default());
         self.replica.stop();

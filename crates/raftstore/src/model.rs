@@ -45,12 +45,12 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 pub enum Guard {
     /// The key must not exist.
     Absent(Bytes),
-    /// The key must exist with this mod revision.
+    /// The key must exist, and its `mod_revision` must equal this revision.
     Revision(Bytes, Revision),
     /// The key must exist.
     Present(Bytes),
-    /// Contains a key, a delta and a maximum: the value of the counter key (decimal text, 0 if absent) plus the delta
-    /// must not exceed the maximum. The counter is written by [`Op::Add`].
+    /// `Below(key, delta, max)`: the counter stored under `key` (decimal text, 0 if absent) plus `delta` must not
+    /// exceed `max`. The counter is written by [`Op::Add`].
     Below(Bytes, i64, i64),
 }
 
@@ -134,8 +134,9 @@ impl Txn {
         guards.chain(ops).sum()
     }
 
-    /// Returns true if the transaction permanently needs more disk space. Deletions, counters and updates to existing
-    /// keys do not, so nodes can renew their leases and pods can terminate even when there is no space for new objects.
+    /// Returns true if the transaction permanently takes up more disk space. Deletions, counters and updates to
+    /// existing keys do not count, so that nodes can renew their leases and pods can terminate even when there is no
+    /// space for new objects.
     pub(crate) fn adds_data(&self) -> bool {
         let is_existing_key = |key: &Bytes| {
             self.guards
@@ -173,7 +174,7 @@ pub struct Event {
 #[derive(Debug, Clone)]
 #[cfg_attr(test, derive(serde::Serialize, serde::Deserialize))]
 pub enum WatchItem {
-    /// All matching events of one revision, in operation order.
+    /// All events under the watched prefix at one revision, in the order of the transaction's operations.
     Events(Revision, std::sync::Arc<[Event]>),
     /// All events up to this revision have been delivered. Sent when keys outside the prefix have changed.
     Progress(Revision),

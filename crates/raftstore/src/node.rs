@@ -59,7 +59,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
-/// How long a member that finds no leader keeps trying to learn from the others whether it has been removed.
+/// If a member finds no leader, how long it keeps asking the other members whether it has been removed.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The disk and network that a member runs on. Simulations replace them.
@@ -190,7 +190,7 @@ impl RaftStore {
     /// membership is updated.
     ///
     /// # Errors
-    /// `NoLeader` with the reason if no leader admitted it in time.
+    /// `NoLeader`, with the reason, if no leader admitted this member in time.
     pub fn join<'a>(&'a self, addresses: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.request_join(addresses, membership::RPC_TIMEOUT).await?;
@@ -222,7 +222,7 @@ impl RaftStore {
             if !self.is_initialized().await? && peers.is_none() {
                 return self.init_cluster().await;
             }
-            // The only voter elects itself even if its recorded address is stale, and can then update its own record.
+            // A sole voter elects itself even if its recorded address is stale, and can then update its own record.
             if self.context.voters() == [self.context.id] {
                 self.catch_up().await?;
             }
@@ -343,8 +343,8 @@ impl RaftStore {
         self.address
     }
 
-    /// Returns the current revision and a checksum of the state, which is the same on all members at one
-    /// revision.
+    /// Returns the current revision and a checksum of the state. At any given revision, all members have the same
+    /// checksum.
     pub fn checksum(&self) -> (Revision, u32) {
         let state = self.context.replica.state();
         (state.revision, state.checksum())

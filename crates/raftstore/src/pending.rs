@@ -16,7 +16,7 @@ pub(crate) type TxnResult = Result<TxnOutcome, Error>;
 
 struct PendingProposal {
     sender: oneshot::Sender<TxnResult>,
-    /// The term in which it was proposed, or `None` if it has definitely not been proposed.
+    /// The term in which the transaction was proposed, or `None` if it has definitely not been proposed.
     term: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn new_run_id() -> u64 {
 }
 
 impl Pending {
-    /// Creates an empty set. The run ID `run` must be different for every start of every member.
+    /// Creates an empty set of waiting callers. The run ID `run` must be different for every start of every member.
     pub(crate) fn new(run: u64) -> Self {
         Self { run, inner: Mutex::default() }
     }
@@ -117,8 +117,8 @@ impl Pending {
         }
     }
 
-    /// Fails all proposed transactions with `Unknown` after a snapshot has replaced the state, which may or may not
-    /// contain them.
+    /// Fails all proposed transactions with `Unknown`. Called after a snapshot has replaced the state, because the new
+    /// state may or may not include their changes.
     pub(crate) fn fail_proposed(&self) {
         let mut inner = self.inner.lock();
         for (_, waiting) in inner.waiting.extract_if(|_, waiting| waiting.term.is_some()) {

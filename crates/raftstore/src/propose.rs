@@ -67,7 +67,7 @@ impl ProposalQueue {
         result.unwrap_or_else(|_| Err(Error::NoLeader("the proposal queue is full".into())))
     }
 
-    /// Queues a refused group again, behind the proposals that have arrived meanwhile.
+    /// Requeues a group that the leader refused, behind the proposals that have arrived in the meantime.
     pub(crate) async fn requeue(&self, group: ProposalGroup) {
         for item in group.items {
             // This fails only if the member is stopping, which fails every pending proposal anyway.
@@ -116,7 +116,8 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
     let origin = Origin::Caller(id.number);
     context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, origin }).await?;
     match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
-        // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise a refused write has returned above.
+        // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise, the function has already returned for a refused
+        // write.
         Ok(_) if is_refused => Err(Error::NoSpace),
         Ok(result) => result.unwrap_or(Err(Error::Stopped)),
         Err(_) if guard.pending.cancel(id) => Err(Error::Unknown("no response in time".into())),
@@ -184,8 +185,8 @@ impl ProposalGroup {
         (!local_proposals.is_empty()).then_some(Self { items: local_proposals })
     }
 
-    /// Notifies the forwarding members that the group was committed. Local callers get their results when it is
-    /// applied.
+    /// Notifies the forwarding members that the group was committed. Local callers get their results when the log entry
+    /// is applied.
     fn notify_committed(self) {
         for item in self.items {
             if let Origin::Member { reply, .. } = item.origin {
@@ -287,7 +288,8 @@ async fn propose_group(
                     group = Some(current_group);
                     continue;
                 };
-                // Proposals that arrived while all slots were occupied share this request.
+                // Each request to the leader occupies one slot. Proposals that arrived while all slots were
+                // occupied join this request.
                 current_group.fill(queue);
                 let Some(local_group) = current_group.retain_local() else { return };
                 return Forwarder::new(context.clone()).forward(local_group, leader, slot);

@@ -16,7 +16,8 @@ use std::time::Duration;
 /// timeout, the old entries stay in the log until the next purge.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which a witness checks whether the servers have received the entries that it keeps for them.
+/// Interval at which a witness (a member that votes but stores no keys) checks whether the servers have received the
+/// entries that it keeps for them.
 const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A witness purges its log each time all servers have received this many more entries.
@@ -63,8 +64,8 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
 }
 
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
-/// of the state, if that is larger), and at least up to `replicated_index`, the last entry that every server has. However,
-/// entries that this member would need after a crash are never included.
+/// of the state, if that is larger), and at least up to `replicated`, the index of the last entry that every server
+/// has. However, entries that this member would need after a crash are never included.
 pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
     disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;

@@ -85,7 +85,7 @@ impl StoppedMember {
         self.id
     }
 
-    /// Returns the last entry of the member's log.
+    /// Returns the position of the last entry in the member's log.
     pub fn last_entry(&self) -> LogPosition {
         LogPosition { term: self.last.leader_id.term, index: self.last.index }
     }

@@ -26,9 +26,9 @@ impl Default for Retention {
     }
 }
 
-/// The size to which the window in memory shrinks once the store's watchers have read it at startup. This is enough for
-/// a watcher that falls behind. With a larger window, values that only the window refers to would use much of a busy
-/// member's memory.
+/// The size to which the window in memory shrinks once the store's watchers have caught up at startup. This is enough
+/// for a watcher that falls behind. In a larger window, old values that nothing else refers to would take up much of a
+/// busy member's memory.
 const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
 /// Bytes counted for each event in addition to its previous value. They cover the event itself, its key and the
@@ -39,7 +39,8 @@ const EVENT_OVERHEAD: usize = 300;
 /// events.
 const STATE_CACHE_INTERVAL: Revision = 1_024;
 
-/// Maximum number of cached states. This includes both the evenly spaced ones and those that callers have requested.
+/// Maximum number of cached states, counting both those cached every `STATE_CACHE_INTERVAL` revisions and those that
+/// callers have requested.
 const MAX_CACHED_STATES: usize = 48;
 
 struct WindowEntry {
@@ -87,7 +88,7 @@ impl History {
         self.evict();
     }
 
-    /// Keeps at most [`SHRUNK_WINDOW_BYTES`] from now on.
+    /// Limits the window to [`SHRUNK_WINDOW_BYTES`] from now on.
     pub(crate) fn shrink(&mut self) {
         self.retention.bytes = self.retention.bytes.min(SHRUNK_WINDOW_BYTES);
         self.evict();

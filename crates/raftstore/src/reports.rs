@@ -101,7 +101,8 @@ impl Reports {
         *self.own_log.lock() = Some((bytes, limit));
     }
 
-    /// Returns the status of this witness's log, given the index of its last purged entry. `None` on a server.
+    /// Returns the status of this witness's log, given the index of its last purged entry. Returns `None` if this
+    /// member is not a witness.
     pub(crate) fn own_log(&self, purged: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.own_log.lock())?;
         let is_incomplete = self.replicated_index().is_some_and(|replicated| purged > Some(replicated));

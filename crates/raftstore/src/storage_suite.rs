@@ -168,7 +168,7 @@ async fn entries_needed_after_a_crash_are_not_purged() {
     assert_eq!(
         last_purgeable_index(&log.disk(), 1 << 20, Some(1_000)).unwrap(),
         Some(299),
-        "later entries are not applied"
+        "entries that are not applied yet must stay"
     );
 }
 

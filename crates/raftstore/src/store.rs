@@ -41,7 +41,7 @@ pub enum Error {
 pub trait View: Send + Sync {
     /// Returns the revision.
     fn revision(&self) -> Revision;
-    /// Returns one key.
+    /// Returns a key with its value, or `None` if the key does not exist.
     fn get(&self, key: &[u8]) -> Option<KeyValue>;
     /// Returns the keys in `[start, end)` in order, and whether there are more. An empty `end` means no upper
     /// bound. At most `limit` keys are returned; 0 means all.
@@ -84,8 +84,8 @@ pub trait Store: Send + Sync + 'static {
     async fn read_barrier(&self) -> Result<Revision, Error>;
     /// Waits until this member has applied at least `revision`.
     async fn wait_for(&self, revision: Revision, timeout: std::time::Duration) -> Result<(), Error>;
-    /// Proposes a transaction, and forwards it if this member is not the leader. Returns after the transaction is
-    /// durable on a quorum and applied by this member.
+    /// Proposes a transaction, forwarding it to the leader if necessary. Returns after the transaction is durable on a
+    /// quorum and has been applied by this member.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error>;
     /// Watches keys that start with `prefix` (empty for all keys), starting at revision `from` (0 for the next
     /// revision). Events that have already happened come from the replay window.
@@ -100,7 +100,7 @@ pub trait Store: Send + Sync + 'static {
     fn shrink_replay_window(&self);
     /// Returns a receiver for the current leadership.
     fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership>;
-    /// Returns a key from the current view.
+    /// Returns a key with its value from the current view.
     fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.view().get(key)
     }

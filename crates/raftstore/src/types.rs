@@ -14,7 +14,7 @@ pub(crate) const FIRST_MEMBER: MemberId = 1;
 /// A member's address and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// `host:port` at which the other members reach it.
+    /// The `host:port` at which the other members reach this member.
     pub peer: String,
     /// Metadata that the other servers need, such as this member's API address.
     pub meta: BTreeMap<String, String>,
@@ -31,7 +31,7 @@ const FEATURES_KEY: &str = "features";
 pub(crate) const WITNESS_FEATURE: &str = "witnesses";
 
 impl Member {
-    /// Makes this member a witness: it votes and keeps the log, but no keys.
+    /// Makes this member a witness: it votes and keeps the log, but stores no keys.
     #[must_use]
     pub fn into_witness(mut self) -> Self {
         self.meta.insert(WITNESS_KEY.to_owned(), "true".to_owned());
@@ -49,7 +49,7 @@ impl Member {
         self
     }
 
-    /// Returns true if the member's version has a feature.
+    /// Returns true if the Kybern version that the member runs supports `feature`.
     pub(crate) fn supports(&self, feature: &str) -> bool {
         self.meta.get(FEATURES_KEY).is_some_and(|features| features.split(',').any(|name| name == feature))
     }
@@ -89,7 +89,7 @@ pub(crate) type Membership = openraft::alias::StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 pub(crate) type CommittedLeader = openraft::alias::CommittedLeaderIdOf<Types>;
 
-/// Returns the ID of the log entry at an index, written by the leader of a term.
+/// Returns the ID of the log entry that the leader of `term` wrote at `index`.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeader::new(term), index)
 }

@@ -1,4 +1,4 @@
-//! Delivers events to every watcher, in revision order. They come from a single writer, the task that applies
+//! Delivers events to every watcher, in revision order. The events come from a single writer, the task that applies
 //! transactions.
 //!
 //! Each watcher has its own bounded queue. The writer never waits: if a queue is full, that watch ends with `Lagged`,

@@ -8,8 +8,8 @@
 //! contains a server, so the witness holds the only copy of a committed entry only after a server is lost.
 //!
 //! Because the witness has no keys, it cannot send a snapshot: it can bring a server up to date only with entries that
-//! are still in its log. The leader therefore tells it the index up to which every server has the log. The witness
-//! keeps all later entries, unless its log reaches the size limit.
+//! are still in its log. The leader therefore tells the witness the index up to which every server has the log. The
+//! witness keeps all later entries, unless its log reaches the size limit.
 
 use crate::context::MemberContext;
 use crate::types::{Member, MemberId, MemberInfo, Types, WITNESS_FEATURE};
@@ -29,7 +29,7 @@ const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A witness that has been the leader for this long logs a warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
-/// Checks the rules for witnesses before a member joins.
+/// Checks that admitting `joining` breaks none of the rules about witnesses. `others` are the existing members.
 ///
 /// # Errors
 /// The reason why the member cannot join.
@@ -69,8 +69,8 @@ pub(crate) fn record_replicated_index(context: &MemberContext) {
     }
 }
 
-/// Returns the index of the last committed entry that every server has. `None` if that is unknown, or if the cluster
-/// has no witness.
+/// Returns the index of the last committed entry that every server has. Returns `None` if that is unknown, or if the
+/// cluster has no witness.
 fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
     let config = &metrics.membership_config;
     if !config.nodes().any(|(_, member)| member.is_witness()) {

@@ -1,5 +1,5 @@
-//! Messages for the witness process. The witness serves no API, so the servers relay these messages to its peer port,
-//! which accepts connections only from members.
+//! Messages for the witness (a member that votes but stores no keys). The witness serves no API, so the servers relay
+//! these messages to its peer port, which accepts connections only from members.
 
 use crate::context::MemberContext;
 use crate::membership::members;
@@ -39,7 +39,7 @@ pub enum MessageError {
 }
 
 impl RaftStore {
-    /// Sets the handler for messages to this member. Call it when the member has caught up.
+    /// Sets the handler for messages to this member. Call it once the member has caught up with the cluster.
     pub fn set_message_handler(&self, handler: Arc<dyn MessageHandler>) {
         // If a handler is already set, it is kept.
         let _ = self.context.message_handler.set(handler);

@@ -43,8 +43,9 @@ impl Expression {
     }
 }
 
-/// Returns the rules of an aggregated ClusterRole: the rules of all other ClusterRoles that match one of its selectors,
-/// ordered by role name and without duplicates. Returns `None` if the role has no aggregation rule.
+/// Returns the rules of the aggregated ClusterRole `role`, which is called `role_name`: the rules of all other
+/// ClusterRoles that match one of its selectors, ordered by role name and without duplicates. Returns `None` if the
+/// role has no aggregation rule.
 pub fn aggregate(role: &Value, role_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?;
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;

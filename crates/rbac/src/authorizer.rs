@@ -44,11 +44,11 @@ pub trait Authorizer: Send + Sync {
     /// (`{"resourceRules":[],"nonResourceRules":[],"incomplete":false}`).
     fn rules_for(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Value;
     /// Checks that a user grants no permissions beyond their own. Called for every create and update, after admission;
-    /// only roles and bindings are checked. `is_allowed` checks other permissions of the user, such as `escalate` and
-    /// `bind`.
+    /// only roles and bindings are checked. `is_allowed` checks whether the user has other permissions, such as
+    /// `escalate` and `bind`.
     ///
     /// # Errors
-    /// The message of the 403 response.
+    /// The message for the 403 response.
     fn check_escalation(
         &self,
         _write: &RoleWrite<'_>,
@@ -109,7 +109,7 @@ impl UnionAuthorizer {
     pub fn new() -> Self {
         Self::default()
     }
-    /// Creates an authorizer that calls these authorizers in order.
+    /// Creates an authorizer that calls the given authorizers in order.
     pub fn with(authorizers: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
         Self { node: NodeAuthorizer::default(), rbac: RbacAuthorizer::default(), authorizers }
     }
@@ -129,8 +129,8 @@ impl UnionAuthorizer {
         (rules, user.node_name().is_none())
     }
 
-    /// Calls the authorizers in order until one allows or denies the request. Returns `Err` with a webhook if that
-    /// webhook must be called first.
+    /// Calls the authorizers in order until one allows or denies the request. If a webhook without a cached decision is
+    /// reached, returns that webhook as `Err`: it must be called before the request can be decided.
     fn decide(&self, attributes: &Attributes, objects: &dyn Lister) -> Result<Decision, &WebhookAuthorizer> {
         if attributes.user.is_in(MASTERS) {
             return Ok(Decision::Allow(format!("group {MASTERS}")));

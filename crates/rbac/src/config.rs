@@ -135,7 +135,7 @@ impl AuthorizationConfiguration {
             }
             authorizers.push(authorizer);
         }
-        // Nodes and controllers need these authorizers for their own requests.
+        // Nodes and controllers need these two authorizers for their own requests.
         if !authorizers.contains(&AuthorizerKind::Node) || !authorizers.contains(&AuthorizerKind::Rbac) {
             return Err("authorizers: must include Node and RBAC, because nodes and controllers need them".into());
         }

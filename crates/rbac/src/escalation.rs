@@ -47,8 +47,8 @@ impl RoleWrite<'_> {
 
 /// Checks one write of a role or binding for privilege escalation.
 ///
-/// A user may write a role if they hold all its rules, or have the verb `escalate` on it. A user may write a
-/// binding if they hold all rules of its role, or have the verb `bind` on the role.
+/// A user may write a role if they hold all its rules, or have the verb `escalate` on it. A user may write a binding if
+/// they hold all the rules in its role, or have the verb `bind` on that role.
 pub(crate) struct EscalationCheck<'a> {
     pub(crate) authorizer: &'a UnionAuthorizer,
     pub(crate) write: &'a RoleWrite<'a>,
@@ -92,13 +92,13 @@ impl EscalationCheck<'_> {
         let namespace = if resource == "roles" { namespace } else { "" };
         match self.objects.get(GROUP, resource, namespace, &name).and_then(|role| role.tree().ok()) {
             Some(role) => self.require_held(&rules_of(&role)),
-            // The role could be created later with any rules.
+            // The binding is refused, because the role could be created later with any rules.
             None => Err(format!("{}cannot bind {resource} \"{name}\", which does not exist", self.describe_user())),
         }
     }
 
-    /// Returns true if an update does not change the granted permissions. The garbage collector needs such
-    /// updates to remove owner references and finalizers.
+    /// Returns true if the write is an update that does not change the granted permissions. The garbage collector makes
+    /// such updates to remove owner references and finalizers.
     fn grants_nothing_new(&self) -> bool {
         self.write.old.is_some_and(|old| granting_fields(old) == granting_fields(self.write.new))
     }
@@ -134,8 +134,8 @@ pub(crate) fn wildcard_rules() -> [Rule; 2] {
     ]
 }
 
-/// Returns the fields that affect permissions. Labels are included, because they add a role's rules to
-/// aggregated roles.
+/// Returns the fields that affect permissions. Labels are included, because they determine which aggregated roles
+/// include a role's rules.
 fn granting_fields(object: &Value) -> [Option<&Value>; 6] {
     ["/rules", "/aggregationRule", "/roleRef", "/subjects", "/metadata/labels", "/metadata/annotations"]
         .map(|part| object.pointer(part).filter(|value| !is_empty(value)))

@@ -132,7 +132,7 @@ struct ParsedObjects {
     bindings: Cache<Binding>,
 }
 
-/// Ordered by key, so that the objects of a namespace are adjacent.
+/// Parsed objects with their revisions. Ordered by namespace and name, so that the objects in a namespace are adjacent.
 type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 
 impl ParsedObjects {
@@ -147,7 +147,7 @@ impl ParsedObjects {
         let mut changed_namespaces = refresh(&mut self.roles, list_if_changed(2), Role::parse);
         changed_namespaces.append(&mut refresh(&mut self.bindings, list_if_changed(3), Binding::parse));
         let mut next = Snapshot { revisions, ..Snapshot::default() };
-        // Any binding may refer to a ClusterRole, so if one has changed, all grants are rebuilt.
+        // Any binding may refer to a ClusterRole, so if a ClusterRole has changed, all grants are rebuilt.
         match previous.filter(|_| changed_cluster_roles.is_empty()) {
             Some(previous) => {
                 next.cluster = previous.cluster.clone();
@@ -191,8 +191,8 @@ impl ParsedObjects {
     }
 }
 
-/// Updates a cache from the listed objects, or does nothing if `objects` is `None`. Only new revisions are parsed.
-/// Returns the namespaces with new, changed or deleted objects; the empty string stands for cluster scope.
+/// Updates a cache from the listed objects, or does nothing if `objects` is `None`. Only new and changed objects are
+/// parsed. Returns the namespaces with new, changed or deleted objects; the empty string stands for cluster scope.
 fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, parse: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
     let mut changed = BTreeSet::new();
     let Some(objects) = objects else { return changed };

@@ -1,4 +1,4 @@
-//! The `matchConditions` of a webhook: CEL expressions that select the requests for which it is called.
+//! A webhook's `matchConditions`: CEL expressions that select the requests for which the webhook is called.
 
 use crate::webhook::{field_requirements, label_requirements};
 use kybern_api::attributes::Attributes;
@@ -104,8 +104,8 @@ fn environment() -> Environment {
     Environment::new().with_schemaless_variable("request", object_type("kubernetes.SubjectAccessReviewSpec", spec))
 }
 
-/// Returns the value of the variable `request`. Unlike the review that is sent to the webhook, it includes empty
-/// fields.
+/// Returns the value of the CEL variable `request`. Unlike the review that is sent to the webhook, this value includes
+/// empty fields.
 fn request_variable(attributes: &Attributes) -> JsonValue {
     let user = &attributes.user;
     let mut request = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});

@@ -61,7 +61,7 @@ struct ReferencingPod {
     uid: SmolStr,
 }
 
-/// The objects of a resource that a node may access.
+/// Which objects a node may access within a resource.
 #[derive(Debug, Clone, Copy)]
 enum Scope {
     /// Objects that the node's pods reference, or that the node itself needs. The node may get them, or list or watch a
@@ -83,7 +83,7 @@ enum Scope {
     ResourceSlices,
 }
 
-/// The resources in which a node may access only some objects, as `(group, resource, subresource, scope)`. For all
+/// The resources for which a node may access only some objects, as `(group, resource, subresource, scope)`. For all
 /// other resources, only [`node_rules`] applies.
 static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
     ("", "secrets", "", Scope::Referenced(Referenced::Secret)),
@@ -250,7 +250,7 @@ fn check_own_pod(node: &str, request: &Attributes, objects: &dyn Lister) -> Resu
 }
 
 /// Checks access to a Node or CSINode. Every node may read all Node objects, because it needs their addresses and pod
-/// CIDRs for its routes. Otherwise, it may only access the object with its own name.
+/// CIDRs for its routes. For any other access, the object must have the node's own name.
 fn check_own_object(node: &str, request: &Attributes) -> Result<(), String> {
     match request.verb.as_str() {
         "get" | "list" | "watch" if request.group.is_empty() => Ok(()),

@@ -90,7 +90,7 @@ impl WebhookAuthorizer {
                 let name = &self.settings.name;
                 tracing::warn!(name, error, "cannot call the authorization webhook");
                 let decision = self.failure_decision(format!("cannot call the authorization webhook {name}"));
-                // A failure is not cached beyond the current request.
+                // A failure is cached only for the current request.
                 (decision, Duration::ZERO)
             }
         };

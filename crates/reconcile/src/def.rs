@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Deployment for the Deployment controller.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Key {
-    /// Distinguishes the keys of a controller that reconciles several kinds of objects. Empty for other controllers.
+    /// The object's kind, if the controller reconciles several kinds. Otherwise empty.
     pub kind: SmolStr,
     /// Namespace, or empty.
     pub namespace: SmolStr,

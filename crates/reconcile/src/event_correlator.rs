@@ -9,8 +9,8 @@ use std::hash::Hash;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Events are similar if they are about the same object and have the same reason and type. Starting with this many
-/// distinct messages, similar events with new messages are combined into one.
+/// Events are similar if they are about the same object and have the same reason and type. Once similar events reach
+/// this many distinct messages, those with new messages are combined into a single event.
 const MAX_SIMILAR: usize = 10;
 /// Maximum time between two similar events. After a longer gap, counting starts again.
 const MAX_GAP: Duration = Duration::from_secs(600);
@@ -73,9 +73,9 @@ pub(crate) struct SeriesKey {
     pub(crate) subject: Subject,
     reason: SmolStr,
     warning: bool,
-    /// None for a combined event, whose message varies.
+    /// `None` for a combined event, whose message varies.
     message: Option<String>,
-    /// The field path of the involved object, as in `spec.containers{web}`. None for a combined event.
+    /// The field path within the involved object, such as `spec.containers{web}`. `None` for a combined event.
     field: Option<String>,
 }
 

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 const MAX_PENDING: usize = 8192;
 /// Maximum number of events in a batch. Identical events in a batch result in a single write.
 const MAX_BATCH_SIZE: usize = 256;
-/// Maximum number of concurrent writes. Written one at a time, the events from a large rollout would be delayed by
-/// minutes.
+/// Maximum number of concurrent writes. If events were written one at a time, those from a large rollout would be
+/// delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
 /// Records events without blocking. A separate task writes them.
@@ -46,8 +46,8 @@ impl EventRecorder {
         let source = EventSource { component: Some(component.into()), host: None };
         Self::start_with(writer, source, clock, ids, cancel)
     }
-    /// Like [`EventRecorder::start`], but takes the whole `source`. A component that runs on every node uses it to
-    /// include the node's name.
+    /// Like [`EventRecorder::start`], but takes a complete `EventSource`, so that a component that runs on every node
+    /// can include the node's name.
     pub fn start_with(
         writer: Writer,
         source: EventSource,
@@ -75,7 +75,7 @@ impl EventRecorder {
     }
 }
 
-/// An event, and the number of its occurrences.
+/// A series of repeated events: the Event object that represents it, and the number of occurrences.
 #[derive(Clone, Default)]
 struct Series {
     namespace: String,
@@ -146,7 +146,8 @@ impl EventSink {
         (key, series)
     }
 
-    /// Updates the count of an existing event. Returns false if the event has expired in the meantime.
+    /// Updates the count in an existing Event object, and also its message if `message` is set. Returns false if the
+    /// Event has expired in the meantime.
     async fn update_count(&self, series: &Series, message: Option<&String>) -> bool {
         let resource = typed::resource::<Event>();
         let path =

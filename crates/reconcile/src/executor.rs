@@ -1,4 +1,5 @@
-//! Executes plans. This is the only module that writes objects on behalf of controllers.
+//! Executes plans (the lists of changes that controllers compute). This is the only module that writes objects on
+//! behalf of controllers.
 
 use crate::events::EventRecorder;
 use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep, Precondition};
@@ -19,10 +20,10 @@ const SLOW_INFORMER_THRESHOLD: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to find an unused generated name.
 const NAME_ATTEMPTS: usize = 5;
 
-/// A change that must be visible in the informers before the key is planned again.
+/// A change that must be visible in the informers before the next plan for the same key is computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expectation {
-    /// The resource's informer has reached the revision of a write.
+    /// The resource's informer has reached this revision, at which the plan wrote an object.
     Revision(Resource, u64),
     /// The object with this UID is gone, is being deleted, or has been replaced by another object with the same name.
     Deletion(ObjectRef, SmolStr),

@@ -1,4 +1,4 @@
-//! The leader's Lease, which each new leader acquires without waiting for it to expire.
+//! The Lease that names the leader. Each new leader takes it over without waiting for it to expire.
 //!
 //! Kybern's controllers run on the Raft leader, and the store rejects writes from an earlier Raft term, so the Lease is
 //! not used for leader election. It only tells other clients who the leader is. It is written once per term and never

@@ -3,7 +3,7 @@
 //!
 //! This crate does not depend on particular kinds, the network or the store. A controller consists of data
 //! ([`def::ControllerDef`]) and a pure function from a read-only [`view::View`] to a [`plan::Plan`]. This crate watches
-//! the resources, queues the keys, calls the function and executes the plan.
+//! the resources, queues the keys of the objects to reconcile, calls the function for each key and executes the plan.
 //!
 //! Entry points: [`runtime::Runtime`] runs controllers, [`def::role`] derives the RBAC rules from a definition,
 //! [`lease::acquire`] takes the leader's Lease, and [`events::EventRecorder`] writes events.

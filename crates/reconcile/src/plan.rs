@@ -1,4 +1,4 @@
-//! A plan: the steps to execute for a key, and when to plan it again.
+//! A plan: the steps that reconcile a key (usually one object), and when to compute the next plan for that key.
 
 use crate::Error;
 use crate::view::whole_seconds;
@@ -61,8 +61,8 @@ pub struct EventRecord {
     pub message: String,
 }
 
-/// The events to record after an action has succeeded or failed. `{}` in a message stands for the object's name; an
-/// empty reason records nothing.
+/// The events to record after an action has succeeded or failed. `{}` in a message stands for the name of the created
+/// or deleted object. If a reason is empty, no event is recorded for that outcome.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OutcomeEvents {
     /// The object that the events are about.
@@ -159,8 +159,8 @@ pub enum Precondition {
 pub enum PlanStep {
     /// A single action.
     Do(Action),
-    /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and a failure ends the batch, so
-    /// an error that would affect all of them occurs only once.
+    /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and a failure ends the batch. If
+    /// every action would fail with the same error, only the first is therefore attempted.
     Batch(Vec<Action>),
     /// Groups of actions, where each group replaces one failed object. The actions in a group run in order. The
     /// runtime's rate limit determines how many groups run now; the key is planned again later for the remaining
@@ -173,10 +173,10 @@ pub enum PlanStep {
 /// Determines how repeated replacements of failed objects are delayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spacing {
-    /// The runtime delays them: each plan for the key that contains a replacement doubles the delay before the next
-    /// one.
+    /// The runtime delays the replacements: each time a plan for the key replaces an object, the delay before the next
+    /// replacement doubles.
     ByKey,
-    /// The plan function delays them itself, based on when each of the failed objects was created.
+    /// The plan function itself delays the replacements, based on when each of the failed objects was created.
     InPlan,
 }
 
@@ -335,7 +335,7 @@ pub fn reference<K: k8s_openapi::Resource>(object: &Object) -> ObjectReference {
     }
 }
 
-/// Returns an owner reference that names a typed object as the controller.
+/// Returns an owner reference that names `object` (of kind `K`) as the controller.
 pub fn controller_reference<K: k8s_openapi::Resource>(
     object: &Object,
 ) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference {

@@ -26,7 +26,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// After a change by another client, a failed key's backoff is shortened to this duration, or to the backoff divided by
 /// [`URGENT_RETRY_DIVISOR`] if that is longer.
 const URGENT_RETRY: Duration = Duration::from_secs(1);
-/// A change by another client shortens a long backoff by this factor at most, so that keys that have been failing for a
+/// A change by another client shortens a long backoff by at most this factor, so that keys that have been failing for a
 /// long time are not retried after every related change.
 const URGENT_RETRY_DIVISOR: u32 = 16;
 /// Backoff after planning with an outdated view. The informer is usually only milliseconds behind.
@@ -74,11 +74,11 @@ pub struct WorkQueue<K> {
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Failed keys whose backoff has ended. Each needs a token.
+    /// Failed keys whose backoff has ended. They are handed to workers only while `bucket` has a token.
     retries: VecDeque<K>,
     /// Keys in `ready` or `retries`, with the time when they were added.
     queued: HashMap<K, Instant>,
-    /// Keys in progress, with the causes that were added since their processing started.
+    /// Keys in progress, each with the reasons to process it again that have arisen since its processing started.
     working: HashMap<K, Vec<Cause>>,
     delayed: BTreeSet<(Instant, K)>,
     due: HashMap<K, Instant>,
@@ -93,7 +93,7 @@ impl<K> Drop for State<K> {
     }
 }
 
-/// The recent writes and failures of a key. It is kept until a plan has nothing left to write.
+/// A key's recent writes and failures. They are kept until a plan for the key has nothing left to write.
 #[derive(Debug)]
 struct KeyHistory {
     /// The revisions that the key's recent plans wrote, sorted. Earlier plans are included because the watch event for
@@ -105,7 +105,7 @@ struct KeyHistory {
     failures: u32,
     /// Number of tokens that the key's failures have taken.
     tokens: u32,
-    /// Number of consecutive plans that only the key's own writes triggered.
+    /// Number of consecutive plans that were triggered only by the key's own writes.
     self_triggered: u32,
     /// True if another client has changed something relevant to a failed key. The key is retried before other failed
     /// keys.

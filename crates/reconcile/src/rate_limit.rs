@@ -1,8 +1,8 @@
 //! Limits the rate at which failing work is retried.
 //!
 //! Successful work is never limited: a rollout of thousands of pods runs as fast as the servers allow. The limits apply
-//! to work that would otherwise repeat forever: attempts for keys that fail ([`crate::queue`]), and replacements of
-//! failed objects ([`ReplacementLimiter`]).
+//! to work that would otherwise repeat forever: retries of failed keys ([`crate::queue`]), and replacements of failed
+//! objects ([`ReplacementLimiter`]).
 
 use crate::def::Key;
 use crate::plan::{Plan, PlanStep, Spacing};
@@ -67,8 +67,8 @@ const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits how fast a controller replaces failed objects.
 ///
-/// A pod that its node rejects fails within milliseconds, and its controller creates the next one. Every write in this
-/// loop succeeds, so the queue's backoff would not slow it down.
+/// If a node rejects a pod, the pod fails within milliseconds, and its controller creates the next one. Every write in
+/// this loop succeeds, so the queue's backoff would not slow it down.
 pub(crate) struct ReplacementLimiter(Mutex<LimiterState>);
 
 struct LimiterState {
@@ -100,7 +100,7 @@ impl Default for ReplacementLimiter {
 }
 
 impl ReplacementLimiter {
-    /// Removes the replacements that are not allowed yet from a plan, and requeues the key so that they run later.
+    /// Removes from `plan` the replacements that are not allowed yet, and requeues the key so that they run later.
     /// Returns true if any were removed.
     pub(crate) fn limit(&self, key: &Key, plan: &mut Plan) -> bool {
         if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {

@@ -49,8 +49,8 @@ impl Default for PermissionChanges {
 }
 
 impl PermissionChanges {
-    /// Watches the resources that determine whether requests are allowed, such as ResourceQuotas. For each key that a
-    /// change maps to, notifies the controllers about the key's namespace.
+    /// Watches the resources that determine whether requests are allowed, such as ResourceQuotas. Each watch maps a
+    /// change to keys, and the controllers are notified about the namespaces in those keys.
     pub async fn watch(self, informers: SharedInformerFactory, watches: Vec<Watch>) {
         let follow = |watch: Watch| {
             let (informer, sender) = (informers.all(&watch.resource), self.0.clone());
@@ -79,8 +79,8 @@ pub struct Runtime {
     pub clock: Arc<dyn Clock>,
     /// Generates name suffixes.
     pub ids: Arc<dyn IdGenerator>,
-    /// The clock for measuring elapsed time, which never jumps. The functions that extract data from objects for the
-    /// informers use the same clock.
+    /// The clock for measuring elapsed time, which never jumps. The informers use the same clock when they extract data
+    /// from objects.
     pub steady: SteadyClock,
     /// The leader's Raft term. It is sent with every write, so that the store rejects writes from a former leader.
     pub term: u64,
@@ -271,9 +271,9 @@ impl Controller {
     }
 }
 
-/// Returns true if the authorizer denied a request. The reason Forbidden alone does not show this, because admission
-/// plugins also use it, for example if a quota is exhausted, a service account is missing or the namespace is being
-/// deleted.
+/// Returns true if the authorizer denied a request. The reason `Forbidden` alone does not prove this, because admission
+/// plugins also use that reason, for example if a quota is exhausted, a service account is missing or the namespace is
+/// being deleted.
 fn lacks_permission(status: &Status) -> bool {
     status.reason == Reason::Forbidden && status.message.contains("is forbidden: User \"")
 }

@@ -1,4 +1,5 @@
-//! The input to a plan function: snapshots of the controller's informers, and the time.
+//! The input to a controller's plan function (which computes the writes to make): snapshots of the controller's
+//! informers, and the time.
 
 use crate::Error;
 use jiff::Timestamp;
@@ -39,7 +40,7 @@ impl Source {
     }
 }
 
-/// Returned for resources that are not watched.
+/// The store that is returned for resources that are not watched.
 static EMPTY_STORE: std::sync::LazyLock<Store> = std::sync::LazyLock::new(Store::default);
 
 impl View {

@@ -6,7 +6,7 @@ use kybern_api::object::Object;
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
 
-/// A VolumeAttachment.
+/// The fields of a VolumeAttachment that the scheduler needs.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Attachment {
     node: SmolStr,
@@ -32,7 +32,8 @@ pub(crate) struct Attachments {
 }
 
 impl Attachments {
-    /// Adds, replaces or removes an attachment. Returns true if a volume was detached.
+    /// Adds or replaces the attachment called `name`, or removes it if `new` is `None`. Returns true if a volume was
+    /// detached.
     pub(crate) fn set(&mut self, name: &SmolStr, new: Option<Attachment>) -> bool {
         let old = self.by_name.remove(name);
         if let Some(old) = &old

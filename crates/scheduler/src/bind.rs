@@ -64,7 +64,7 @@ impl Binder {
         ObjectPath { resource: &self.pods, namespace: &pod.name.namespace, name: &pod.name.name, subresource }
     }
 
-    /// Binds a pod's volumes, then the pod itself.
+    /// Binds a pod's claims to their volumes, then binds the pod to `node`.
     ///
     /// # Errors
     /// Returns the server's Status, or a Timeout if the volumes are not bound in time. The pod remains unbound.
@@ -120,7 +120,8 @@ impl Binder {
         }
     }
 
-    /// Returns `Ok` if the pod is bound to `node` even though the response was lost, otherwise `timeout_error`.
+    /// Called after a binding request has timed out. Returns `Ok` if the pod is bound to `node` anyway, otherwise
+    /// `timeout_error`.
     async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
         let found = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
         let is_bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
@@ -198,8 +199,8 @@ impl Binder {
         self.writer.patch(path, MERGE_PATCH, &json!({ "metadata": metadata })).await.map(|_| ())
     }
 
-    /// Reports why a pod is unschedulable, and sets its nominated node: `None` leaves it unchanged, and an empty name
-    /// clears it. Only patches the status fields that differ.
+    /// Reports why a pod is unschedulable, and sets its nominated node. If `nominated_node` is `None`, the nomination
+    /// is left unchanged; an empty name clears it. Only the status fields that differ are patched.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
         self.record_event(pod, true, "FailedScheduling", message.to_owned());
         let mut status = serde_json::Map::new();
@@ -287,7 +288,7 @@ impl Binder {
 }
 
 /// Converts a NotFound error about an object that a pod depends on into a Conflict, so that the pod is retried.
-/// NotFound must only mean that the pod itself is gone, because it ends the retries.
+/// NotFound ends the retries, so it must only be returned if the pod itself is gone.
 fn dependency_error(status: Status) -> Status {
     match status.reason {
         Reason::NotFound => Status::new(Reason::Conflict, status.message),
@@ -317,8 +318,8 @@ fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<
     }
     for claim in &plan.provision {
         let current = read_claim(claim)?;
-        // At the revision that was used for planning, the claim has no selected node yet. The binder sets it in the
-        // next revision, so only newer revisions can show that it was cleared.
+        // At the revision on which the plan was based, the claim has no selected node yet. The binder sets the node in
+        // the next revision, so only newer revisions can show that the provisioner has cleared it.
         if !current.bound && current.revision > claim.revision && current.selected_node != *node {
             return Err(binding_error(format!("provisioning failed for PVC {:?}", claim.name.name)));
         }

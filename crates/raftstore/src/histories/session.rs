@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Time after which all keys with a time to live are gone.
+/// Time to wait after the last client request until all keys with a time to live have expired.
 const EXPIRY_WAIT: Duration = Duration::from_secs(4);
 
 /// Time within which a cluster without faults must accept a write and deliver all events.
@@ -50,7 +50,8 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
             for (prefix, is_slow) in [("", false), (KEYS, true), ("quiet/", false)] {
                 let find_members = find_members.clone();
                 // If this member is unavailable, use another one. Spread the watches over different members as far as
-                // possible, because a member that receives a snapshot never delivers the events before it.
+                // possible, because a member that installs a snapshot never delivers the events that the snapshot
+                // skips.
                 let find = move || {
                     let members = find_members();
                     let other = members.get(id as usize % members.len().max(1));

@@ -57,7 +57,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the prefix has no events in the revisions `(after, upto]`.
+/// Checks that the revisions `(after, upto]` have no events under the watch's prefix.
 fn check_nothing_skipped(watch: &WatchRecord, log: &Log, (after, upto): (Revision, Revision)) -> Result<(), String> {
     let mut skipped = log.after(after).take_while(|(revision, _)| *revision <= upto);
     match skipped.find(|(_, commit)| !events_under_prefix(commit, &watch.prefix).is_empty()) {
@@ -66,7 +66,7 @@ fn check_nothing_skipped(watch: &WatchRecord, log: &Log, (after, upto): (Revisio
     }
 }
 
-/// Returns the events of a commit under a prefix.
+/// Returns the events in `commit` whose keys start with `prefix`.
 fn events_under_prefix<'a>(commit: &'a Commit, prefix: &[u8]) -> Vec<&'a Event> {
     commit.events.iter().filter(|event| event.key.starts_with(prefix)).collect()
 }

@@ -42,7 +42,7 @@ pub(crate) struct Network {
     pub(crate) space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) data: Arc<DataHealth>,
-    /// True if this member is a witness.
+    /// True if this member is a witness (a member that votes but stores no keys).
     pub(crate) is_witness: bool,
 }
 
@@ -79,7 +79,7 @@ impl Network {
     }
 }
 
-/// Determines what the snapshots that are sent to a member contain.
+/// What to include in a snapshot for a particular member.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SnapshotContent {
     State,
@@ -125,9 +125,9 @@ impl PeerLink {
         self.connect(channel_kind).await.map_err(|e| unreachable_error(&e))
     }
 
-    /// Drops the failed connection, so that the next request opens a new one, and converts `status` to openraft's
-    /// error. openraft pauses before a retry only if the member is unreachable, so a member that is stopping must be
-    /// reported as unreachable: otherwise it would receive thousands of requests a second.
+    /// Drops the failed connection, so that the next request opens a new one, and converts `status` to an openraft
+    /// error. A member that is stopping must be reported as unreachable, because only then does openraft pause before a
+    /// retry. Otherwise, that member would receive thousands of requests a second.
     fn handle_failure(&self, channel_kind: ChannelKind, status: &tonic::Status) -> RpcError {
         self.peers.disconnect(&self.address(), channel_kind);
         match status.code() {
@@ -233,8 +233,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         let link: &'s Self = self;
         Box::pin(async move {
             match link.channel_kind {
-                // Heartbeats share one stream. openraft would open a new one for each, which costs more than
-                // the request.
+                // Heartbeats share one stream. openraft would open a new stream for each heartbeat, which costs more
+                // than the heartbeat itself.
                 ChannelKind::Control => Ok(input.then(|request| link.append_one(request)).boxed()),
                 ChannelKind::Bulk => link.replicate(input).await,
             }
@@ -260,7 +260,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        // Possibly damaged data must not be copied: the copy would count towards the majority in the next comparison.
+        // Data that may be damaged must not be copied: the copy would count towards the majority the next time the
+        // servers compare their data.
         let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.snapshot_content {
             SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),

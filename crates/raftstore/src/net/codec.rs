@@ -133,7 +133,7 @@ pub(crate) fn vote_response_from_wire(response: &wire::VoteResponse) -> Result<V
     })
 }
 
-/// Identifies the leader of `term` in the form that openraft expects when a write must only succeed under that leader.
+/// Returns openraft's ID for the leader of `term`. A write that carries this ID succeeds only under that leader.
 pub(crate) fn committed_leader(term: u64) -> CommittedLeader {
     CommittedLeader::new(term)
 }

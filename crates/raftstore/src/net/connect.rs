@@ -13,7 +13,7 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Opens connections.
+/// Opens connections to other members.
 #[async_trait::async_trait]
 pub(crate) trait Connector: Send + Sync {
     /// Connects to the host and port in `address`.

@@ -112,7 +112,8 @@ impl Peers {
         self.members.lock().get(&id).cloned()
     }
 
-    /// Returns a client for the member at an address. Without a target, any member may respond.
+    /// Returns a client for the member at `address`. If `target` is set, only the member with that ID accepts the
+    /// client's requests.
     pub(crate) async fn client(
         &self,
         address: &str,
@@ -142,7 +143,7 @@ impl Peers {
     }
 
     async fn connect(&self, address: &str) -> Result<Channel, String> {
-        // The scheme is http because `self.connector` handles TLS, not tonic.
+        // The scheme is http because TLS is handled by `self.connector` rather than by tonic.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)

@@ -61,7 +61,7 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
-        // Entries come in large messages. Large frames reduce their number.
+        // Log entries arrive in large messages. A large frame size reduces the number of frames.
         .max_frame_size(1 << 20)
         .http2_keepalive_interval(Some(KEEP_ALIVE.0))
         .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
@@ -105,7 +105,8 @@ impl Service {
         self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
-    /// Returns the read index if this member is the caller's leader and a quorum confirms its leadership.
+    /// Returns the read index (the log index that a linearizable read must wait for) if this member is the caller's
+    /// leader and a quorum confirms its leadership.
     async fn read_index_response(&self, caller: Option<u64>) -> Result<wire::ReadIndexResponse, Status> {
         if !self.is_leader_for(caller) {
             return Ok(wire::ReadIndexResponse::default());
@@ -138,9 +139,9 @@ impl Service {
         Ok(())
     }
 
-    /// Before a leadership transfer, waits for the leader's last entries, which use a different connection than the
-    /// transfer request. Without them this member would not stand for election, and the cluster would have no leader
-    /// for a while.
+    /// Before a leadership transfer, waits for the leader's last entries, which arrive on a different connection than
+    /// the transfer request. Without those entries, this member would not stand for election, and the cluster would
+    /// have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
         let is_caught_up = |metrics: &RaftMetrics<Types>| metrics.last_log_index >= last.map(|id| id.index);
         let wait_result =
@@ -173,7 +174,7 @@ impl Service {
     }
 }
 
-/// Returns the ID of the member that sent a request. Old versions do not send it.
+/// Returns the ID of the member that sent a request. Old versions do not send their ID.
 fn caller_id(metadata: &MetadataMap) -> Option<u64> {
     metadata.get(CALLER_KEY)?.to_str().ok()?.parse().ok()
 }

@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 /// The progress of a member in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Index of the last entry that this member has seen committed.
+    /// Index of the last entry that this member knows to be committed.
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,

@@ -32,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a member tries again to join.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// A log limit of about thirty entries, so that members that were down receive snapshots.
+/// A log limit of about thirty entries, so that members need a snapshot to catch up after downtime.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 6_000 };
 
 /// A limit that keeps only about a hundred past events for watches and reads at older revisions.
@@ -199,14 +199,14 @@ impl Cluster {
         self.running().into_iter().filter(|run| !run.is_witness).collect()
     }
 
-    /// Returns the leader, or any member if there is none.
+    /// Returns the leader, or a random running member if there is no leader.
     pub(super) fn leader(&mut self) -> Option<Run> {
         let running = self.running();
         let leader = running.iter().find(|run| run.leads()).cloned();
         leader.or_else(|| running.get(self.random.below(running.len())).cloned())
     }
 
-    /// Runs a future, and checks the invariants meanwhile.
+    /// Awaits a future, checking the invariants periodically in the meantime.
     pub(super) async fn with_checks<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
@@ -218,7 +218,7 @@ impl Cluster {
         }
     }
 
-    /// Sleeps, and checks the invariants meanwhile.
+    /// Sleeps, checking the invariants periodically in the meantime.
     pub(super) async fn wait(&mut self, duration: Duration) {
         self.with_checks(tokio::time::sleep(duration)).await;
     }

@@ -59,12 +59,12 @@ impl Rows {
         self.meta_record(meta::VOTE)
     }
 
-    /// Returns the last purged entry.
+    /// Returns the ID of the last purged entry.
     pub(super) fn purged(&self) -> Option<LogId> {
         self.meta_record(meta::PURGED)
     }
 
-    /// Returns the last applied entry.
+    /// Returns the ID of the last applied entry.
     pub(super) fn applied(&self) -> Option<LogId> {
         self.meta_record::<Applied>(meta::APPLIED)?.last
     }
@@ -161,7 +161,7 @@ impl Disk {
         (disk, Arc::new(database))
     }
 
-    /// Records in the model the jobs that the real writer is about to write.
+    /// Updates the model with the jobs that the real database writer is about to write.
     fn write(&self, group: &VecDeque<WriteJob>) {
         if !self.is_alive.load(Ordering::Relaxed) {
             return;

@@ -5,8 +5,8 @@ use nix::libc::{SYS_getrandom, c_uint, c_void, size_t, ssize_t, syscall};
 use std::cell::Cell;
 
 thread_local! {
-    /// The number of random bytes that this thread has generated. Threads do not share it, because their scheduling is
-    /// not deterministic.
+    /// The number of random bytes that this thread has generated. Each thread has its own count, because thread
+    /// scheduling is not deterministic.
     static BYTE_COUNT: Cell<u64> = const { Cell::new(0) };
 }
 

@@ -14,10 +14,10 @@ use std::time::Duration;
 const MEMBER_COUNT: MemberId = 3;
 const CLIENT_COUNT: usize = 4;
 
-/// For one in this many seeds, the last member is a witness.
+/// For one in this many seeds, the last member is a witness (a member that votes but stores no keys).
 const WITNESS_ONE_IN: u64 = 4;
 
-/// Number of faults in a run. No kind is injected twice, so a run covers most kinds.
+/// Number of faults in a run. No kind of fault is injected twice, so a run covers most kinds.
 const FAULTS_PER_RUN: usize = 9;
 
 /// One in this many faults is not healed before the next fault is injected.

@@ -39,7 +39,7 @@ pub(super) struct Invariants {
 }
 
 impl Invariants {
-    /// Checks a log row or a vote before a member writes it. `rows` is the current content of its disk.
+    /// Checks a log row or a vote before a member writes it. `rows` holds the current contents of the member's disk.
     pub(super) fn check_write(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
         match change {
             RowChange::Put(Family::Log, key, row) => self.check_log_matching(member, rows, key, row),
@@ -155,8 +155,8 @@ impl Invariants {
         self.violations.push(message);
     }
 
-    /// Returns an append request that the leader of `term` could have sent and a slow network could deliver now. It has
-    /// up to `max_entries` entries from that term.
+    /// Returns an append request that the leader of `term` could have sent and a slow network could deliver now. The
+    /// request contains up to `max_entries` entries from that term.
     pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
         let mut entries =

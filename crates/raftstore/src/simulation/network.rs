@@ -68,7 +68,7 @@ impl Network {
         self.cuts.send_modify(|cuts| cuts.extend(directions));
     }
 
-    /// Loses one in every `one_in` messages on average. A lost message breaks its connection.
+    /// Makes the network lose one in every `one_in` messages on average. A lost message breaks its connection.
     pub(super) fn set_loss_rate(&self, one_in: usize) {
         *self.loss_one_in.lock() = one_in;
     }
@@ -85,7 +85,7 @@ impl Network {
 
     /// Breaks all connections between two members. Messages in flight are lost.
     pub(super) fn disconnect(&self, first: MemberId, second: MemberId) {
-        // Later connections get another token.
+        // The token is removed so that later connections get a new one.
         let link = self.links.lock().remove(&(first.min(second), first.max(second)));
         if let Some(link) = link {
             link.cancel();
@@ -171,7 +171,7 @@ impl Network {
     }
 }
 
-/// Opens a member's connections.
+/// Opens one member's outgoing connections on the simulated network.
 pub(super) struct SimulatedConnector {
     pub(super) network: Arc<Network>,
     pub(super) member: MemberId,

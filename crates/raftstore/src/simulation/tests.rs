@@ -29,7 +29,7 @@ const FIRST_SEED_ENV: &str = "KYBERN_SOAK_SEED";
 /// Prefix of the output lines that the parent process reads.
 const REPORT_PREFIX: &str = "SIMULATION ";
 
-/// Prefix of the report about an incomplete history, see [`crate::histories::Failure`].
+/// Prefix of the report for a run whose history is incomplete; see [`crate::histories::Failure`].
 const INCONCLUSIVE: &str = "inconclusive: ";
 
 /// The entry point of one seed's process, not a real test.

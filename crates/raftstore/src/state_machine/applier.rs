@@ -177,8 +177,8 @@ impl Applier {
         Snapshot { meta, snapshot: self.state.clone() }
     }
 
-    /// Writes the rows of a state with `generation` as their key prefix. They are ignored until a later write records
-    /// that generation as the current one.
+    /// Writes the rows for `state`, with `generation` as their key prefix. These rows are ignored until a later write
+    /// records that generation as the current one.
     async fn write_generation(&self, state: &State, generation: u32) -> io::Result<()> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -260,7 +260,8 @@ impl RaftStateMachine<Types> for Applier {
     }
 }
 
-/// Builds a snapshot. It shares its data with the state as it was when the builder was created, so nothing is copied.
+/// Builds a snapshot. The snapshot shares its data with the state as it was when the builder was created, so nothing is
+/// copied.
 pub(crate) struct Builder(Snapshot);
 
 impl RaftSnapshotBuilder<Types> for Builder {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// The changes made by one transaction that modified the state.
 #[derive(Debug, Clone)]
 pub(crate) struct Commit {
-    /// Its revision.
+    /// The revision that the transaction created.
     pub(crate) revision: Revision,
     /// One event per changed key, in operation order.
     pub(crate) events: Arc<[Event]>,
@@ -82,8 +82,8 @@ fn guard_holds(map: &OrdMap<Bytes, Arc<KeyValue>>, guard: &Guard) -> bool {
     }
 }
 
-/// Returns a counter's value, or 0 if it is absent. Returns `None` if the value is not a number; every check of its
-/// maximum then fails.
+/// Returns a counter's value, or 0 if the counter is absent. Returns `None` if the value is not a number, which makes
+/// every guard and addition on that counter fail.
 fn counter_value(kv: Option<&Arc<KeyValue>>) -> Option<i64> {
     kv.map_or(Some(0), |kv| std::str::from_utf8(&kv.value).ok()?.parse().ok())
 }
@@ -180,8 +180,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Returns the key's next state. A new key is copied, because `key` may be a slice that would keep a whole log
-    /// entry in memory.
+    /// Returns the key's next state. If the key is new, its bytes are copied, because `key` may be a slice that would
+    /// keep a whole log entry in memory.
     fn next_version(&self, before: Option<&KeyValue>, key: &Bytes, value: Bytes, options: PutOptions) -> Arc<KeyValue> {
         Arc::new(KeyValue {
             key: before.map_or_else(|| Bytes::copy_from_slice(key), |kv| kv.key.clone()),
@@ -196,7 +196,7 @@ impl Draft<'_> {
     }
 }
 
-/// The fields of a put besides the value.
+/// The fields of an `Op::Put` other than the key and the value.
 struct PutOptions {
     offset: Option<u32>,
     lease: i64,

@@ -1,4 +1,4 @@
-//! Limits the event rows kept on disk. After a restart, a member loads them so that watches can resume from older
+//! Limits the event rows kept on disk. After a restart, a member loads these rows so that watches can resume from older
 //! revisions. Rows are counted and dropped in segments of consecutive revisions.
 
 use super::apply::Commit;
@@ -13,7 +13,7 @@ const SEGMENT_REVISIONS: Revision = 1_024;
 /// Values may be large, so a segment is also closed once it reaches 1/`SEGMENT_DIVISOR` of the retention's byte limit.
 const SEGMENT_DIVISOR: usize = 16;
 
-/// The event rows of consecutive revisions.
+/// The event rows for a range of consecutive revisions.
 struct EventSegment {
     first_revision: Revision,
     bytes: usize,
@@ -71,7 +71,7 @@ impl EventRetention {
         Some(first_revision - 1)
     }
 
-    /// Resets the count after a snapshot has replaced all rows.
+    /// Forgets all segments. Called after installing a snapshot, which deletes all event rows.
     pub(crate) fn clear(&mut self) {
         self.segments.clear();
         self.bytes = 0;

@@ -22,7 +22,7 @@ use std::sync::Arc;
 pub(crate) struct LoadedState {
     pub(crate) state: State,
     pub(crate) applied: Applied,
-    /// The most recent consecutive commits that fit in `window_bytes`, ending with the state's revision.
+    /// The most recent consecutive commits, up to the size limit passed to `load`, ending with the state's revision.
     pub(crate) commits: Vec<Commit>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn load_state(db: &DB) -> io::Result<(State, Applied)> {
 }
 
 /// Applies the log entries after `applied` to a loaded state, as if all of them were committed. Returns the state, the
-/// membership and the last entry.
+/// membership and the ID of the last entry.
 pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Result<(State, Membership, Option<LogId>)> {
     let (mut membership, mut last) = (applied.membership, applied.last);
     let from = last.next_index().to_be_bytes();

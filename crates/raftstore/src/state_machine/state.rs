@@ -26,7 +26,7 @@ impl Default for State {
 }
 
 impl State {
-    /// Sets a key to `value`, which is used both to apply an event and to undo it. `None` removes the key.
+    /// Sets a key to `value`, or removes the key if `value` is `None`. Used both to apply an event and to undo it.
     pub(crate) fn set(&mut self, key: &Bytes, value: Option<Arc<KeyValue>>) {
         match value {
             Some(kv) => {
@@ -54,9 +54,9 @@ impl State {
         Box::new(self.map.range::<_, [u8]>((Bound::Included(start), upper)).map(|(_, kv)| kv))
     }
 
-    /// Returns a CRC-32 of all keys with their values, revisions and versions, in key order. It is the same on all
-    /// members at one revision. Members that run different releases compare their checksums, so the algorithm must
-    /// never change.
+    /// Returns a CRC-32 of all keys with their values, revisions and versions, in key order. At any given revision, all
+    /// members have the same checksum. Members that run different releases compare their checksums, so the algorithm
+    /// must never change.
     pub(crate) fn checksum(&self) -> u32 {
         let mut hash = crc32fast::Hasher::new();
         hash.update(&self.revision.to_be_bytes());

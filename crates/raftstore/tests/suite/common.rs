@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Timeout of every wait in the tests.
+/// Timeout for every wait in the tests.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// TLS configurations for members on 127.0.0.1, with a certificate from a test CA.
@@ -61,8 +61,8 @@ pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(20_000);
     loop {
         let port = NEXT.fetch_add(1, Ordering::Relaxed);
-        // The probe must not listen. A child process of another test may hold a copy of it until it calls `exec`, and
-        // the port would be in use for that time.
+        // The probe must not listen. A child process started by another test may hold a copy of the socket until it
+        // calls `exec`, and a listening socket would keep the port in use for that time.
         let probe = tokio::net::TcpSocket::new_v4().unwrap();
         probe.set_reuseaddr(true).unwrap();
         if probe.bind(([127, 0, 0, 1], port).into()).is_ok() {
@@ -312,7 +312,8 @@ pub async fn next(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
     tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the watch returned no item")
 }
 
-/// Collects a watch's events up to revision `until`, each as `(revision, key, value)`. A deletion has the value "-".
+/// Collects a watch's events up to revision `until`, each as `(revision, key, value)`. For a deletion, the value is
+/// "-".
 pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(Revision, String, String)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let mut received = Vec::new();

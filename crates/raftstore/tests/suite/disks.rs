@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The disks of a cluster's members, by ID starting at 1. A full disk has no free space at all.
+/// Whether each member's disk is full, indexed by member ID minus 1. A full disk has no free space at all.
 #[derive(Default)]
 struct Disks([AtomicBool; 3]);
 
@@ -35,8 +35,8 @@ fn disk_usage(node: &Node) -> u64 {
 }
 
 /// Overwrites the same objects repeatedly while one member is stopped and would need the log to catch up. Besides the
-/// objects, the disk holds the log and the replay window for watches, both of limited size, and data that RocksDB has
-/// not flushed or merged yet.
+/// objects, the disk holds the log and the replay window for watches (both limited in size), as well as data that
+/// RocksDB has not flushed or merged yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     const OBJECTS: usize = 20;
@@ -79,7 +79,7 @@ async fn wait_for_leader(cluster: &Cluster, condition: impl Fn(MemberId) -> bool
         .expect("a leader that satisfies the condition");
 }
 
-/// Sends read barriers on every member until its list of full disks satisfies the condition.
+/// On each member, repeats read barriers until the member's list of full disks satisfies the condition.
 async fn wait_for_full_disks(cluster: &Cluster, condition: impl Fn(&FullDisks) -> bool) {
     for node in &cluster.nodes {
         let full_disks = node.store.full_disks();

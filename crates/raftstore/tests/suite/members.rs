@@ -69,7 +69,7 @@ async fn the_full_replay_window_is_reloaded_after_a_shrink_and_a_restart() {
         member.shrink_replay_window();
         assert!(
             matches!(member.watch("k".into(), 2), Err(Error::Compacted(_))),
-            "the released window is no longer in memory"
+            "the oldest events are no longer in memory"
         );
         let mut newest = member.watch("k".into(), last_revision).unwrap();
         assert_eq!(events_until(&mut newest, last_revision).await.len(), 1, "the latest event is still in memory");
@@ -347,8 +347,8 @@ async fn a_peer_from_another_ca_or_cluster_is_refused() {
     assert_eq!(cluster.nodes.remove(0).store.members().len(), 1);
 }
 
-/// If a read barrier is requested before the member has joined, the member learns the leader's ID before the leader's
-/// address. The barrier must still complete promptly, without waiting for its 5 s deadline.
+/// If a read barrier is requested before the member has joined, the member learns the leader's ID before it learns the
+/// leader's address. The barrier must still complete promptly, without waiting for its 5 s deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let cluster = Cluster::new(1).await;

@@ -1,4 +1,5 @@
-//! Tests of a cluster with two servers and a witness, which survives the loss of any one of the three.
+//! Tests of a cluster with two servers and a witness (a member that votes but stores no keys). Such a cluster survives
+//! the loss of any one of the three.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, incompressible, put, retry};
 use bytes::Bytes;

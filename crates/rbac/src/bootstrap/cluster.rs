@@ -36,8 +36,8 @@ pub(super) const NODE: &[Row] = &[
     ("resource.k8s.io", "resourceslices", "deletecollection"),
 ];
 
-/// Additional permissions for nodes. Kubernetes' `system:node` role lacks them: a kubelet polls its pods' claims to see
-/// whether a volume has been expanded, whereas Kybern's agent watches the claims.
+/// Additional permissions for nodes. Kubernetes' `system:node` role lacks them: a kubelet polls its pods'
+/// PersistentVolumeClaims to see whether a volume has been expanded, whereas Kybern's agent watches the claims.
 pub(super) const NODE_WATCHES: &[Row] = &[("core", "persistentvolumeclaims", "list watch")];
 
 /// The permissions of kube-proxy, for clusters that deploy it separately.
@@ -267,8 +267,8 @@ pub(super) fn roles() -> Vec<Value> {
     plain.chain(user_facing).chain([metrics_reader()]).collect()
 }
 
-/// Returns the role that lets users who may view pods also view their resource usage. It has a Kybern-specific name,
-/// because metrics-server installs a similar role.
+/// Returns the role that lets users who may view pods also view the pods' resource usage. It has a Kybern-specific
+/// name, because metrics-server installs a similar role.
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
     let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();

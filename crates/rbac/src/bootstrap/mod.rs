@@ -52,7 +52,7 @@ fn rules(rows: &[Row]) -> Vec<Rule> {
     rows.iter().map(rule).collect()
 }
 
-/// Converts a row to a rule. A resource may contain an object name: `configmaps=cluster-info`.
+/// Converts a row to a rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.
 fn rule((groups, resources, verbs): &Row) -> Rule {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     if *groups == PATHS {

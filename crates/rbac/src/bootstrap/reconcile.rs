@@ -1,4 +1,4 @@
-//! Reconciles default objects that were changed, or that an older release created.
+//! Brings the stored default roles and bindings up to date if they were changed, or were created by an older release.
 
 use crate::escalation::uncovered;
 use crate::rules::rules_of;

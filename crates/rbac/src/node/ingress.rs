@@ -21,7 +21,7 @@ fn serves_ingresses(node: &ObjectMeta) -> bool {
     node.label(ingress::NODE_LABEL) != Some("false")
 }
 
-/// Returns true if an Ingress that the node serves refers to this Secret.
+/// Returns true if an Ingress that the node serves refers to the TLS Secret `namespace/name`.
 pub(super) fn references_certificate(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     if namespace.is_empty() || name.is_empty() {
         return false;

@@ -158,8 +158,8 @@ impl PodView {
         &self.spec.node_name
     }
 
-    /// Returns true if the pod references the object of this kind and name in its namespace. A mirror pod grants no
-    /// access, because the node itself created it.
+    /// Returns true if the pod references the object with this kind and name in the pod's namespace. Always false for a
+    /// mirror pod: the node creates such pods itself, so they must not grant it access.
     pub(super) fn references(&self, kind: Referenced, name: &str) -> bool {
         if self.metadata.annotations.as_ref().is_some_and(|a| a.mirror.is_some()) {
             return false;

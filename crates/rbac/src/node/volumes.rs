@@ -42,7 +42,7 @@ struct Csi {
 #[serde(default, rename_all = "camelCase")]
 struct AzureFile {
     secret_name: String,
-    /// `None` means the namespace of the claim.
+    /// If `None`, the Secret is in the claim's namespace.
     secret_namespace: Option<String>,
 }
 

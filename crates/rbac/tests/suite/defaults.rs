@@ -154,8 +154,8 @@ fn every_default_object_is_complete_and_unique() {
 
 #[test]
 fn every_resource_named_in_a_default_role_exists() {
-    // Names that are not in the table of kinds: a removed group that roles still list for old clients, and groups and
-    // resources that are not stored.
+    // Names that are not in the table of built-in kinds: `extensions`, a removed group that roles still list for old
+    // clients, and groups and resources whose objects are not stored.
     let exceptions = ["extensions", "signers", "users", kybern_api::kinds::metrics::GROUP];
     for object in objects(&[]) {
         for rule in rules_of(&object) {

@@ -221,8 +221,8 @@ fn node_may_only_access_its_own_objects() {
 /// One line of `cases/node.txt`.
 struct NodeCase {
     namespace: &'static str,
-    /// The object name and the allowed verbs for three cases: the node's own object, another node's object, and a
-    /// request without a name.
+    /// The object name and the allowed verbs for three kinds of request: for the node's own object, for another node's
+    /// object, and without an object name.
     verbs_by_name: [(&'static str, &'static str); 3],
 }
 

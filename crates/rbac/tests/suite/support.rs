@@ -111,7 +111,7 @@ pub fn attributes(user: &UserInfo, text: &str) -> Attributes {
     }
 }
 
-/// Returns a ClusterRole (or a Role, if it has a namespace) with one rule: `VERBS|GROUPS|RESOURCES`.
+/// Returns a ClusterRole (or a Role, if `namespace` is not empty) with one rule, given as `VERBS|GROUPS|RESOURCES`.
 pub fn role(namespace: &str, name: &str, rule: &str) -> Value {
     let parts: Vec<Vec<String>> = rule
         .split('|')
@@ -124,7 +124,8 @@ pub fn role(namespace: &str, name: &str, rule: &str) -> Value {
     })
 }
 
-/// Returns a binding of `KIND/ROLE` to a subject: `User:x`, `Group:x` or `ServiceAccount:ns:x`.
+/// Returns a binding that grants `role` (given as `KIND/NAME`) to `subject` (given as `User:x`, `Group:x` or
+/// `ServiceAccount:ns:x`).
 pub fn binding(namespace: &str, name: &str, role: &str, subject: &str) -> Value {
     let (kind, role) = role.split_once('/').expect("KIND/NAME");
     let words: Vec<&str> = subject.splitn(2, ':').collect();

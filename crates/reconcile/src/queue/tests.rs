@@ -8,7 +8,7 @@ fn try_next(queue: &TestQueue) -> Option<&'static str> {
     queue.next().now_or_never()
 }
 
-/// Processes the next key. Returns how many milliseconds it took to become available.
+/// Waits for the next key, which must be `key`, and finishes it with `result`. Returns the wait in milliseconds.
 async fn process_next(queue: &TestQueue, key: &'static str, result: WorkResult) -> u128 {
     let start = Instant::now();
     assert_eq!(queue.next().await, key);

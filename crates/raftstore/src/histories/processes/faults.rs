@@ -24,7 +24,7 @@ const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(10);
 /// A history with fewer acknowledged writes than this is inconclusive.
 const MIN_WRITES: usize = 100;
 
-/// The number of times to check, at most a second apart, whether the other members have purged entries that a
+/// Maximum number of checks, at most a second apart, of whether the other members have purged entries that a
 /// partitioned member needs. On a busy machine, the clients take a long time to fill a log.
 const MAX_PURGE_CHECKS: usize = 100;
 
@@ -65,7 +65,7 @@ pub(super) const ALL_FAULTS: [Fault; 13] = [
     Fault::FullDisk,
 ];
 
-/// The outcome of a history.
+/// The outcome of recording and checking one history.
 pub(super) struct Outcome {
     /// Number of times that the fault took effect.
     pub(super) injected_faults: usize,
@@ -128,7 +128,7 @@ async fn sleep_up_to(cluster: &mut Cluster, max_millis: usize) {
     tokio::time::sleep(Duration::from_millis(millis as u64)).await;
 }
 
-/// Injects a fault once, and then lifts it. Returns true if it took effect.
+/// Injects a fault once. Returns true if it took effect. The caller must restart any members that were stopped.
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
     let ids = cluster.ids();
     let leader = cluster.leader().await.unwrap_or(ids[0]);
@@ -240,7 +240,8 @@ async fn needs_snapshot(cluster: &Cluster, victim: MemberId, others: &[MemberId]
     true
 }
 
-/// Returns the oldest revision that a member can replay. In these tests, only a snapshot advances it.
+/// Returns the oldest revision from which a watch can start on a member. In these tests, it only advances when the
+/// member installs a snapshot.
 async fn oldest_revision(cluster: &Cluster, id: MemberId) -> Option<Revision> {
     let status: Status = cluster.remote(id).send(&Command::Status).await?;
     Some(status.oldest)

@@ -12,7 +12,7 @@ const PREFIX: &str = "kybern-histories-";
 /// The nftables family, table and chain that hold the rules that drop packets.
 const CHAIN: [&str; 3] = ["inet", "faults", "input"];
 
-/// The hosts of a cluster. Their namespaces are deleted when the value is dropped.
+/// The hosts in a cluster. Dropping this value deletes their namespaces.
 pub(super) struct Hosts {
     prefix: String,
     namespaces: Vec<String>,

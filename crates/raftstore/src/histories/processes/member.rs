@@ -33,7 +33,7 @@ pub(super) const SETTINGS_ENV: &str = "KYBERN_TEST_MEMBER";
 /// The name of the test that serves as the entry point of a member's process.
 pub(super) const PROCESS_TEST_NAME: &str = "histories::processes::member::member_process";
 
-/// A log limit so small that a member that was down for a few seconds receives a snapshot.
+/// A log limit so small that a member needs a snapshot to catch up after only a few seconds of downtime.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 40_000 };
 
 /// Certificates that all members share.
@@ -109,7 +109,7 @@ pub(super) enum Command {
     Execute(Request),
     /// Starts a stream of watch items.
     Watch(Bytes, Revision),
-    /// Joins the members at these addresses, or creates a cluster if it is `None`.
+    /// Joins the cluster through the members at these addresses. If `None`, creates a new cluster.
     Join(Option<Vec<String>>),
     AllocateId,
     Remove(MemberId),
@@ -127,7 +127,7 @@ pub(super) struct Status {
     pub(super) leads: bool,
     pub(super) revision: Revision,
     pub(super) checksum: u32,
-    /// The oldest revision from which a watch can start. It jumps forward after a snapshot.
+    /// The oldest revision from which a watch can start. It jumps forward when the member installs a snapshot.
     pub(super) oldest: Revision,
 }
 

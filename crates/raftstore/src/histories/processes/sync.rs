@@ -36,7 +36,7 @@ unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
 
 #[expect(unsafe_code, reason = "the functions above replace the C library's wrappers")]
 fn sync(syscall_number: c_long, file: c_int) -> c_int {
-    // The disks of a simulation are in memory.
+    // In a simulation, the disks are in memory, so there is nothing to sync.
     if crate::simulation::is_running() {
         return 0;
     }

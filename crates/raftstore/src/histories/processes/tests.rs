@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Number of conclusive histories that [`power_losses`] needs, and the maximum number that it runs.
+/// Number of conclusive histories that [`power_losses`] needs, and the maximum number of histories that it runs.
 const MIN_CONCLUSIVE_HISTORIES: usize = 50;
 const MAX_HISTORIES: usize = 100;
 
