@@ -67,7 +67,7 @@ impl ProposalQueue {
         result.unwrap_or_else(|_| Err(Error::NoLeader("the proposal queue is full".into())))
     }
 
-    /// Requeues a group that the leader refused, behind the proposals that have arrived in the meantime.
+    /// Requeues a group that was definitely not proposed, behind the proposals that have arrived in the meantime.
     pub(crate) async fn requeue(&self, group: ProposalGroup) {
         for item in group.items {
             // This fails only if the member is stopping, which fails every pending proposal anyway.
