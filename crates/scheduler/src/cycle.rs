@@ -47,7 +47,7 @@ struct FeasibleNodes {
     reasons: ReasonCounts,
     rejected_by: UnschedulablePlugins,
     /// Slots of the rejected nodes on which preemption might help.
-    potential_nodes: Vec<usize>,
+    preemption_candidates: Vec<usize>,
     /// Number of slots (positions in the snapshot's node list) that were examined.
     examined: usize,
 }
@@ -83,7 +83,7 @@ fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, random_below:
     };
     let result = find_feasible_nodes(pod, profile, snapshot, &filters);
     if result.candidates.is_empty() {
-        return (unschedulable(pod, profile, snapshot, &filters, &result, random_below), result.examined);
+        return (rejected_by_all_nodes(pod, profile, snapshot, &filters, &result, random_below), result.examined);
     }
     let best = select_host(pod, profile, snapshot, &result.candidates, random_below);
     (Decision::Place(snapshot.node(best).map(|n| n.name.clone()).unwrap_or_default()), result.examined)
@@ -99,7 +99,7 @@ fn find_feasible_nodes(
     let nominated_node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated_node);
     if let Some(slot) = snapshot.slot(nominated_node) {
         let mut nominated_only = FeasibleNodes::default();
-        nominated_only.test_node(slot, filters, &mut FilterStatus::default());
+        nominated_only.filter_node(slot, filters, &mut FilterStatus::default());
         if !nominated_only.candidates.is_empty() {
             return nominated_only;
         }
@@ -108,7 +108,7 @@ fn find_feasible_nodes(
     if let Some((names, filter_index)) = &filters.node_names {
         let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
         let excluded = snapshot.len() - named_slots.len();
-        named_slots.into_iter().for_each(|slot| result.test_node(slot, filters, &mut status));
+        named_slots.into_iter().for_each(|slot| result.filter_node(slot, filters, &mut status));
         if excluded > 0 {
             let name = profile.filters[*filter_index].name();
             result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded);
@@ -123,7 +123,7 @@ fn find_feasible_nodes(
         if !snapshot.has_node(slot) {
             continue;
         }
-        result.test_node(slot, filters, &mut status);
+        result.filter_node(slot, filters, &mut status);
         if result.candidates.len() >= nodes_to_find {
             break;
         }
@@ -132,7 +132,7 @@ fn find_feasible_nodes(
 }
 
 impl FeasibleNodes {
-    fn test_node(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
+    fn filter_node(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
         status.clear();
         match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), status) {
             None => self.candidates.push(slot),
@@ -140,7 +140,7 @@ impl FeasibleNodes {
                 self.rejected_by.add(filter);
                 status.reasons.iter().for_each(|r| self.reasons.add(r, 1));
                 if !status.unresolvable {
-                    self.potential_nodes.push(slot);
+                    self.preemption_candidates.push(slot);
                 }
             }
         }
@@ -173,7 +173,7 @@ fn rejected_by_pre_filter(
     Decision::Unschedulable(FitError { message, plugins: rejected_by, nomination })
 }
 
-fn unschedulable(
+fn rejected_by_all_nodes(
     pod: &PodInfo,
     profile: &Profile,
     snapshot: &Snapshot,
@@ -182,9 +182,9 @@ fn unschedulable(
     random_below: RandomBelow<'_>,
 ) -> Decision {
     let mut message = result.reasons.message(snapshot.len());
-    let outcome = profile
-        .preemption
-        .map(|preemption| preempt::search(pod, preemption, snapshot, filters, &result.potential_nodes, random_below));
+    let outcome = profile.preemption.map(|preemption| {
+        preempt::search(pod, preemption, snapshot, filters, &result.preemption_candidates, random_below)
+    });
     let mut nomination = Nomination::Keep;
     match outcome {
         None => {}

@@ -48,8 +48,8 @@ fn snapshot(case: &Case) -> Snapshot {
     for node in &case.nodes {
         snapshot.set_node(testing::node(node));
     }
-    for (i, tree) in case.pods.iter().enumerate() {
-        let mut pod = PodInfo::clone(&testing::pod(tree));
+    for (i, manifest) in case.pods.iter().enumerate() {
+        let mut pod = PodInfo::clone(&testing::pod(manifest));
         pod.uid = format!("placed-{i}").into();
         let pod = Arc::new(pod);
         match pod.node.is_empty() {
@@ -91,16 +91,16 @@ fn check_fit_error(case: &Case, fit_error: &FitError) {
 }
 
 #[test]
-fn cases() {
+fn yaml_cases_give_the_expected_decisions() {
     let dir = "cases";
     let mut count = 0;
     for entry in std::fs::read_dir(dir).expect("cases") {
         let path = entry.expect("entry").path();
         let text = std::fs::read_to_string(&path).expect("case file");
-        let cases: Vec<Case> =
+        let yaml_cases_give_the_expected_decisions: Vec<Case> =
             serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{} does not parse: {e}", path.display()));
-        cases.iter().for_each(check);
-        count += cases.len();
+        yaml_cases_give_the_expected_decisions.iter().for_each(check);
+        count += yaml_cases_give_the_expected_decisions.len();
     }
     assert!(count >= 40, "only {count} cases were found");
 }

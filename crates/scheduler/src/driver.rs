@@ -106,7 +106,7 @@ impl Scheduler {
             while let Some(join_result) = self.tasks.try_join_next() {
                 self.handle_finished_task(join_result);
             }
-            if self.decide_burst() {
+            if self.schedule_burst() {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -123,7 +123,7 @@ impl Scheduler {
     }
 
     /// Schedules up to `MAX_BURST` pods. Returns true if more may be waiting.
-    fn decide_burst(&mut self) -> bool {
+    fn schedule_burst(&mut self) -> bool {
         for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
             self.decide(pod);

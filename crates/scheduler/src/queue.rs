@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn retries_back_off_and_a_removed_pod_is_not_retried() {
+    async fn retries_wait_for_a_backoff_and_a_removed_pod_is_not_retried() {
         let (mut q, now) = (Queue::default(), Instant::now());
         q.add(pod("a", 0), now);
         pop(&mut q, now);

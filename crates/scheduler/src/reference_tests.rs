@@ -346,9 +346,9 @@ impl ReferenceScheduler {
         let raw = |n: &usize| {
             let mut sum = 0;
             for (other, pod_node) in &self.pods {
-                for (kind, sign) in [("podAffinity", 1), ("podAntiAffinity", -1)] {
+                for (affinity_field, sign) in [("podAffinity", 1), ("podAntiAffinity", -1)] {
                     for (owner, target) in [(pod, other), (other, pod)] {
-                        for w in list(&owner["spec"]["affinity"][kind][preferred]) {
+                        for w in list(&owner["spec"]["affinity"][affinity_field][preferred]) {
                             let term = &w["podAffinityTerm"];
                             if self.in_same_domain(term, *n, *pod_node) && self.term_selects(term, owner, target) {
                                 sum += sign * number(&w["weight"]);

@@ -60,7 +60,7 @@ fn arguments_are_passed_to_their_plugins() {
 }
 
 #[test]
-fn errors_have_their_field_paths() {
+fn errors_include_their_field_paths() {
     let bad = json!({
         "apiVersion": "kubescheduler.config.k8s.io/v1beta3", "kind": KIND, "podMaxBackoffSeconds": 0,
         "profiles": [{

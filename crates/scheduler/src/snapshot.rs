@@ -299,7 +299,7 @@ impl Snapshot {
             self.add_to_node(node, &pod);
             return Placement::New;
         }
-        if has_same_counts(&old.pod, &pod) {
+        if has_same_effect_on_counts(&old.pod, &pod) {
             let node_pods = match self.slot(node) {
                 Some(slot) => Some(&mut self.pods[slot]),
                 None => self.orphaned.get_mut(node),
@@ -437,7 +437,7 @@ impl Snapshot {
 }
 
 /// Returns true if two versions of a pod agree on every field that affects the snapshot's totals and counts.
-fn has_same_counts(a: &PodInfo, b: &PodInfo) -> bool {
+fn has_same_effect_on_counts(a: &PodInfo, b: &PodInfo) -> bool {
     a.requests == b.requests
         && a.non_zero_requests == b.non_zero_requests
         && a.deleting == b.deleting
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_is_counted_once_from_being_assumed_until_it_is_removed() {
+    fn a_pod_is_counted_once_while_it_is_assumed_bound_and_updated() {
         let mut s = Snapshot::default();
         s.set_node(node("a", 1000));
         assert!(matches!(s.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));

@@ -376,7 +376,7 @@ impl StorageObjects {
         if volumes().flatten().any(|v| !v.is_accessible_from(node)) {
             reasons.push("node(s) had volume node affinity conflict");
         }
-        let plan = self.plan_unbound(&claims.unbound, node);
+        let plan = self.plan_unbound_claims(&claims.unbound, node);
         if let Err(reason) = &plan {
             reasons.push(reason);
         }
@@ -388,7 +388,7 @@ impl StorageObjects {
             _ => Err(reasons),
         }
     }
-    fn plan_unbound(&self, unbound: &[Arc<Claim>], node: &NodeInfo) -> Result<VolumePlan, &'static str> {
+    fn plan_unbound_claims(&self, unbound: &[Arc<Claim>], node: &NodeInfo) -> Result<VolumePlan, &'static str> {
         const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
         let mut plan = VolumePlan::default();
         let mut unassigned: Vec<&Arc<Claim>> = Vec::new();

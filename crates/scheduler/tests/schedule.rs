@@ -94,7 +94,7 @@ async fn a_burst_of_pods_is_spread_and_never_overfills_a_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is_deleted() {
+async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_deleted() {
     let c = Cluster::start();
     c.create_node("a", "1").await;
     c.create_pod("first", "1").await;
@@ -124,7 +124,7 @@ async fn an_unschedulable_pod_has_a_message_and_is_scheduled_when_another_pod_is
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gated_pod_waits_for_its_gates() {
+async fn a_gated_pod_waits_until_its_gates_are_removed() {
     let c = Cluster::start();
     c.create_node("a", "1").await;
     let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
@@ -139,7 +139,7 @@ async fn a_gated_pod_waits_for_its_gates() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_of_other_schedulers_are_left_alone() {
+async fn pods_for_other_schedulers_are_left_alone() {
     let c = Cluster::start();
     c.create_node("a", "1").await;
     let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
@@ -313,7 +313,7 @@ async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pod_is_rescheduled_if_its_volume_is_created_elsewhere() {
+async fn a_pod_is_rescheduled_if_its_volume_is_created_in_another_zone() {
     let c = Cluster::start();
     c.create_node("a", "4").await;
     create_pod_with_new_volume(&c).await;

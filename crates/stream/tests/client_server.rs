@@ -212,7 +212,7 @@ async fn failed_write_does_not_lose_received_data() {
 /// If any data reaches a container runtime after it has closed its socket, the kernel on its side drops the output that
 /// is still in transit.
 #[tokio::test]
-async fn a_client_that_only_reads_writes_nothing() {
+async fn a_client_sends_no_frames_while_it_only_receives_data() {
     let (connection, mut peer) = Peer::connect(Role::Client);
     let reply = Frame::SynReply { id: 1, fin: false, headers: Headers::default() };
     let (stream, ()) = tokio::join!(connection.open(Headers::default()), peer.send_frame(reply));
@@ -414,7 +414,7 @@ async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
 }
 
 #[tokio::test]
-async fn output_is_sent_as_messages_and_then_closed() {
+async fn output_is_sent_as_messages_and_followed_by_a_close_message() {
     let cases = [
         (Format::Binary, Message::binary(&b"a\n"[..])),
         (Format::Text, Message::text("a\n")),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Marks the claims that the scheduler creates for extended resources.
-const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
+const EXTENDED_CLAIM_ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
 impl Binder {
     /// Creates a planned claim if it does not exist yet, and records its name in the pod's status for the node to read.
@@ -69,7 +69,7 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
     json!({
         "apiVersion": <ApiClaim as k8s_openapi::Resource>::API_VERSION,
         "kind": <ApiClaim as k8s_openapi::Resource>::KIND,
-        "metadata": {"name": desired.name.name, "annotations": {ANNOTATION: "true"}, "ownerReferences": [owner]},
+        "metadata": {"name": desired.name.name, "annotations": {EXTENDED_CLAIM_ANNOTATION: "true"}, "ownerReferences": [owner]},
         "spec": {"devices": {"requests": requests(desired).map(request).collect::<Vec<_>>()}},
     })
 }

@@ -131,11 +131,11 @@ fn alternatives(request: ApiRequest) -> Vec<DeviceRequest> {
     if let Some(exactly) = request.exactly {
         return vec![DeviceRequest {
             class: exactly.device_class_name.into(),
-            selectors: expressions(exactly.selectors),
+            selectors: cel_expressions(exactly.selectors),
             count: count(exactly.allocation_mode.as_deref(), exactly.count),
             admin_access: exactly.admin_access.unwrap_or(false),
             tolerations: exactly.tolerations.unwrap_or_default(),
-            capacity: amounts(exactly.capacity),
+            capacity: requested_capacity(exactly.capacity),
             name,
         }];
     }
@@ -144,16 +144,16 @@ fn alternatives(request: ApiRequest) -> Vec<DeviceRequest> {
         .map(|alternative| DeviceRequest {
             name: format_smolstr!("{name}/{}", alternative.name),
             class: alternative.device_class_name.into(),
-            selectors: expressions(alternative.selectors),
+            selectors: cel_expressions(alternative.selectors),
             count: count(alternative.allocation_mode.as_deref(), alternative.count),
             admin_access: false,
             tolerations: alternative.tolerations.unwrap_or_default(),
-            capacity: amounts(alternative.capacity),
+            capacity: requested_capacity(alternative.capacity),
         })
         .collect()
 }
 
-fn expressions(selectors: Option<Vec<DeviceSelector>>) -> Vec<Arc<str>> {
+fn cel_expressions(selectors: Option<Vec<DeviceSelector>>) -> Vec<Arc<str>> {
     selectors.into_iter().flatten().filter_map(|selector| Some(selector.cel?.expression.into())).collect()
 }
 
@@ -161,7 +161,7 @@ fn count(mode: Option<&str>, count: Option<i64>) -> Option<usize> {
     (mode != Some("All")).then(|| usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX))
 }
 
-fn amounts(capacity: Option<CapacityRequirements>) -> Vec<(SmolStr, Quantity)> {
+fn requested_capacity(capacity: Option<CapacityRequirements>) -> Vec<(SmolStr, Quantity)> {
     let requests = capacity.and_then(|capacity| capacity.requests).unwrap_or_default();
     requests.into_iter().filter_map(|(name, amount)| Some((name.into(), amount.0.parse().ok()?))).collect()
 }
@@ -183,7 +183,7 @@ impl DeviceClass {
         let spec = object.deserialize::<ApiClass>()?.spec;
         let configuration = spec.config.into_iter().flatten().map(|config| json!(config.opaque)).collect();
         Ok(Self {
-            selectors: expressions(spec.selectors),
+            selectors: cel_expressions(spec.selectors),
             configuration,
             extended_resource: spec.extended_resource_name.unwrap_or_default().into(),
             created: object.metadata.creation_timestamp,

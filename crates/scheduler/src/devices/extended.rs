@@ -15,18 +15,18 @@ use std::sync::Arc;
 /// Prefix of the implicit extended resource name that every class has. The class name follows it.
 const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 /// Maximum number of characters from a pod's name that are used in the name of its claim.
-const POD_NAME_MAX: usize = 200;
+const MAX_POD_NAME_CHARS: usize = 200;
 
 /// Returns true if a node has a device plugin for a resource. When a plugin is removed, its resource stays in
 /// `allocatable` with an amount of 0.
-fn offers(node: &NodeInfo, resource: &SmolStr) -> bool {
+fn has_device_plugin(node: &NodeInfo, resource: &SmolStr) -> bool {
     node.allocatable.get(resource).is_some_and(|amount| *amount > 0)
 }
 
 /// Returns the name of the claim for a pod's extended resources. It is the same on every attempt.
 fn claim_name(pod: &PodInfo) -> SmolStr {
     // Pod names are ASCII.
-    let name = pod.name.name.get(..POD_NAME_MAX).unwrap_or(&pod.name.name).trim_end_matches(['.', '-']);
+    let name = pod.name.name.get(..MAX_POD_NAME_CHARS).unwrap_or(&pod.name.name).trim_end_matches(['.', '-']);
     let uid = pod.uid.split('-').next().unwrap_or_default();
     format_smolstr!("{name}-extended-resources-{uid}")
 }
@@ -49,7 +49,7 @@ impl DeviceObjects {
     /// claim does not exist in the API yet, so it has no UID.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
-        for extended in pod.extended_requests.iter().filter(|extended| !offers(node, &extended.resource)) {
+        for extended in pod.extended_requests.iter().filter(|extended| !has_device_plugin(node, &extended.resource)) {
             let Some(class) = self.class_for_extended_resource(&extended.resource) else { continue };
             let request = DeviceRequest {
                 name: extended.claim_request.clone(),
@@ -125,7 +125,7 @@ impl NodeAllocator<'_> {
     /// # Errors
     /// The reason why the allocation fails.
     pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
-        let offered_count = self.claimable.iter().filter(|resource| offers(node, resource)).count();
+        let offered_count = self.claimable.iter().filter(|resource| has_device_plugin(node, resource)).count();
         let result = match &self.without_extended {
             Some(without_extended) if offered_count == self.claimable.len() => without_extended.allocate(node),
             Some(_) if offered_count > 0 => {

@@ -25,8 +25,11 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    fn new(source: &str, devices: usize) -> Self {
-        Self { program: DeviceSelector::compile(source), results: (0..devices).map(|_| AtomicU8::default()).collect() }
+    fn new(source: &str, device_count: usize) -> Self {
+        Self {
+            program: DeviceSelector::compile(source),
+            results: (0..device_count).map(|_| AtomicU8::default()).collect(),
+        }
     }
 }
 

@@ -5,10 +5,10 @@ use crate::framework::{Normalize, Score, ScoreFn};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
-/// Images below `MIN_THRESHOLD` bytes are pulled too quickly to matter. Beyond [`MAX_CONTAINER_THRESHOLD`] bytes per
+/// Images below `MIN_BYTES` bytes are pulled too quickly to matter. Beyond [`MAX_BYTES_PER_CONTAINER`] bytes per
 /// container, a larger size no longer raises the score.
-const MIN_THRESHOLD: i64 = 23 << 20;
-const MAX_CONTAINER_THRESHOLD: i64 = 1000 << 20;
+const MIN_BYTES: i64 = 23 << 20;
+const MAX_BYTES_PER_CONTAINER: i64 = 1000 << 20;
 
 pub(super) struct ImageLocality;
 
@@ -30,15 +30,15 @@ impl Score for ImageLocality {
         if node_counts.is_empty() {
             return None;
         }
-        let max_threshold = MAX_CONTAINER_THRESHOLD * container_count;
+        let max_bytes = MAX_BYTES_PER_CONTAINER * container_count;
         #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a score")]
         let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
             let scaled_sizes =
                 node_counts.iter().filter_map(|(image, nodes)| Some(scaled(*node.images.get(*image)?, *nodes)));
-            100 * (scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_THRESHOLD, max_threshold) - MIN_THRESHOLD)
-                / (max_threshold - MIN_THRESHOLD)
+            100 * (scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_BYTES, max_bytes) - MIN_BYTES)
+                / (max_bytes - MIN_BYTES)
         }))
     }
 }

@@ -52,11 +52,11 @@ fn requeues(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
 
 #[test]
 fn node_events_requeue_only_pods_that_may_now_fit() {
-    let bare = node(json!({}));
+    let plain_node = node(json!({}));
     let cordoned = node(json!({"spec": {"unschedulable": true}}));
     let tainted = node(json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}}));
     let labelled = node(json!({"metadata": {"name": "n", "labels": {"disk": "ssd", "zone": "a"}}}));
-    let plain = pod("p", json!({"containers": [{}]}));
+    let plain_pod = pod("p", json!({"containers": [{}]}));
     let with_selector = pod("p", json!({"containers": [{}], "nodeSelector": {"disk": "ssd"}}));
     let with_anti_affinity = pod(
         "p",
@@ -72,20 +72,20 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
     );
     let changed = |old, new| ClusterEvent::NodeChanged(old, new);
     let cases = [
-        ("NodeUnschedulable", &plain, changed(&cordoned, &bare), true),
-        ("NodeUnschedulable", &plain, changed(&bare, &cordoned), false),
-        ("NodeUnschedulable", &plain, changed(&bare, &labelled), false),
-        ("TaintToleration", &plain, changed(&tainted, &bare), true),
-        ("TaintToleration", &plain, changed(&bare, &tainted), false),
-        ("TaintToleration", &plain, ClusterEvent::NodeAdded(&tainted), false),
-        ("NodeAffinity", &with_selector, changed(&bare, &labelled), true),
+        ("NodeUnschedulable", &plain_pod, changed(&cordoned, &plain_node), true),
+        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &cordoned), false),
+        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &labelled), false),
+        ("TaintToleration", &plain_pod, changed(&tainted, &plain_node), true),
+        ("TaintToleration", &plain_pod, changed(&plain_node, &tainted), false),
+        ("TaintToleration", &plain_pod, ClusterEvent::NodeAdded(&tainted), false),
+        ("NodeAffinity", &with_selector, changed(&plain_node, &labelled), true),
         ("NodeAffinity", &with_selector, changed(&labelled, &labelled), false),
-        ("NodeAffinity", &with_selector, ClusterEvent::NodeAdded(&bare), false),
-        ("NodeResourcesFit", &large, ClusterEvent::NodeAdded(&bare), false),
-        ("NodeResourcesFit", &plain, ClusterEvent::NodeAdded(&bare), true),
-        ("InterPodAffinity", &with_anti_affinity, changed(&bare, &labelled), true),
-        ("InterPodAffinity", &with_anti_affinity, changed(&bare, &cordoned), false),
-        ("NodePorts", &plain, changed(&bare, &labelled), false),
+        ("NodeAffinity", &with_selector, ClusterEvent::NodeAdded(&plain_node), false),
+        ("NodeResourcesFit", &large, ClusterEvent::NodeAdded(&plain_node), false),
+        ("NodeResourcesFit", &plain_pod, ClusterEvent::NodeAdded(&plain_node), true),
+        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &labelled), true),
+        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &cordoned), false),
+        ("NodePorts", &plain_pod, changed(&plain_node, &labelled), false),
         ("NodeDeclaredFeatures", &restarting, changed(&without_feature, &with_feature), true),
         ("NodeDeclaredFeatures", &restarting, changed(&with_feature, &with_feature), false),
         ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&without_feature), false),
@@ -99,11 +99,11 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
 fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
     let port = |n: u16| json!({"containers": [{"ports": [{"hostPort": n, "protocol": "TCP"}]}]});
     let (on_port_80, other_on_port_80, other_on_port_81) = (pod("p", port(80)), pod("x", port(80)), pod("x", port(81)));
-    let pod_with_term = |kind: &str, app: &str| {
+    let pod_with_term = |affinity_field: &str, app: &str| {
         let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": app}}});
         pod(
             "p",
-            json!({"containers": [{}], "affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}),
+            json!({"containers": [{}], "affinity": {affinity_field: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}),
         )
     };
     let (wants_web, avoids_web) = (pod_with_term("podAffinity", "web"), pod_with_term("podAntiAffinity", "web"));

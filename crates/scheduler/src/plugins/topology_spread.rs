@@ -14,8 +14,8 @@ use crate::topology::{NO_DOMAIN, Topology};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
-const HOST: &str = "kubernetes.io/hostname";
-const ZONE: &str = "topology.kubernetes.io/zone";
+const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The plugin, with the default constraints for pods that have none.
 pub(super) struct TopologySpread {
@@ -32,7 +32,7 @@ fn system_defaults() -> Vec<TopologySpreadConstraint> {
         when_unsatisfiable: "ScheduleAnyway".into(),
         ..TopologySpreadConstraint::default()
     };
-    vec![constraint(3, HOST), constraint(5, ZONE)]
+    vec![constraint(3, HOSTNAME_LABEL), constraint(5, ZONE_LABEL)]
 }
 
 /// Returns the topology keys of the default constraints.
@@ -216,7 +216,7 @@ impl Score for TopologySpread {
             move |slot: usize| !require_all_keys || topologies.iter().all(|t| t.domain_of(slot) != NO_DOMAIN)
         };
         let soft_constraint = |(c, topology): (&SpreadConstraint, &'a Topology)| {
-            let is_per_node = c.topology_key == HOST;
+            let is_per_node = c.topology_key == HOSTNAME_LABEL;
             let pod_counts = if is_per_node {
                 PodCounts::Nodes(snapshot.matching_pods_by_slot(&c.selector))
             } else {

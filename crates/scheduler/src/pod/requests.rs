@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_share_the_extended_resources_of_later_ones() {
+    fn init_containers_reuse_the_claim_requests_of_later_containers() {
         let container = |name: &str, count: i64, policy: &str| {
             let requests = json!({"cpu": "1", "example.com/gpu": count.to_string()});
             json!({"name": name, "restartPolicy": policy, "resources": {"requests": requests}})

@@ -74,16 +74,16 @@ impl RandomCluster {
     }
     fn affinity(&mut self) -> Value {
         let mut affinity = json!({});
-        for kind in ["podAffinity", "podAntiAffinity"] {
+        for affinity_field in ["podAffinity", "podAntiAffinity"] {
             if self.one_in(4) {
                 let terms: Vec<Value> = (0..=self.below(2)).map(|_| self.affinity_term()).collect();
-                affinity[kind]["requiredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
+                affinity[affinity_field]["requiredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
             }
             if self.one_in(4) {
                 let terms: Vec<Value> = (0..=self.below(2))
                     .map(|_| json!({"weight": 1 + self.below(100), "podAffinityTerm": self.affinity_term()}))
                     .collect();
-                affinity[kind]["preferredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
+                affinity[affinity_field]["preferredDuringSchedulingIgnoredDuringExecution"] = json!(terms);
             }
         }
         let node_requirement = |random: &mut Self| match random.below(3) {

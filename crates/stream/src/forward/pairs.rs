@@ -85,7 +85,8 @@ impl StreamPairs {
     pub(super) async fn open(&mut self, port: u16) -> Result<ForwardedConnection, Error> {
         let (id, port_text) = (self.next_request_id.to_string(), port.to_string());
         self.next_request_id += 1;
-        let headers = |kind| Headers::new([("streamtype", kind), ("port", &port_text), ("requestid", &id)]);
+        let headers =
+            |stream_type| Headers::new([("streamtype", stream_type), ("port", &port_text), ("requestid", &id)]);
         let mut error = self.connection.open(headers("error")).await?;
         error.send.end().await?;
         let data = self.connection.open(headers("data")).await?;

@@ -130,11 +130,11 @@ impl Headers {
         let count = take_u32(&mut rest)?;
         let mut pairs = Vec::new();
         for _ in 0..count {
-            let name = take_text(&mut rest)?;
+            let name = take_string(&mut rest)?;
             if name.is_empty() || name.bytes().any(|b| b.is_ascii_uppercase()) {
                 return Err(Error::Malformed("header name"));
             }
-            pairs.push((name, take_text(&mut rest)?));
+            pairs.push((name, take_string(&mut rest)?));
         }
         if !rest.is_empty() {
             return Err(Error::Malformed("bytes after the header block"));
@@ -149,7 +149,7 @@ fn take_u32(rest: &mut &[u8]) -> Result<u32, Error> {
     Ok(u32::from_be_bytes(*head))
 }
 
-fn take_text(rest: &mut &[u8]) -> Result<String, Error> {
+fn take_string(rest: &mut &[u8]) -> Result<String, Error> {
     let len = take_u32(rest)? as usize;
     let (head, tail) = rest.split_at_checked(len).ok_or(Error::Malformed("header block is truncated"))?;
     *rest = tail;

@@ -71,7 +71,7 @@ async fn reconcile(greeting: Arc<Greeting>, context: Arc<Context>) -> Result<Act
     finalizer(&context.greetings, FINALIZER, greeting, |event| async move {
         match event {
             finalizer::Event::Apply(greeting) => context.answer(&greeting).await,
-            finalizer::Event::Cleanup(greeting) => context.dismiss(&greeting).await,
+            finalizer::Event::Cleanup(greeting) => context.record_dismissal(&greeting).await,
         }
     })
     .await
@@ -91,7 +91,7 @@ impl Context {
         Ok(Action::await_change())
     }
 
-    async fn dismiss(&self, greeting: &Greeting) -> kube::Result<Action> {
+    async fn record_dismissal(&self, greeting: &Greeting) -> kube::Result<Action> {
         let event = events::Event {
             type_: EventType::Normal,
             reason: "Dismissed".to_owned(),
