@@ -23,7 +23,7 @@ impl EventKinds {
     pub(crate) const ASSIGNED_POD_REMOVED: Self = Self(1 << 5);
     /// A PersistentVolumeClaim was added or changed.
     pub(crate) const CLAIM: Self = Self(1 << 6);
-    /// A ResourceClaim was added or changed.
+    /// A ResourceClaim was added, changed or removed.
     pub(crate) const RESOURCE_CLAIM: Self = Self(1 << 7);
     /// A PersistentVolume was added or changed.
     pub(crate) const VOLUME: Self = Self(1 << 8);

@@ -106,7 +106,8 @@ impl Budget {
     }
 }
 
-/// The selector of a Service, workload controller or PodDisruptionBudget. Only budgets have the status fields.
+/// The fields that are read from a Service, workload controller or PodDisruptionBudget: its selector and, for a budget,
+/// its status.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct SelectorView {

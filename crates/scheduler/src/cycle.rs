@@ -46,9 +46,9 @@ struct FeasibleNodes {
     candidates: Vec<usize>,
     reasons: ReasonCounts,
     rejected_by: UnschedulablePlugins,
-    /// Slots of the rejected nodes on which preemption might help.
+    /// Slots (positions in the snapshot's node list) of the rejected nodes on which preemption might help.
     preemption_candidates: Vec<usize>,
-    /// Number of slots (positions in the snapshot's node list) that were examined.
+    /// Number of slots that were examined.
     examined: usize,
 }
 

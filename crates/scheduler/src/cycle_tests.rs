@@ -37,7 +37,7 @@ fn profile(config_profile: &Value) -> Profile {
     }
     let config = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
         "profiles": [config_profile]});
-    Profile::new(&Settings::read(&config).expect("a profile").profiles[0])
+    Profile::new(&Settings::read(&config).expect("a valid profile").profiles[0])
 }
 
 fn snapshot(case: &Case) -> Snapshot {
@@ -129,5 +129,5 @@ fn a_large_cluster_is_sampled_round_robin() {
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {"containers": [{}]}}));
     assert_eq!(feasible(&pod, &profile, &mut snapshot).len(), 420);
     decide(&pod, &profile, &mut snapshot, &mut |_| 0);
-    assert_eq!(snapshot.next_start_slot, 420, "the next pass begins where this one ended");
+    assert_eq!(snapshot.next_start_slot, 420, "the next cycle begins where this one ended");
 }

@@ -28,12 +28,13 @@ use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
 const MAX_CONCURRENT_WRITES: usize = 128;
-/// Maximum number of decisions in a row before new events are processed.
+/// Maximum number of consecutive decisions before new events are processed.
 const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has finished. `retry` is None if it succeeded. After a failure, it says whether to retry the pod.
+    /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
+    /// pod.
     Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
     Reported,
@@ -229,8 +230,8 @@ impl Scheduler {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
-            // Binding volumes is slow, so such a task takes no permit, which would hold up other writes. Acquiring
-            // cannot fail, because the semaphore is never closed.
+            // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
+            // Acquiring a permit cannot fail, because the semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
@@ -421,8 +422,8 @@ impl Scheduler {
     }
 }
 
-/// Logs a panic that occurred while a decision for a pod was carried out. Returns an error, so that the pod's
-/// reservations are released and it is retried.
+/// Logs a panic in a task that was carrying out the decision for a pod. Returns an error, so that the pod's
+/// reservations are released and the pod is retried.
 fn report_panic(pod: &PodInfo) -> Status {
     tracing::error!(namespace = %pod.name.namespace, pod = %pod.name.name, "panic while scheduling the pod");
     Status::internal("the scheduler panicked")

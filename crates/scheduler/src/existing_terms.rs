@@ -67,7 +67,7 @@ fn add_to_domain(weight_by_domain: &mut [i64], domain: u32, weight: i64) {
     }
 }
 
-/// Returns the terms of a pod with their kind and weight.
+/// Returns a pod's affinity and anti-affinity terms, each with its kind and weight.
 pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &Term)> {
     let affinity = &pod.affinity;
     let required_anti = affinity.required_anti_affinity.iter().map(|t| (TermKind::RequiredAntiAffinity, 1, t));
@@ -81,7 +81,7 @@ fn key_of(kind: TermKind, weight: i64, term: &Term) -> Arc<str> {
     match kind {
         TermKind::RequiredAntiAffinity => format!("!{}", term.key).into(),
         TermKind::RequiredAffinity => format!("={}", term.key).into(),
-        // Each weight has its own entry, so that an entry's weight is never zero while pods have the term.
+        // The weight is part of the key, so that positive and negative weights never cancel out to zero in one entry.
         TermKind::Preferred => format!("{weight}{}", term.key).into(),
     }
 }
@@ -94,8 +94,9 @@ pub(crate) struct ExistingTerms {
 }
 
 impl ExistingTerms {
-    /// Updates the terms for a pod that was added to the node in `slot` (`sign` is 1) or removed from it (`sign` is
-    /// -1). `topology` must be able to look up the topology key of each of the pod's terms.
+    /// Updates the terms for a pod that was added to a node (`sign` is 1) or removed from it (`sign` is -1). `slot` is
+    /// the node's index in the snapshot. `topology` must be able to look up the topology key of each of the pod's
+    /// terms.
     pub(crate) fn count_pod<'t>(
         &mut self,
         pod: &PodInfo,

@@ -1,4 +1,4 @@
-//! Runs the filters of a profile for one pod.
+//! Runs a profile's filters for one pod.
 
 use crate::framework::{FilterFn, FilterStatus, PreFilterResult, Reason, WhatIf};
 use crate::pod::PodInfo;
@@ -12,7 +12,7 @@ use std::collections::HashSet;
 pub(crate) struct ReasonCounts(Vec<(Reason, usize)>);
 
 impl ReasonCounts {
-    /// Counts `n` more nodes for a reason.
+    /// Adds `n` to the number of nodes that were rejected for `reason`.
     pub(crate) fn add(&mut self, reason: &Reason, n: usize) {
         match self.0.iter_mut().find(|(r, _)| r == reason) {
             Some((_, count)) => *count += n,
@@ -31,7 +31,7 @@ impl ReasonCounts {
     }
 }
 
-/// The filters of a profile, prepared for one pod.
+/// A profile's filters, prepared for one pod.
 pub(crate) struct PreparedFilters<'a> {
     pod: &'a PodInfo,
     snapshot: &'a Snapshot,

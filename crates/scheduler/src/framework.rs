@@ -20,11 +20,11 @@ pub(crate) struct FilterStatus {
 }
 
 impl FilterStatus {
-    /// Rejects the node because of the pods on it, so preemption may help.
+    /// Rejects the node because of the pods on it, which means that preemption may help.
     pub(crate) fn reject(&mut self, reason: impl Into<Reason>) {
         self.reasons.push(reason.into());
     }
-    /// Rejects the node regardless of its pods.
+    /// Rejects the node for a reason that removing its pods would not resolve.
     pub(crate) fn reject_unresolvable(&mut self, reason: impl Into<Reason>) {
         self.reasons.push(reason.into());
         self.unresolvable = true;
@@ -108,7 +108,7 @@ impl<'a> WhatIf<'a> {
 /// on it.
 pub(crate) type FilterFn<'a> = Box<dyn Fn(usize, &WhatIf<'_>, &mut FilterStatus) + 'a>;
 
-/// A filter's result for a pod before any node is tested.
+/// The result of a filter's examination of a pod, before any node is tested.
 pub(crate) enum PreFilterResult<'a> {
     /// The filter does not apply; every node fits.
     Skip,
@@ -151,13 +151,13 @@ pub(crate) trait Filter: Send + Sync {
 pub(crate) enum Normalize {
     /// The scores are already in that range.
     AsIs,
-    /// The highest becomes 100, zero stays zero.
+    /// The highest score becomes 100, and zero stays zero.
     HighestBest,
-    /// The highest becomes 0, zero becomes 100.
+    /// The highest score becomes 0, and zero becomes 100.
     LowestBest,
-    /// The lowest becomes 100; the others lose points for their distance from it, relative to the highest.
+    /// The lowest score becomes 100. Any other score becomes `100 - 100 * (score - lowest) / highest`.
     LowestBestRelative,
-    /// The lowest becomes 0, the highest 100.
+    /// The lowest score becomes 0, and the highest becomes 100.
     MinMax,
 }
 

@@ -6,12 +6,12 @@
 //! cluster role `system:kube-scheduler`. [`Settings`] reads a KubeSchedulerConfiguration. [`simulation`] makes
 //! decisions without IO, for benchmarks.
 //!
-//! Modules: `pod`, `node`, `volume` and `cluster_objects` read objects; `snapshot` is the columnar table of nodes with
-//! every placed and assumed pod; `pod_counts` and `existing_terms` hold its counts per topology; `framework` has the
-//! extension points, and `plugins` has one file for each plugin; `profile` combines plugins, and `filters` runs a
-//! profile's filters; `cycle` and `preempt` make decisions, without IO; `queue` has the pending pods, and
-//! `cluster_event` has the events that may make them schedulable; `bind` does all the IO; `driver` turns events into
-//! decisions.
+//! Modules: `pod`, `node`, `volume` and `cluster_objects` read objects; `snapshot` is a columnar table of the nodes,
+//! with every pod that is bound or assumed to be on them; `pod_counts` and `existing_terms` hold the snapshot's counts
+//! per topology domain; `framework` has the extension points, and `plugins` has one file for each plugin; `profile`
+//! combines plugins, and `filters` runs a profile's filters; `cycle` and `preempt` make decisions, without IO; `queue`
+//! has the pending pods, and `cluster_event` has the events that may make them schedulable; `bind` does all the IO;
+//! `driver` turns events into decisions.
 //!
 //! Invariants: a decision depends only on the pod, the profile, the snapshot and random numbers; a pod is in at most
 //! one scheduling cycle at a time; after the decision, the pod is assumed to be on its node until the binding fails or
@@ -73,7 +73,7 @@ pub const SCHEDULER_NAME: &str = "default-scheduler";
 
 /// The scheduler's configuration and dependencies.
 pub struct Config {
-    /// Clock.
+    /// Source of the current time.
     pub clock: Arc<dyn Clock>,
     /// Source of generated IDs and names. It also seeds the scheduler's random choices.
     pub ids: Arc<dyn IdGenerator>,

@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use smol_str::SmolStr;
 use tokio::time::Instant;
 
-/// The metrics that all scheduler instances in a process share.
+/// The metrics shared by all scheduler instances in a process.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
     decision_durations: Histogram,
@@ -75,7 +75,7 @@ impl SchedulerMetrics {
         self.decision_durations.observe(started_at.elapsed().as_secs_f64());
     }
 
-    /// Records the end of an attempt: `scheduled`, `unschedulable` or `error`.
+    /// Records the end of an attempt. `result` is `scheduled`, `unschedulable` or `error`.
     pub(crate) fn record_attempt(&self, attempt: &Attempt, result: &'static str) {
         let labels = AttemptLabels { profile: attempt.profile.to_string(), result };
         self.attempts.get_or_create(&labels).observe(attempt.started_at.elapsed().as_secs_f64());
@@ -104,7 +104,7 @@ mod tests {
         metrics.record_attempt(&attempt, "unschedulable");
         metrics.record_attempt(&attempt, "scheduled");
         let mut output = String::new();
-        text::encode(&mut output, &registry).expect("text");
+        text::encode(&mut output, &registry).expect("encoded metrics");
         for line in [
             "scheduler_scheduling_attempt_duration_seconds_count{profile=\"packer\",result=\"unschedulable\"} 1",
             "scheduler_scheduling_attempt_duration_seconds_count{profile=\"packer\",result=\"scheduled\"} 1",

@@ -76,8 +76,8 @@ impl NodeInfo {
     pub(crate) fn prefer_no_schedule_taints(&self) -> impl Iterator<Item = &Taint> {
         self.taints.iter().filter(|t| t.effect == "PreferNoSchedule")
     }
-    /// Returns true if both nodes have the same labels and taints. The cached pod counts per topology domain depend on
-    /// these.
+    /// Returns true if both nodes have the same labels and taints, which the cached pod counts per topology domain
+    /// depend on.
     pub(crate) fn has_same_labels_and_taints(&self, other: &Self) -> bool {
         self.labels == other.labels && self.taints == other.taints
     }

@@ -27,7 +27,7 @@ impl RequiredNodeAffinity {
         self.selector.iter().all(|(k, v)| node.label(k) == Some(v.as_str()))
             && self.required.as_ref().is_none_or(|r| any_term_matches(r, node))
     }
-    /// Returns the names of the only eligible nodes, if every term restricts `metadata.name`.
+    /// If every term restricts `metadata.name`, returns the node names that the terms allow. No other node can match.
     pub(crate) fn eligible_node_names(&self) -> Option<HashSet<SmolStr>> {
         let mut names = HashSet::new();
         for term in &self.required.as_ref()?.node_selector_terms {

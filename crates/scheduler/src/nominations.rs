@@ -1,5 +1,5 @@
-//! Nominated pods: pods that have preempted others and are waiting for these victims to terminate. In the meantime,
-//! pods of lower priority must not take the freed resources.
+//! Nominated pods: pods that have preempted others and are waiting for their victims to terminate. In the meantime,
+//! lower-priority pods must not take the freed resources.
 
 use crate::pod::PodInfo;
 use smol_str::SmolStr;
@@ -38,7 +38,7 @@ impl Nominations {
     pub(crate) fn is_empty(&self) -> bool {
         self.node_by_uid.is_empty()
     }
-    /// Returns the other pods that are nominated for a node and have at least the priority of `pod`.
+    /// Returns the other pods that are nominated for a node and whose priority is at least as high as that of `pod`.
     pub(crate) fn ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
         self.pods_on(node).iter().filter(|p| p.priority >= pod.priority && p.uid != pod.uid)
     }

@@ -53,8 +53,8 @@ pub(crate) struct PodInfo {
     pub(crate) controller: Option<OwnerRef>,
     /// Resource requests, including a request of 1 for the `pods` resource.
     pub(crate) requests: Amounts,
-    /// CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests are treated as requesting
-    /// default amounts.
+    /// The CPU (millicores) and memory (bytes) requests that are used to score nodes. Containers without requests are
+    /// treated as requesting default amounts.
     pub(crate) non_zero_requests: (i64, i64),
     pub(crate) ports: Vec<HostPort>,
     pub(crate) priority: i32,
@@ -63,17 +63,17 @@ pub(crate) struct PodInfo {
     /// `spec.nodeName`, or empty.
     pub(crate) node: SmolStr,
     pub(crate) scheduler: SmolStr,
-    /// nodeSelector and required node affinity. None matches any node.
+    /// The pod's `nodeSelector` and required node affinity. If `None`, any node matches.
     pub(crate) required_node_affinity: Option<Arc<RequiredNodeAffinity>>,
     pub(crate) preferred_node_affinity: Vec<PreferredSchedulingTerm>,
     pub(crate) affinity: AffinityTerms,
     pub(crate) spread_constraints: Vec<SpreadConstraint>,
     pub(crate) tolerations: Vec<Toleration>,
-    /// Images of its containers, with their tags.
+    /// The images of the pod's containers, with their tags.
     pub(crate) images: Vec<SmolStr>,
     pub(crate) claims: Vec<ClaimRef>,
     pub(crate) disks: Vec<Disk>,
-    /// Features that its node must have declared.
+    /// The features that a node must have declared to run the pod.
     pub(crate) required_features: Vec<&'static str>,
     /// The pod's ResourceClaims, except those that its status marks as not needed.
     pub(crate) resource_claims: Vec<ResourceClaimRef>,
@@ -141,8 +141,8 @@ impl PodInfo {
             claims,
             disks,
             required_features,
-            // The pod also waits, without a FailedScheduling event, until its claims have been created from their
-            // templates.
+            // A pod whose claims have not yet been created from their templates also counts as gated, so that it waits
+            // without a FailedScheduling event.
             gated: !spec.scheduling_gates.is_empty() || resource_claims.iter().any(|claim| claim.name.is_empty()),
             resource_claims,
             extended_requests,
@@ -183,8 +183,9 @@ impl PodInfo {
     }
 }
 
-/// Returns one of the values that field selectors use, without parsing the pod. Returns `None` for an object that was
-/// received over the network, because only objects from the in-process API server carry these values.
+/// Returns the value of a field that field selectors support, without parsing the pod. Returns `None` for an object
+/// that was received over the network, because only objects from the in-process API server carry these values in their
+/// metadata.
 fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a SmolStr> {
     static POD_KIND: LazyLock<Option<&'static KindDef>> = LazyLock::new(|| kinds::find("", "pods"));
     let index = (*POD_KIND)?.selectable_fields.iter().position(|field| field.path == path)?;
@@ -220,7 +221,8 @@ fn required_features(spec: &Spec) -> Vec<&'static str> {
     restarts_all.then_some("RestartAllContainersOnContainerExits").into_iter().collect()
 }
 
-/// Returns the claims and disks of a pod. The claim of an ephemeral volume is named after the pod and the volume.
+/// Returns a pod's PersistentVolumeClaims and inline disks. The claim for an ephemeral volume is named after the pod
+/// and the volume.
 fn claims_and_disks(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<Disk>) {
     let claim = |v: &PodVolume| {
         let (name, ephemeral) = match (&v.persistent_volume_claim, &v.ephemeral) {
@@ -244,7 +246,7 @@ fn claims_and_disks(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<D
     (spec.volumes.iter().filter_map(claim).collect(), spec.volumes.iter().flat_map(disks).collect())
 }
 
-/// Returns the pod's ResourceClaims. The status has the names of those that were created from templates.
+/// Returns the pod's ResourceClaims. For claims that were created from templates, the names come from the pod's status.
 fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> {
     let claim = |claim: &spec::PodResourceClaim| {
         if let Some(name) = &claim.resource_claim_name {
@@ -273,7 +275,7 @@ mod tests {
 
     #[test]
     fn the_scheduler_name_in_the_metadata_agrees_with_the_parsed_pod() {
-        let kind = kinds::find("", "pods").expect("a kind");
+        let kind = kinds::find("", "pods").expect("the Pod kind");
         for spec in [json!({"schedulerName": "other"}), json!({"schedulerName": "other", "nodeName": "n"})] {
             let tree = json!({"metadata": {"name": "p"}, "spec": spec});
             let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&tree)).collect();

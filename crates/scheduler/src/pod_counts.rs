@@ -19,14 +19,14 @@ pub(crate) struct LabelIndex {
 }
 
 impl LabelIndex {
-    /// Adds the key of a selector.
+    /// Adds a selector to the index. `candidates` identifies it by `key`.
     pub(crate) fn insert(&mut self, selector: &PodSelector, key: Arc<str>) {
         match selector.index_label() {
             Some((label, value)) => self.by_label.entry(label).or_default().entry(value).or_default().push(key),
             None => self.unindexed.push(key),
         }
     }
-    /// Removes the key of a selector.
+    /// Removes the selector that was added with `key`.
     pub(crate) fn remove(&mut self, selector: &PodSelector, key: &str) {
         let Some((label, value)) = selector.index_label() else {
             self.unindexed.retain(|k| &**k != key);
@@ -57,7 +57,8 @@ pub(crate) struct DomainCounts {
     /// The number of matching pods, by domain.
     counts: Vec<i64>,
     nodes_by_domain: Vec<u32>,
-    /// For each pod count, the number of domains that have it. Domains without eligible nodes are left out.
+    /// For each pod count, the number of domains with that many matching pods. Domains without eligible nodes are left
+    /// out.
     domains_by_count: BTreeMap<i64, u32>,
     total: i64,
     domain_count: i64,
@@ -120,7 +121,7 @@ impl DomainCounts {
     pub(crate) fn domain_count(&self) -> i64 {
         self.domain_count
     }
-    /// Returns the lowest pod count of any domain, assuming that `change` is added to the domain of the node in `slot`.
+    /// Returns the lowest pod count in any domain, as if `change` pods were added to the node in `slot`.
     pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
         let mut domains_by_count = self.domains_by_count.iter();
         let Some((lowest, n)) = domains_by_count.next() else { return 0 };
@@ -150,12 +151,13 @@ pub(crate) struct PodCountCache {
 }
 
 impl PodCountCache {
-    /// Drops all counts, because nodes or namespaces have changed.
+    /// Drops all counts. Called when nodes or namespaces have changed.
     pub(crate) fn clear(&mut self) {
         self.by_key.clear();
         self.index = LabelIndex::default();
     }
-    /// Counts a pod that was added to a slot (`change` is 1) or removed from it (`change` is -1).
+    /// Updates the counts for a pod that was added to the node in `slot` (`change` is 1) or removed from it (`change`
+    /// is -1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace_labels: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
             let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace_labels)) else {

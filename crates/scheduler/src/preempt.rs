@@ -1,5 +1,5 @@
-//! Finds the pods to preempt for a pod of higher priority: first the smallest possible set of victims on each node,
-//! then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
+//! Finds the pods to preempt in favour of a higher-priority pod: first the smallest possible set of victims on each
+//! node, then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
 
 use crate::cluster_objects::Budget;
 use crate::filters::{PreparedFilters, ReasonCounts};
@@ -19,7 +19,8 @@ pub(crate) type RandomBelow<'a> = &'a mut dyn FnMut(usize) -> usize;
 pub(crate) enum PreemptionOutcome {
     /// The pod gets this node as soon as these victims have terminated.
     Victims(SmolStr, Vec<Arc<PodInfo>>),
-    /// Preemption would not help on any node. Contains the message for the pod's status; the nomination is cleared.
+    /// Preemption would not help on any node, so the pod's nomination is cleared. Contains the message for the pod's
+    /// status.
     NotHelpful(String),
     /// The pod is not allowed to preempt others, or must wait for its earlier victims. Contains the message for the
     /// pod's status.
@@ -175,9 +176,9 @@ fn split_by_budget_violation<'a>(
     pods.iter().copied().partition(|p| violates_budget(p))
 }
 
-/// A sort key that puts the best candidate first: fewest budget violations, lowest priority of the most important
-/// victim, lowest sum of priorities, fewest victims, and the latest start time of the victims with the highest
-/// priority.
+/// A sort key that puts the best candidate first. The criteria are, in order: fewest budget violations; lowest priority
+/// of the most important victim; lowest sum of priorities; fewest victims; and latest start time of the longest-running
+/// victim among those with the highest priority.
 type Rank<'a> = (usize, i32, i64, usize, Reverse<(bool, &'a str)>);
 
 fn rank(candidate: &Candidate) -> Rank<'_> {

@@ -1,4 +1,4 @@
-//! A scheduling profile: the plugins for the pods of one `schedulerName`.
+//! A scheduling profile: the plugins that schedule the pods with a given `schedulerName`.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, Score};
@@ -27,7 +27,8 @@ impl UnschedulablePlugins {
     }
 }
 
-/// The number of candidate nodes after which a preemption search stops: the larger of a percentage and a count.
+/// Determines how many candidate nodes a preemption search looks for: `percentage` percent of the nodes on which
+/// preemption might help, or `absolute` nodes, whichever is more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreemptionArgs {
     pub(crate) percentage: usize,
@@ -40,7 +41,7 @@ impl Default for PreemptionArgs {
     }
 }
 
-/// The plugins of a profile and their configuration.
+/// A profile's plugins and their configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ProfileSettings {
     pub(crate) name: SmolStr,
@@ -73,7 +74,7 @@ impl ProfileSettings {
     }
 }
 
-/// The instantiated plugins of a profile.
+/// A profile with its plugins instantiated.
 pub(crate) struct Profile {
     pub(crate) filters: Vec<Box<dyn Filter>>,
     pub(crate) scores: Vec<(Box<dyn Score>, i64)>,
@@ -117,7 +118,7 @@ impl Profile {
         self.filters.iter().enumerate().any(|(i, filter)| rejected_by.has(i) && filter.name() == name)
     }
 
-    /// Returns true if an event may make a pod schedulable after these filters have rejected it.
+    /// Returns true if an event may make a pod schedulable after the filters in `rejected_by` have rejected it.
     pub(crate) fn is_schedulable_after(
         &self,
         rejected_by: UnschedulablePlugins,
@@ -129,7 +130,7 @@ impl Profile {
             && (rejected_by == UnschedulablePlugins::NO_NODES
                 || filters.any(|f| f.events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
     }
-    /// Returns true if this kind of event is relevant for pods that these filters rejected.
+    /// Returns true if this kind of event is relevant to pods that the filters in `rejected_by` have rejected.
     pub(crate) fn is_event_relevant(&self, rejected_by: UnschedulablePlugins, kind: EventKinds) -> bool {
         if rejected_by == UnschedulablePlugins::NO_NODES {
             return kind.intersects(EventKinds::NODE_ADDED);

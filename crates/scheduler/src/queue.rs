@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 /// An unschedulable pod is retried after this time, in case the relevant event was missed.
 const MAX_UNSCHEDULABLE_DURATION: Duration = Duration::from_secs(300);
-/// Number of "eager" attempts, for which a requeued pod may skip its backoff. They are counted from the last change to
-/// the pod or one of its claims. Without the limit, thousands of unschedulable pods would keep the scheduler busy after
-/// every event.
+/// Number of "eager" attempts, for which a requeued pod may skip its backoff. The count restarts whenever the pod or
+/// one of its PersistentVolumeClaims changes. Without this limit, thousands of unschedulable pods would keep the
+/// scheduler busy after every event.
 const EAGER_ATTEMPTS: u32 = 3;
 
 /// Backoff after rejections and errors.
@@ -50,7 +50,7 @@ enum QueueState {
     Backoff(Instant),
     /// Ready at this time, after an error.
     ErrorBackoff(Instant),
-    /// Waits for an event that is relevant to the plugins that rejected it, but no longer than until this time.
+    /// Waits for an event that is relevant to the plugins that rejected the pod, but only until this time.
     Unschedulable(UnschedulablePlugins, Instant),
     /// The pod's victims are being deleted. The flag records whether a relevant event has occurred in the meantime.
     Preempting(UnschedulablePlugins, bool),
@@ -73,7 +73,7 @@ struct QueuedPodInfo {
     arrival: u64,
     /// When the pod started waiting for a node. Time spent behind scheduling gates does not count.
     queued_at: Instant,
-    /// The end of the pod's backoff. While other pods are ready, no event makes the pod ready before this time.
+    /// The end of the pod's backoff. Before this time, a requeued pod is attempted only if no other pod is ready.
     backoff_until: Instant,
     /// The last message that was reported for the pod, and when.
     last_report: Option<(String, Instant)>,
@@ -83,7 +83,7 @@ struct QueuedPodInfo {
 /// event is relevant is checked only once for the whole group.
 type RejectionGroup = (SmolStr, UnschedulablePlugins);
 
-/// The scheduling queue. Callers pass the time, so that tests can control it.
+/// The scheduling queue. Callers pass in the current time, so that tests can control it.
 #[derive(Default)]
 pub(crate) struct Queue {
     backoff: Backoff,
@@ -92,7 +92,7 @@ pub(crate) struct Queue {
     by_deadline: BTreeSet<(Instant, SmolStr)>,
     may_skip_backoff: BTreeSet<(Instant, SmolStr)>,
     unschedulable: HashMap<RejectionGroup, HashSet<SmolStr>>,
-    /// Pairs of a PersistentVolumeClaim and the UID of a queued pod that uses it.
+    /// Pairs each PersistentVolumeClaim with the UID of every queued pod that uses it.
     by_claim: BTreeSet<(NamespacedName, SmolStr)>,
     arrivals: u64,
 }
@@ -110,7 +110,7 @@ impl Queue {
             && (matches!(entry.state, QueueState::InFlight | QueueState::Preempting(..))
                 || is_equal_ignoring_own_updates(&entry.pod, &pod))
         {
-            // Nothing relevant has changed, so the pod keeps its state.
+            // The pod keeps its state: either a decision for it is in progress, or nothing relevant has changed.
             entry.pod = pod;
             return;
         }
@@ -181,7 +181,8 @@ impl Queue {
         }
     }
 
-    /// Marks a pod whose victims are being deleted. It is not scheduled again before [`Queue::finish_preemption`].
+    /// Records that a pod's preemption victims are being deleted. The pod is not attempted again before
+    /// [`Queue::finish_preemption`].
     pub(crate) fn begin_preemption(&mut self, uid: &str, plugins: UnschedulablePlugins, now: Instant) {
         self.add_unschedulable(uid, plugins, now);
         self.set_state(uid, QueueState::Preempting(plugins, false));
@@ -216,8 +217,8 @@ impl Queue {
         }
     }
 
-    /// Starts a pod's backoff after a failed attempt, and moves the pod behind those that are waiting. Returns the end
-    /// of the backoff.
+    /// Starts a pod's backoff after a failed attempt, and moves the pod behind the waiting pods of equal priority.
+    /// Returns the end of the backoff.
     fn start_backoff(&mut self, uid: &str, now: Instant) -> Option<Instant> {
         self.arrivals += 1;
         let entry = self.entries.get_mut(uid)?;
@@ -380,7 +381,7 @@ mod tests {
         let settings = ProfileSettings::defaults("default-scheduler");
         Profiles::from([(settings.name.clone(), Profile::new(&settings))])
     }
-    /// Returns the set of rejecting plugins for a pod that does not fit because of insufficient resources.
+    /// Returns the plugins that reject a pod when resources are insufficient.
     fn rejected_for_resources(profiles: &Profiles) -> UnschedulablePlugins {
         rejected_by(profiles, "NodeResourcesFit")
     }

@@ -85,8 +85,8 @@ fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     selected && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
 }
 
-/// Returns a pod's requests for CPU in millicores, memory and GPUs. If `use_defaults` is true, missing requests are
-/// replaced by default values.
+/// Returns a pod's requests as `[CPU in millicores, memory in bytes, GPUs]`. If `use_defaults` is true, missing
+/// requests are replaced by default values.
 fn pod_requests(pod: &Value, use_defaults: bool) -> [i64; 3] {
     let mut sum = [0; 3];
     for container in list(&pod["spec"]["containers"]) {
@@ -428,7 +428,7 @@ impl Comparison {
         self.snapshot.add_pod(testing::pod(&pod), &name, false);
         self.reference.pods.push((pod, node));
     }
-    /// Compares the results for one pod. Returns its feasible nodes.
+    /// Asserts that both schedulers find the same feasible nodes and scores for a pod. Returns the feasible nodes.
     fn compare(&mut self, pod: &Value) -> Vec<usize> {
         let info: Arc<PodInfo> = testing::pod(pod);
         let mut found: Vec<usize> = feasible(&info, &self.profile, &mut self.snapshot);
@@ -444,7 +444,7 @@ impl Comparison {
         assert_eq!(actual, relative(self.reference.scores(pod, &expected)), "scores for {pod:#}");
         expected
     }
-    /// Makes a random change: removes a pod, or replaces a node.
+    /// Randomly removes a pod, replaces a node, does both or does neither.
     fn mutate(&mut self) {
         if self.random.one_in(3) && !self.reference.pods.is_empty() {
             let index = self.random.below(self.reference.pods.len());

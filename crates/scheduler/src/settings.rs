@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
-/// Upper limit on every duration, in seconds. It prevents overflows.
+/// Upper limit, in seconds, on every configured duration. The limit prevents overflows.
 const MAX_SECONDS: u64 = 24 * 3600;
 /// The extension points of a profile. Only the filter, score and preemption plugins can be changed; plugins at other
 /// extension points are validated, but have no effect.
@@ -47,7 +47,7 @@ impl Default for Settings {
     }
 }
 
-/// An invalid configuration: each error with its field path.
+/// The validation errors in a configuration, each with its field path.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid {KIND}: {}", format_causes(.0))]
 pub struct InvalidSettings(pub Vec<Cause>);
@@ -141,7 +141,7 @@ fn read_profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -
 
 /// A profile's plugins for one extension point.
 struct PluginSet<'v> {
-    /// Enabled plugins with their weights; 0 if none is given.
+    /// The enabled plugins with their weights. The weight is 0 if none is given.
     enabled: Vec<(&'v str, i64)>,
     disabled: Vec<&'v str>,
 }

@@ -83,7 +83,7 @@ impl Simulation {
         self.snapshot.objects.devices.set_claim(claim.name.clone(), Some(claim));
         Ok(())
     }
-    /// Assigns a pod to a node, and devices to its claims.
+    /// Assigns a pod to a node, and allocates devices for its claims.
     pub fn place(&mut self, pod: &SimulatedPod, node: &str) {
         let node_info = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
         if let Some(node_info) = node_info.filter(|_| pod.0.needs_devices()) {

@@ -30,8 +30,8 @@ impl Column {
     }
 }
 
-/// Properties that few nodes have. They are kept separately, so that most decisions need not examine the nodes
-/// themselves.
+/// Properties that few nodes have. They are stored apart from `NodeInfo`, so that most decisions can check them without
+/// reading the node.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct NodeFlags {
     /// `spec.unschedulable`
@@ -50,7 +50,7 @@ pub(crate) struct NodeFlagCounts {
     pub(crate) prefer_no_schedule: usize,
 }
 
-/// A pod that is bound or assumed on a node.
+/// A pod that is bound to a node, or assumed to be on it.
 #[derive(Debug, Clone)]
 struct PlacedPod {
     node: SmolStr,
@@ -100,7 +100,7 @@ pub(crate) struct Snapshot {
     claims: HashMap<NamespacedName, u32>,
     topologies: Topologies,
     existing_terms: ExistingTerms,
-    /// Caches the numbers of pods that match a selector; derived from the other fields.
+    /// Caches how many pods match each selector. Derived from the other fields.
     pod_counts: RefCell<PodCountCache>,
     /// True if node labels have changed since the weights in `existing_terms` were computed.
     are_term_weights_stale: bool,
@@ -135,7 +135,7 @@ impl Snapshot {
     pub(crate) fn flag_counts(&self) -> NodeFlagCounts {
         self.flag_counts
     }
-    /// Returns a resource's column. None if no node has the resource.
+    /// Returns a resource's column, or `None` if no node or placed pod has ever listed the resource.
     pub(crate) fn column(&self, resource: &str) -> Option<&Column> {
         self.columns.get(resource)
     }
@@ -150,7 +150,7 @@ impl Snapshot {
     pub(crate) fn pods(&self, slot: usize) -> &[Arc<PodInfo>] {
         &self.pods[slot]
     }
-    /// Returns the node on which a pod is bound or assumed.
+    /// Returns the node that a pod is bound to, or assumed to be on.
     pub(crate) fn node_of_pod(&self, uid: &str) -> Option<&SmolStr> {
         self.placed.get(uid).map(|p| &p.node)
     }
@@ -281,8 +281,8 @@ impl Snapshot {
         self.free_slots.push(slot);
         old
     }
-    /// Drops the cached pod counts. Must be called when the labels of a namespace change, because selectors can depend
-    /// on them.
+    /// Drops the cached pod counts. Must be called when a namespace's labels change, because selectors can depend on
+    /// those labels.
     pub(crate) fn invalidate_pod_counts(&mut self) {
         self.pod_counts.get_mut().clear();
     }
@@ -404,7 +404,8 @@ impl Snapshot {
             let used = &mut self.column_mut(resource).used[slot];
             *used = used.wrapping_add(sign * amount);
         }
-        // Overflow must not panic. The sum becomes correct again when the pod is removed.
+        // Use wrapping arithmetic, so that an overflow does not panic and the sum is correct again once the pod is
+        // removed.
         let requested = &mut self.non_zero_requested[slot];
         *requested = (
             requested.0.wrapping_add(sign * pod.non_zero_requests.0),

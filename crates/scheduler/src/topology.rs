@@ -1,5 +1,5 @@
-//! Topologies for spread constraints and pod affinity. The topology key is a node label, and each value of the label is
-//! a domain. Domains are numbered from 0, so that pods can be counted in arrays.
+//! Topologies for spread constraints and pod affinity. A topology key is the key of a node label, and each value of
+//! that label is a domain. Domains are numbered from 0, so that pod counts can be stored in arrays.
 
 use crate::node::NodeInfo;
 use smol_str::SmolStr;
@@ -11,7 +11,7 @@ pub(crate) const NO_DOMAIN: u32 = u32::MAX;
 /// The domains of a topology key.
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
-    /// The domain of each node, by the node's slot in the snapshot.
+    /// The domain of each node, indexed by the node's slot (its position in the snapshot).
     domains: Vec<u32>,
     /// The number assigned to each domain, by label value.
     numbers: HashMap<SmolStr, u32>,
@@ -58,7 +58,8 @@ impl Topologies {
         self.by_key.insert(key.clone(), topology);
     }
     /// Updates the topologies after the node in a slot was added, removed or relabelled. `node_count` is the total
-    /// number of nodes. Drops topologies that have accumulated many empty domains; they are recreated when needed.
+    /// number of nodes. A topology that has accumulated many empty domains is dropped, and recreated when it is next
+    /// used.
     pub(crate) fn update_node(&mut self, slot: usize, node: Option<&NodeInfo>, node_count: usize) {
         self.by_key.retain(|_, t| t.len() <= 2 * node_count + 64);
         for (key, topology) in &mut self.by_key {

@@ -52,7 +52,7 @@ pub(crate) struct Claim {
     owner: SmolStr,
 }
 
-/// Returns the name of a VolumeAttributesClass. An empty name means none.
+/// Converts an empty VolumeAttributesClass name, which means "no class", to `None`.
 fn attributes_class(name: Option<String>) -> Option<String> {
     name.filter(|name| !name.is_empty())
 }
@@ -190,7 +190,7 @@ impl Class {
     }
 }
 
-/// The maximum number of volumes that a node can attach, by CSI driver.
+/// The maximum number of volumes that can be attached to a node, by CSI driver.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Limits(pub(crate) HashMap<SmolStr, i64>);
 
@@ -237,12 +237,12 @@ impl Labels for NodeInfo {
     }
 }
 
-/// The changes to a pod's claims that are required before it can be bound.
+/// The changes to a pod's claims that are required before the pod can be bound to its node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct VolumePlan {
     /// Volumes to bind to claims.
     pub(crate) bind: Vec<(Arc<Volume>, Arc<Claim>)>,
-    /// Claims to provision for the node.
+    /// Claims whose volumes must be provisioned for the node.
     pub(crate) provision: Vec<Arc<Claim>>,
 }
 
@@ -275,8 +275,8 @@ pub(crate) struct StorageObjects {
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
     by_class: HashMap<SmolStr, HashSet<SmolStr>>,
-    /// Decisions that are still being written to the API: the claim chosen for each volume, and (in `assumed_nodes`)
-    /// the node chosen for each claim.
+    /// Decisions that are still being written to the API. This field has the claim chosen for each volume, and
+    /// `assumed_nodes` has the node chosen for each claim.
     assumed_bindings: HashMap<SmolStr, NamespacedName>,
     assumed_nodes: HashMap<NamespacedName, SmolStr>,
 }
@@ -309,7 +309,7 @@ impl StorageObjects {
             self.volumes.insert(name, volume);
         }
     }
-    /// Reserves the volumes and claims of a plan that is being carried out.
+    /// Reserves the volumes and claims in a plan while the plan is being carried out.
     pub(crate) fn assume(&mut self, plan: &VolumePlan, node: &SmolStr) {
         for (volume, claim) in &plan.bind {
             self.assumed_bindings.insert(volume.name.clone(), claim.name.clone());
@@ -318,7 +318,7 @@ impl StorageObjects {
             self.assumed_nodes.insert(claim.name.clone(), node.clone());
         }
     }
-    /// Releases the reservations of a plan that has been carried out or has failed.
+    /// Releases a plan's reservations after the plan has been carried out or has failed.
     pub(crate) fn forget(&mut self, plan: &VolumePlan) {
         plan.bind.iter().for_each(|(volume, _)| _ = self.assumed_bindings.remove(&volume.name));
         plan.provision.iter().for_each(|claim| _ = self.assumed_nodes.remove(&claim.name));

@@ -246,7 +246,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     assert_eq!((&reference["namespace"], &reference["name"]), (&json!("default"), &json!("local")));
     let provisioned = c.api.tree(&claims, "default", "made").expect("claim");
     assert_eq!(provisioned["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
-    assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "the pod is not bound before its claims");
+    assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "the pod waits until its claims are bound");
 
     // Other pods are scheduled in the meantime.
     c.create_pod("other", "1").await;
@@ -261,7 +261,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     assert_eq!(c.tree("p")["spec"]["nodeName"], "a");
 }
 
-/// Creates a pod and its claim `data`, whose volume is provisioned once the pod has a node.
+/// Creates a pod and its claim `data`, whose volume is provisioned once a node has been chosen for the pod.
 async fn create_pod_with_new_volume(c: &Cluster) {
     let (claims, classes) = (typed::resource::<PersistentVolumeClaim>(), typed::resource::<StorageClass>());
     let class = json!({"metadata": {"name": "made"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
@@ -357,9 +357,9 @@ async fn each_profile_schedules_its_own_pods() {
     assert_eq!(events(&c, "Scheduled")[0]["source"]["component"], "careless");
 }
 
-/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `failures` faults: bindings
-/// of other pods fail, writes to PersistentVolumes return NotFound, and ResourceClaims are modified just before a
-/// write, which causes a conflict.
+/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `failures` faults: binding
+/// any other pod fails, a write to a PersistentVolume returns NotFound, and a ResourceClaim is modified just before it
+/// is written, which causes a conflict.
 struct FaultyApi {
     api: MemoryApi,
     failures: AtomicU32,

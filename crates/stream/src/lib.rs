@@ -5,8 +5,8 @@
 //! authorization or `Status` objects. It depends on no other Kybern crate.
 //!
 //! Entry points, each usable by clients and servers:
-//! - [`negotiate`]: selects the protocol of an upgrade request and creates the headers of the response; creates
-//!   upgrade requests and checks their response.
+//! - [`negotiate`]: for servers, selects the protocol for an upgrade request and creates the response headers; for
+//! clients, creates upgrade requests and checks the responses.
 //! - [`session::Session`]: the streams of one remote command (stdin, stdout, stderr, error, resize).
 //! - [`forward::Forwarder`]: the data and error streams of a port-forward.
 //! - [`websocket::output`]: sends one-way output from a server, such as a log or a watch, as WebSocket messages.
@@ -31,7 +31,7 @@ pub use error::Error;
 
 use std::time::Duration;
 
-/// A bidirectional byte stream of an upgraded connection.
+/// The bidirectional byte stream that an upgraded connection provides.
 pub trait Io: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static> Io for T {}
@@ -55,9 +55,9 @@ struct CloseTimeouts {
 }
 
 impl Role {
-    /// Returns the time limits. A server waits a long time, so that a client that reads slowly (`kubectl exec … |
-    /// less`) still receives everything; the transport detects a client that has disconnected. A client waits only
-    /// briefly for a container runtime that does not close its end.
+    /// Returns the time limits for closing a connection. A server waits a long time, so that a client that reads slowly
+    /// (`kubectl exec … | less`) still receives everything; the transport detects a client that has disconnected. A
+    /// client waits only briefly, in case the peer is a container runtime that does not close its end.
     fn close_timeouts(self) -> CloseTimeouts {
         match self {
             Self::Server => CloseTimeouts { flush: Duration::MAX, linger: Duration::from_secs(600) },

@@ -1,6 +1,6 @@
-//! Multiplexes channels with flow control over one message stream, such as the reverse stream: the long-lived stream
-//! that a node opens so that its server can send requests to it. Each channel has numbered byte streams. The transport
-//! must deliver whole frames in order.
+//! Multiplexes flow-controlled channels over one message stream, such as the reverse stream: the long-lived stream that
+//! a node opens to its server, so that the server can send it requests. Each channel carries numbered byte streams. The
+//! transport must deliver whole frames in order.
 //!
 //! A sender may send at most [`CREDIT`] bytes that the receiver has not read yet. This bounds the queues, and a slow
 //! channel never blocks the shared transport.
@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum number of unread bytes for each channel and direction. Both sides must use the same value.
 pub const CREDIT: u32 = 256 * 1024;
-/// Maximum number of open channels on one link.
+/// Maximum number of open channels on one `Link`.
 pub const MAX_CHANNELS: usize = 4096;
 /// Maximum size of a frame in bytes.
 const MAX_FRAME_BYTES: usize = 32 * 1024;
@@ -25,7 +25,7 @@ const MAX_QUEUED_FRAMES: usize = CREDIT as usize;
 pub enum FrameBody {
     /// Data for a stream, the end of the stream, or both.
     Data(Data),
-    /// The channel is closed. The text is empty unless there was an error.
+    /// The channel is closed. The string is the error message, or empty if there was no error.
     Close(String),
     /// The receiver of this frame may send this many more bytes.
     Credit(u32),
@@ -56,7 +56,7 @@ pub enum ChannelError {
     Protocol(&'static str),
 }
 
-/// A function that passes a frame for the channel with this ID to the transport, preserving the order of frames.
+/// A function that takes a channel ID and a frame and passes them to the transport, preserving the order of frames.
 /// Returns false if the transport is closed.
 pub type FrameSink = Box<dyn Fn(u64, FrameBody) -> bool + Send + Sync>;
 
@@ -178,7 +178,7 @@ impl Link {
             self.end(id, Some(ChannelError::Protocol(reason)));
         }
     }
-    /// Ends every channel after the transport was closed. No channel can be added afterwards.
+    /// Ends every channel. Called when the transport has closed. No channel can be added afterwards.
     pub fn close(&self) {
         let channels = lock(&self.channels).take();
         for (_, entry) in channels.into_iter().flatten() {
@@ -307,7 +307,7 @@ impl Receiver {
     }
 }
 
-/// Connects two channels until one is closed, and closes the other with the same reason.
+/// Connects two channels. When one is closed, closes the other with the same reason.
 pub async fn splice(a: Channel, b: Channel) {
     async fn pump(mut from: Receiver, to: Sender) {
         let close_reason = loop {
@@ -396,7 +396,7 @@ pub(crate) mod tests {
         }
         local.sender.end(0).expect("end");
         let mut received = 0;
-        while let Some(data) = remote.receiver.recv().await.expect("an open channel") {
+        while let Some(data) = remote.receiver.recv().await.expect("the channel is still open") {
             received += data.bytes.len();
             if data.end {
                 break;

@@ -46,7 +46,7 @@ pub struct Upgrade {
     pub headers: HeaderMap,
 }
 
-/// Selects the framing of a remote command (exec, attach) from a request's headers.
+/// Selects the framing for a remote command (exec, attach) from a request's headers.
 ///
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
@@ -70,7 +70,7 @@ pub fn remote_command(request: &HeaderMap) -> Result<Upgrade, Error> {
     Ok(Upgrade { framing: Framing::Spdy, headers: spdy_response(request, REMOTE_COMMAND_V4)? })
 }
 
-/// Selects the framing of a port-forward from a request's headers.
+/// Selects the framing for a port-forward from a request's headers.
 ///
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
@@ -115,8 +115,8 @@ pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
     Ok((*format, websocket_response(request, Some(name))?))
 }
 
-/// Returns the headers of the 101 response to a watch. The messages are the same for every subprotocol, but
-/// browsers close the connection if none of the offered ones is selected.
+/// Returns the headers of the 101 response to a watch request. The subprotocol has no effect on the messages, but the
+/// first one offered is selected anyway, because browsers close the connection otherwise.
 ///
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// Forwards data in both directions until one side ends, then closes the channel. Returns the session, still open, so
 /// that the caller can send the final status and close it. Also returns the error if the channel was interrupted.
 ///
-/// `convert_status` converts the final status on the error stream, for peers that expect it in another format.
+/// `convert_status` converts the final status on the error stream, for peers that expect the status in another format.
 pub async fn remote_command(
     session: Session,
     channel: mux::Channel,
@@ -26,7 +26,8 @@ pub async fn remote_command(
     (Session { sender, receiver }, channel_error)
 }
 
-/// Returns when the session's peer has disconnected or sent malformed data.
+/// Forwards data from the session to the channel. Returns when the session's peer has disconnected or sent malformed
+/// data.
 async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     loop {
         let result = match from.next().await {
@@ -45,9 +46,9 @@ async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     }
 }
 
-/// Returns when the channel has ended (with its error, if any), or with `None` if output can no longer be sent to the
-/// session. Input that the process no longer reads is dropped, because a process may close its input and still write a
-/// lot of output.
+/// Forwards data from the channel to the session. Returns when the channel has ended (with its error, if any), or with
+/// `None` if output can no longer be sent to the session. Input that the remote process no longer reads is dropped,
+/// because a process may close its stdin and still write a lot of output.
 async fn channel_to_session(
     from: &mut mux::Receiver,
     to: &mut Sender,

@@ -1,4 +1,4 @@
-//! The streams of one remote command over any framing.
+//! The streams of one remote command (exec or attach), over either SPDY or WebSocket.
 
 use crate::negotiate::Framing;
 use crate::spdy::{Connection, Headers, Limits, RecvHalf, SendHalf};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 /// Time within which the peer must open the streams that its upgrade request asked for.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A stream of a remote command. Its discriminant is both the WebSocket channel number and the stream number in
+/// One of a remote command's streams. Its discriminant is both the WebSocket channel number and the stream number in
 /// `node.proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -59,9 +59,9 @@ pub struct StreamOptions {
     pub stdin: bool,
     /// Standard output.
     pub stdout: bool,
-    /// Standard error. Ignored with a terminal, where it is part of the output.
+    /// Standard error. Ignored if `tty` is true, because a terminal merges it into standard output.
     pub stderr: bool,
-    /// A terminal, which adds the stream of terminal sizes.
+    /// True if the command has a terminal, which adds a stream for terminal sizes.
     pub tty: bool,
 }
 
@@ -283,7 +283,8 @@ impl Receiver {
                         Ok(Some(bytes)) if is_inbound => return Ok(Some(StreamEvent::Data(channel, bytes))),
                         // Servers reset streams when they have sent everything.
                         Ok(None) | Err(Error::Reset(_)) if is_inbound => return Ok(Some(StreamEvent::End(channel))),
-                        // One stream was interrupted. The others may still receive data.
+                        // This stream was interrupted, or is not one that this side reads. The others may still receive
+                        // data.
                         _ => {}
                     }
                 }

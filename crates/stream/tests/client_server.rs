@@ -110,7 +110,7 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
     }
 }
 
-/// Sends more data than all the buffers can hold together. All of it must arrive, even though the reader starts late.
+/// Sends more data than all the buffers can hold together. All of it must arrive.
 #[tokio::test]
 async fn data_larger_than_all_buffers_arrives_intact() {
     for framing in FRAMINGS {
@@ -209,8 +209,8 @@ async fn failed_write_does_not_lose_received_data() {
     assert_eq!(tokio::join!(count_bytes(&mut stream), send_and_close).0, 500_000);
 }
 
-/// If any data reaches a container runtime after it has closed its socket, the kernel on its side drops the output that
-/// is still in transit.
+/// A client must not write while it is only reading: if any data reaches a container runtime after the runtime has
+/// closed its socket, the runtime's kernel drops the output that is still in transit.
 #[tokio::test]
 async fn a_client_sends_no_frames_while_it_only_receives_data() {
     let (connection, mut peer) = Peer::connect(Role::Client);
@@ -218,7 +218,7 @@ async fn a_client_sends_no_frames_while_it_only_receives_data() {
     let (stream, ()) = tokio::join!(connection.open(Headers::default()), peer.send_frame(reply));
     let mut stream = stream.expect("open");
     let mut buffer = [0; 4096];
-    let syn_stream_len = peer.reader.read(&mut buffer).await.expect("the opened stream");
+    let syn_stream_len = peer.reader.read(&mut buffer).await.expect("the SYN_STREAM frame");
     assert!(syn_stream_len > 0);
     let send_and_close = async {
         peer.send_bulk_data().await;
@@ -383,7 +383,7 @@ async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
                 echoes.spawn(async move {
                     let bytes = f.data.recv.recv().await.expect("data").expect("bytes");
                     f.data.send.send(bytes).await.expect("echo");
-                    f.error.send.send(Bytes::new()).await.expect("nothing");
+                    f.error.send.send(Bytes::new()).await.expect("an empty send is skipped");
                     if f.port == 8080 {
                         f.error.send.send(Bytes::from("refused")).await.expect("error");
                     }

@@ -83,7 +83,7 @@ impl Builder {
         self.encryptor = encryptor;
         self
     }
-    /// Uses an existing store, so that the server acts as a second server in the same cluster.
+    /// Uses an existing store, so that this server joins the cluster of the server that created the store.
     pub fn store(mut self, store: Arc<dyn Store>) -> Self {
         self.store = Some(store);
         self
@@ -98,7 +98,7 @@ impl Builder {
         self.issuer = Some(issuer);
         self
     }
-    /// Disables these admission plugins and enables all others.
+    /// Disables exactly these admission plugins. This replaces the default list, which disables `ServiceAccount`.
     pub fn without_plugins(mut self, names: &[&str]) -> Self {
         self.admission.disable = names.iter().map(|n| (*n).to_owned()).collect();
         self

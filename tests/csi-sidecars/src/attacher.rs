@@ -41,7 +41,8 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
         || cluster.add_finalizer(Kind::Volume, &volume, finalizer).await?
         || tree::flag(attachment, "status.attached")
     {
-        // Adding a finalizer triggers another pass, which attaches the volume.
+        // Either the volume is already attached, or a finalizer was just added. That change triggers another pass,
+        // which attaches the volume.
         return Ok(());
     }
     let result = match node {

@@ -35,7 +35,8 @@ pub enum Kind {
     SnapshotClass,
 }
 
-/// All kinds, with their group and plural. The snapshot kinds are custom resources, which may not be installed.
+/// All kinds, each with its API group and plural resource name. The snapshot kinds are custom resources, which may not
+/// be installed.
 const KINDS: [(Kind, &str, &str); 10] = [
     (Kind::Claim, "", "persistentvolumeclaims"),
     (Kind::Volume, "", "persistentvolumes"),
@@ -139,7 +140,7 @@ impl Cluster {
         deleted.map(drop).map_err(|status| request_error("delete", &resource, object, &status))
     }
 
-    /// Adds a finalizer. Returns false if the object has it already.
+    /// Adds a finalizer. Returns true if it was added, or false if the object already has it.
     pub async fn add_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<bool> {
         let mut finalizers = tree::list(object, "metadata.finalizers").to_vec();
         if finalizers.iter().any(|present| present == finalizer) {
@@ -179,14 +180,14 @@ pub fn is_deleting(object: &Value) -> bool {
     tree::at(object, "metadata.deletionTimestamp").is_some_and(|at| !at.is_null())
 }
 
-/// Calls `sync` for each object of the given kind after every change to any watched object, and retries after a
-/// failure. Objects are processed concurrently. `verb` describes the action in error messages. Runs forever.
+/// After every change to any watched object, calls `sync` for each object of the given kind. Failed calls are retried.
+/// Objects are processed concurrently. `verb` describes the action in error messages. Runs forever.
 pub async fn reconcile_all(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
     /// The value in `synced` while a call for the object is running.
     const RUNNING: u64 = u64::MAX;
     let (mut changes, sync) = (cluster.changes.subscribe(), &sync);
     let mut running = FuturesUnordered::new();
-    // For each object UID, the change count at the start of the last successful call.
+    // For each object UID, the value of the `changes` counter at the start of the last successful call.
     let mut synced: HashMap<String, u64> = HashMap::new();
     loop {
         let latest = *changes.borrow_and_update();

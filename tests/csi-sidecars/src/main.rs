@@ -1,5 +1,5 @@
-//! Stand-ins for the sidecars of a CSI driver: external-provisioner, external-attacher, external-resizer,
-//! external-snapshotter, and the snapshot-controller that goes with it.
+//! Stand-ins for a CSI driver's sidecars: external-provisioner, external-attacher, external-resizer, and
+//! external-snapshotter together with snapshot-controller.
 //!
 //! They run in one process next to the driver, and use the same objects, annotations, finalizers and calls as the real
 //! sidecars. They do not scale to large clusters: each change triggers a pass over all objects.

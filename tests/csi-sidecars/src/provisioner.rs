@@ -82,8 +82,8 @@ fn to_owned_map<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>) -> HashMa
 enum ContentSource {
     Empty,
     Copy(Source),
-    /// The source snapshot or claim has no data yet, or the source is of another kind and is left to a volume
-    /// populator.
+    /// The source snapshot or claim has no data yet, or the source is some other kind of object, which is left to a
+    /// volume populator.
     NotReady,
 }
 
@@ -126,7 +126,7 @@ fn persistent_volume(
     (name, fs_type): (&str, &str),
     volume: pb::Volume,
 ) -> Result<Value> {
-    // 0 means that the driver does not report the size.
+    // A capacity of 0 means that the driver does not report the size.
     let size = if volume.capacity_bytes == 0 { requested_size(claim)? } else { volume.capacity_bytes };
     let metadata = &claim["metadata"];
     let mut spec = json!({
@@ -158,8 +158,8 @@ fn persistent_volume(
     }))
 }
 
-/// Deletes a released volume: first its data in the driver, then the PersistentVolume. The finalizer keeps the object
-/// until the data is gone.
+/// Deletes a released volume: first its data in the driver, then the PersistentVolume. The finalizer keeps the
+/// PersistentVolume until the data is gone.
 async fn delete(cluster: &Cluster, driver: &Driver, volume: &Value) -> Result<()> {
     let Some(handle) = driver.volume_handle(volume) else { return Ok(()) };
     let is_provisioned_by_driver = annotation(volume, PROVISIONED_BY) == driver.name;

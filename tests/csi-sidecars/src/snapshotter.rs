@@ -93,7 +93,8 @@ async fn sync_content(cluster: &Cluster, driver: &Driver, content: &Value) -> Re
     if tree::flag(content, "status.readyToUse") {
         return Ok(());
     }
-    // CreateSnapshot is idempotent by name, so calling it again also checks whether the snapshot is ready.
+    // CreateSnapshot returns the existing snapshot if the name is the same, so repeating the call also checks whether
+    // the snapshot is ready.
     let request = pb::CreateSnapshotRequest {
         source_volume_id: tree::text(content, "spec.source.volumeHandle").to_owned(),
         name: format!("snapshot-{}", tree::text(content, "spec.volumeSnapshotRef.uid")),

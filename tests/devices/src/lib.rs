@@ -20,9 +20,9 @@ const CONTROL_SOCKET: &str = "/tmp/control.sock";
 /// The health of each device, by name. True means healthy.
 pub type Devices = BTreeMap<String, bool>;
 
-/// Runs `serve` with one healthy device for each of `names`, until the process is terminated. If the command line has
-/// arguments, such as `unhealthy example-0`, it instead asks the instance that is already running to change that
-/// device's health.
+/// Runs `serve` with one healthy device for each name in `names`, until the process is terminated. If the program was
+/// started with arguments, such as `unhealthy example-0`, this function instead asks the instance that is already
+/// running to change that device's health.
 ///
 /// # Errors
 /// When `serve` fails, or when the device's health cannot be changed.

@@ -15,8 +15,8 @@ struct RegistrationService {
     registered: Arc<Notify>,
 }
 
-/// Keeps a plugin registered through this socket, which must be in the node's `plugins_registry` directory. Notifies
-/// `registered` each time the node accepts the plugin.
+/// Keeps a plugin registered by serving the registration API on `socket`, which must be in the node's
+/// `plugins_registry` directory. Notifies `registered` each time the node accepts the plugin.
 ///
 /// # Errors
 /// When listening or serving on the socket fails.

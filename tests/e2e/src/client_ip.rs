@@ -30,7 +30,8 @@ fn workload(kind: &str, mut spec: Value) -> String {
     json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "who"}, "spec": spec}).to_string()
 }
 
-/// Returns a Service that selects the pods that report the client's address, unless `spec` has its own selector.
+/// Returns a Service in front of the pods that report the client's address. If `spec` has its own selector, that one is
+/// used instead.
 pub fn client_ip_service(name: &str, port: u16, mut spec: Value) -> String {
     if spec["selector"].is_null() {
         spec["selector"] = json!({"app": "who"});

@@ -10,8 +10,8 @@ const MANIFEST: &str = include_str!("../../csi-sidecars/deploy.yaml");
 /// The installed driver and its StorageClass `csi-disks`. The first pod that uses a claim of this class runs on
 /// `node-1`.
 ///
-/// Dropping this value uninstalls the driver. If the test has failed, it first prints the pods, claims, events and
-/// logs.
+/// Dropping this value uninstalls the driver. If the test has failed, the pods, claims, events and logs are printed
+/// first.
 #[derive(Debug)]
 pub struct CsiDriver<'a> {
     ns: &'a Namespace,

@@ -14,8 +14,8 @@ pub fn operators_image() -> Option<String> {
     image
 }
 
-/// The Greetings of one test, in an API group of their own. Dropping this value deletes them, their CRD and the
-/// operator's cluster-scoped objects.
+/// One test's Greetings, in an API group that no other test uses. Dropping this value deletes the Greetings, their CRD
+/// and the operator's cluster-scoped objects.
 #[derive(Debug)]
 pub struct Greetings {
     group: String,
@@ -24,7 +24,7 @@ pub struct Greetings {
 }
 
 impl Greetings {
-    /// Uses the API group `PREFIX.example.com`. Nothing is created yet.
+    /// Returns a handle for the API group `<prefix>.example.com`. Nothing is created in the cluster yet.
     pub fn new(prefix: &str, ns: &Namespace) -> Self {
         Self { group: format!("{prefix}.example.com"), namespace: ns.name().to_owned(), client: ns.client() }
     }
@@ -34,7 +34,8 @@ impl Greetings {
         &self.group
     }
 
-    /// Returns the name of the operator's cluster-scoped objects: its webhook configurations and its ClusterRole.
+    /// Returns the name that the operator's cluster-scoped objects share: its webhook configurations and its
+    /// ClusterRole.
     pub fn registration(&self) -> String {
         format!("{}.example.com", self.namespace)
     }
@@ -47,7 +48,7 @@ impl Greetings {
     /// Creates the CustomResourceDefinition.
     ///
     /// # Panics
-    /// If it is not established within 30 seconds.
+    /// If the CRD is not established within 30 seconds.
     pub fn define(&self) {
         let definition = include_str!("../charts/greetings/crds/greetings.yaml");
         let definition = definition.replace("greetings.example.com", &self.group);
@@ -62,10 +63,10 @@ impl Greetings {
             .to_string()
     }
 
-    /// Creates a Greeting in a server-side dry run. Returns it with the webhooks' changes.
+    /// Creates a Greeting in a server-side dry run. Returns the Greeting as modified by the webhooks.
     ///
     /// # Errors
-    /// If it is rejected.
+    /// If the Greeting is rejected.
     pub fn create_dry_run(&self, text: &str) -> Result<Value> {
         let args = ["create", "--dry-run=server", "-o", "json", "-f", "-"];
         Ok(serde_json::from_str(&self.client.run(&args, Some(&self.manifest("trial", text)))?)?)
@@ -75,7 +76,7 @@ impl Greetings {
     /// certificate at a different time.
     ///
     /// # Panics
-    /// If it still fails after a minute. The message includes the last error.
+    /// If creation still fails after a minute. The panic message includes the last error.
     pub fn create(&self, name: &str, text: &str) {
         let manifest = self.manifest(name, text);
         eventually("a Greeting is created", || self.client.run(&["create", "-f", "-"], Some(&manifest)));
@@ -121,7 +122,7 @@ impl Greetings {
         self.client.run(&["delete", &plural, "--all", "--wait=false"], None)?;
         for greeting in self.client.run(&["get", &plural, "-o", "name"], None)?.lines() {
             let patch = r#"{"metadata":{"finalizers":null}}"#;
-            // It may be gone by now.
+            // Ignore errors, because the Greeting may already be gone.
             self.client.run(&["patch", greeting, "--type=merge", "-p", patch], None).ok();
         }
         run(&["delete", &crd, "--ignore-not-found", "--timeout=30s"], None).map(drop)

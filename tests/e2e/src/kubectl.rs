@@ -23,7 +23,7 @@ pub fn run(args: &[&str], input: Option<&str>) -> Result<String> {
 /// Runs kubectl and returns its output and status.
 ///
 /// # Errors
-/// If it cannot be started.
+/// If kubectl cannot be started.
 pub fn output(args: &[&str], input: Option<&str>) -> Result<Output> {
     Kubectl::new().output(args, input)
 }
@@ -79,7 +79,7 @@ impl Kubectl {
     /// Runs kubectl and returns its output and status.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// If kubectl cannot be started.
     pub fn output(&self, args: &[&str], input: Option<&str>) -> Result<Output> {
         wait_with_input(self.command(args), input)
     }
@@ -96,8 +96,8 @@ impl Kubectl {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs kubectl in a terminal of `columns` by `rows`, and types `input` into it. Returns the terminal's output and
-    /// the exit code.
+    /// Runs kubectl in a terminal with the given number of columns and rows, and types `input` into it. Returns the
+    /// terminal's output and the exit code.
     ///
     /// # Errors
     /// If `script` (from util-linux) cannot be started.
@@ -117,7 +117,7 @@ impl Kubectl {
     /// value is dropped.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If kubectl cannot be started.
     pub fn background(&self, args: &[&str]) -> BackgroundKubectl {
         self.background_with_input(args, "")
     }
@@ -125,17 +125,17 @@ impl Kubectl {
     /// Like [`Kubectl::output`], but reads the output only after a pause.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// If kubectl cannot be started.
     pub fn output_after_pause(&self, args: &[&str], pause: Duration) -> Result<Output> {
         let child = self.command(args).spawn()?;
         std::thread::sleep(pause);
         Ok(child.wait_with_output()?)
     }
 
-    /// Like [`Kubectl::background`], but writes `input` to standard input and leaves it open.
+    /// Like [`Kubectl::background`], but writes `input` to kubectl's standard input, which then stays open.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// If kubectl cannot be started.
     pub fn background_with_input(&self, args: &[&str], input: &str) -> BackgroundKubectl {
         let mut command = self.command(args);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("kubectl");

@@ -21,8 +21,8 @@ const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 const MAX_ATTEMPTS: usize = 5;
 
 impl Binder {
-    /// Writes the planned allocations into the claims and reserves them for a pod. Returns the revisions of the claims
-    /// that were updated, even if a later claim fails.
+    /// Writes the planned allocations into the claims and reserves the claims for a pod. Returns the revisions of the
+    /// claims that were updated, even if a later claim fails.
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
         for planned in &plan.0 {
@@ -44,7 +44,8 @@ impl Binder {
         (revisions, Ok(()))
     }
 
-    /// Updates a claim. On a conflict, retries with the current version.
+    /// Writes the planned allocation and the reservation into one claim. On a conflict, retries with the claim's
+    /// current version. Returns its new revision.
     async fn allocate_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<u64, Status> {
         let mut claim = Arc::clone(&planned.claim);
         for _ in 1..MAX_ATTEMPTS {

@@ -74,7 +74,8 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
     })
 }
 
-/// Returns the pod's `extendedResourceClaimStatus`: the claim, and the request for each container's resource.
+/// Returns the pod's `extendedResourceClaimStatus`: the name of the claim, and which request in the claim provides each
+/// extended resource of each container.
 fn extended_claim_status(pod: &PodInfo, claim: &ResourceClaim) -> Value {
     let is_claimed = |name: &str| requests(claim).any(|(request, ..)| request == name);
     let claimed = pod.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));

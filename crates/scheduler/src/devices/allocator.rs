@@ -44,7 +44,7 @@ struct PreparedRequest {
     selectors: Vec<Vec<Arc<Selector>>>,
 }
 
-/// Allocates devices for those claims of a pod that have none yet. It is prepared once per pod and then used for every
+/// Allocates devices for a pod's unallocated claims. The allocator is prepared once per pod and then used for every
 /// node.
 #[derive(Debug)]
 pub(crate) struct Allocator<'a> {
@@ -107,8 +107,8 @@ struct Search<'s, 'a> {
 }
 
 impl Search<'_, '_> {
-    /// Returns the devices that the node may be able to access, as `(position in this list, index in the inventory)`,
-    /// starting at position `from`.
+    /// Returns the devices that the node may be able to access, skipping the first `from` of them. Each item is
+    /// `(position among these devices, index in the inventory)`.
     fn candidate_devices(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
         let [local, shared] = self.allocator.inventory.candidate_devices(self.node);
         local.iter().chain(shared).copied().enumerate().skip(from)
@@ -125,7 +125,8 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Returns true if there are at least `count` free, matching devices for a request, starting at position `from`.
+    /// Returns true if there are at least `count` free, matching devices for a request, not counting the node's first
+    /// `from` candidate devices.
     fn has_candidates(
         &self,
         request: &PreparedRequest,
@@ -151,7 +152,7 @@ impl Search<'_, '_> {
         self.allocator.request(self.choice(request, alternative, 0))
     }
 
-    /// Returns true if a device matches a request, whether it is free or not.
+    /// Returns true if the device in `choice` matches a request, whether or not the device is free.
     fn matches(&self, request: &PreparedRequest, choice: Choice) -> Result<bool, String> {
         let (inventory, spec) = (self.allocator.inventory, self.allocator.request(choice));
         let device = inventory.device(choice.device);
@@ -244,7 +245,8 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Chooses `count` more devices, then continues with the next request.
+    /// Chooses `count` more devices for the request at `index`, skipping the node's first `from` candidate devices.
+    /// Then continues with the next request.
     fn choose(&mut self, index: usize, alternative: usize, from: usize, count: usize) -> Result<bool, String> {
         if count == 0 {
             return self.allocate_from(index + 1);
@@ -276,7 +278,7 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Chooses all matching devices, then continues with the next request.
+    /// Chooses all devices that match the request at `index`, then continues with the next request.
     fn choose_all(&mut self, index: usize, alternative: usize) -> Result<bool, String> {
         let allocator = self.allocator;
         let request = &allocator.requests[index];

@@ -25,7 +25,7 @@ pub(crate) struct DeviceId {
 /// A device request, or one of its alternatives (the subrequests in `firstAvailable`).
 #[derive(Debug, Clone)]
 pub(crate) struct DeviceRequest {
-    /// `request` or `request/alternative`.
+    /// The name, in the form `<request>` or `<request>/<alternative>`.
     pub(crate) name: SmolStr,
     pub(crate) class: SmolStr,
     pub(crate) selectors: Vec<Arc<str>>,
@@ -38,7 +38,8 @@ pub(crate) struct DeviceRequest {
     pub(crate) capacity: Vec<(SmolStr, Quantity)>,
 }
 
-/// A configuration for drivers, with the requests that it applies to. An empty list means all requests.
+/// A configuration for drivers, with the requests that it applies to. If `requests` is empty, it applies to all
+/// requests.
 #[derive(Debug, Clone)]
 pub(crate) struct Configuration {
     pub(crate) requests: Vec<String>,
@@ -70,7 +71,7 @@ pub(crate) struct ResourceClaim {
     /// UID of the controlling owner, or empty.
     pub(crate) owner: SmolStr,
     pub(crate) finalizers: Vec<SmolStr>,
-    /// The alternatives of each request, the preferred one first.
+    /// For each request, its alternatives in order of preference.
     pub(crate) requests: Vec<Vec<DeviceRequest>>,
     pub(crate) constraints: Vec<DeviceConstraint>,
     pub(crate) configuration: Vec<Configuration>,

@@ -23,7 +23,7 @@ fn has_device_plugin(node: &NodeInfo, resource: &SmolStr) -> bool {
     node.allocatable.get(resource).is_some_and(|amount| *amount > 0)
 }
 
-/// Returns the name of the claim for a pod's extended resources. It is the same on every attempt.
+/// Returns the name of the claim for a pod's extended resources. The name is the same on every scheduling attempt.
 fn claim_name(pod: &PodInfo) -> SmolStr {
     // Pod names are ASCII.
     let name = pod.name.name.get(..MAX_POD_NAME_CHARS).unwrap_or(&pod.name.name).trim_end_matches(['.', '-']);

@@ -42,7 +42,7 @@ pub(crate) struct Inventory {
     by_node: HashMap<SmolStr, Vec<usize>>,
     /// Devices that do not belong to a single node.
     shared: Vec<usize>,
-    /// The nodes that have access to pools that are being updated.
+    /// The nodes that can access a pool whose ResourceSlices are being updated.
     nodes_with_changing_pools: Vec<DeviceNodes>,
     taken: Vec<bool>,
     /// Number of claims that use each device.

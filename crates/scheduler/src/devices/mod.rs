@@ -1,7 +1,7 @@
-//! Devices, and the ResourceClaims of pods.
+//! Dynamic resource allocation (DRA): the cluster's devices, and the ResourceClaims through which pods request them.
 //!
-//! A device counts as in use as soon as a scheduling decision allocates it. It is tracked as a pending allocation until
-//! the scheduler observes the updated claim, and through the claim's status from then on.
+//! A device counts as in use as soon as a scheduling decision allocates it. Until the scheduler observes the updated
+//! claim, the device is tracked as a pending allocation. From then on, it is tracked through the claim's status.
 
 pub(crate) mod allocator;
 pub(crate) mod claim;
@@ -151,7 +151,7 @@ impl DeviceObjects {
         planned.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
         ClaimPlan(planned)
     }
-    /// Marks the devices of a plan that is about to be written as in use, by adding them as pending allocations.
+    /// Marks a plan's devices as in use before the plan is written, by recording them as pending allocations.
     pub(crate) fn assume(&mut self, plan: &ClaimPlan) {
         for planned in plan.0.iter().filter(|planned| planned.allocation.is_some()) {
             planned.devices.iter().for_each(|id| self.inventory.take(id));
@@ -164,8 +164,9 @@ impl DeviceObjects {
     pub(crate) fn finish(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
         for (index, planned) in plan.0.iter().enumerate().filter(|(_, planned)| planned.allocation.is_some()) {
             let name = &planned.claim.name;
-            // A planned claim has no UID if the scheduler has only just created it, so its first watch event may not
-            // have arrived yet.
+            // If the claim is not among the observed claims, it has normally been deleted. The exception is a planned
+            // claim without a UID: the scheduler has only just created it, so its first watch event may not have
+            // arrived yet.
             let revision_if_missing = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
             let observed_revision = self.claims.get(name).map_or(revision_if_missing, |claim| claim.revision);
             match revisions.get(index) {
@@ -179,7 +180,8 @@ impl DeviceObjects {
         }
     }
 
-    /// Returns a claim whose allocation ties the unschedulable pod to particular nodes, and that no other pod uses.
+    /// Returns a claim that restricts an unschedulable pod to particular nodes through its allocation, and that no
+    /// other pod uses.
     pub(crate) fn stranded_claim(&self, pod: &PodInfo) -> Option<Arc<ResourceClaim>> {
         let claims = self.claims_of(pod).ok()?;
         let is_stranded = |claim: &Arc<ResourceClaim>| {

@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The update of one claim.
+/// The planned update to one claim.
 #[derive(Debug, Clone)]
 pub(crate) struct PlannedClaim {
     pub(crate) claim: Arc<ResourceClaim>,
@@ -31,7 +31,7 @@ impl PlannedClaim {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClaimPlan(pub(crate) Vec<PlannedClaim>);
 
-/// Returns an update for each of the allocator's claims, which allocates the devices chosen for that claim.
+/// Returns one update for each of the allocator's claims. Each update allocates the devices chosen for its claim.
 pub(super) fn allocations(
     allocator: &Allocator<'_>,
     choices: &[Choice],

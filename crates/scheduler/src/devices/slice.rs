@@ -76,7 +76,8 @@ impl Device {
             id,
         })
     }
-    /// Returns true if the scheduler can allocate the device to a request, provided that it is free.
+    /// Returns true if the scheduler supports the device's features and the request tolerates its taints. Does not
+    /// check whether the device is free.
     pub(crate) fn admits(&self, request: &DeviceRequest) -> bool {
         let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         let tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));

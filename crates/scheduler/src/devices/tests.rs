@@ -22,23 +22,23 @@ fn device(name: &str, model: &str, numa: i64) -> Value {
 
 fn add_slice(devices: &mut DeviceObjects, slice: &Value) {
     let slice = testing::object(slice);
-    devices.set_slice(slice.metadata.name.clone(), Some(Slice::read(&slice).expect("a slice")));
+    devices.set_slice(slice.metadata.name.clone(), Some(Slice::read(&slice).expect("a valid slice")));
 }
 
 fn add_claim(devices: &mut DeviceObjects, name: &str, revision: u64, spec: &Value, status: &Value) {
     let metadata = json!({"name": name, "namespace": "ml", "uid": name, "resourceVersion": revision.to_string()});
     let claim = testing::object(&json!({"metadata": metadata, "spec": {"devices": spec}, "status": status}));
-    let claim = ResourceClaim::read(&claim).expect("a claim");
+    let claim = ResourceClaim::read(&claim).expect("a valid claim");
     devices.set_claim(NamespacedName::new("ml", name), Some(claim));
 }
 
-/// Returns the devices of two nodes: `a` has two of the model `old` and two of the model `new`; `b` has one `old`
-/// device.
+/// Returns the devices on two nodes. Node `a` has two devices of model `old` and two of model `new`. Node `b` has one
+/// device of model `old`.
 fn two_node_cluster() -> DeviceObjects {
     let mut devices = DeviceObjects::default();
     let class = |spec: Value| {
         let class = testing::object(&json!({"metadata": {"name": "c"}, "spec": spec}));
-        Some(DeviceClass::read(&class).expect("a class"))
+        Some(DeviceClass::read(&class).expect("a valid class"))
     };
     let driver = json!([{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]);
     let config = json!([{"opaque": {"driver": "gpu.example.com", "parameters": {"of": "class"}}}]);
@@ -106,7 +106,7 @@ fn requests_get_the_first_devices_that_match() {
         ("another class", json!([exact_request("r", json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
         ("all", json!([request_for_all(json!({}))]), no_constraints(), Ok("r=d0 r=d1 r=d2 r=d3")),
         (
-            "all of a model",
+            "all of one model",
             json!([request_for_all(json!({"selectors": selectors(NEW)}))]),
             no_constraints(),
             Ok("r=d1 r=d2"),
@@ -207,7 +207,7 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
     let single_device = json!({"requests": [exact_request("r", json!({"selectors": first_numa_node}))]});
     add_claim(&mut devices, "six", 1, &six_devices, &json!({}));
     add_claim(&mut devices, "one", 1, &single_device, &json!({}));
-    let chosen = allocate(&devices, &["six", "one"], "c").expect("devices of both NUMA nodes");
+    let chosen = allocate(&devices, &["six", "one"], "c").expect("devices on both NUMA nodes");
     assert_eq!(chosen, ["r=d01", "r=d03", "r=d05", "r=d07", "r=d09", "r=d11", "r=d00"]);
 }
 
@@ -279,7 +279,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     let plan = devices.plan(&pod(&["first"]), &node("b"));
     devices.assume(&plan);
     devices.finish(&plan, &[]);
-    assert!(is_free(&devices), "the claim could not be written");
+    assert!(is_free(&devices), "a failed write releases the devices");
 }
 
 #[test]

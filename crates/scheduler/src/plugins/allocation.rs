@@ -22,8 +22,8 @@ impl ResourceWeight {
 /// A pod's request for one resource, and the weight of that resource in the score.
 pub(super) struct WeightedRequest<'a> {
     column: &'a Column,
-    /// Picks this resource from a (CPU, memory) pair of non-zero requests, in which missing requests are replaced by
-    /// defaults. If None, the actual requests are used.
+    /// Picks this resource from a (CPU, memory) pair of "non-zero" requests, that is, requests in which missing values
+    /// are replaced by defaults. If `None`, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
     requested: i64,
     pub(super) weight: i64,

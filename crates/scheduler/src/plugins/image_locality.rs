@@ -1,12 +1,12 @@
-//! Prefers nodes that already have the pod's images. Large images count more. So do images that many nodes have, so
-//! that a node that is the only one with an image does not attract every pod.
+//! Prefers nodes that already have the pod's images. An image counts for more the larger it is and the more nodes have
+//! it. The second factor keeps the only node with an image from attracting every pod.
 
 use crate::framework::{Normalize, Score, ScoreFn};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
-/// Images below `MIN_BYTES` bytes are pulled too quickly to matter. Beyond [`MAX_BYTES_PER_CONTAINER`] bytes per
-/// container, a larger size no longer raises the score.
+/// Images smaller than `MIN_BYTES` are pulled too quickly to matter. Beyond `MAX_BYTES_PER_CONTAINER`, a larger size no
+/// longer raises the score.
 const MIN_BYTES: i64 = 23 << 20;
 const MAX_BYTES_PER_CONTAINER: i64 = 1000 << 20;
 

@@ -39,7 +39,7 @@ struct TermCounts<'a> {
 }
 
 impl<'a> TermCounts<'a> {
-    /// Counts the pods that `selector` selects, in the domains of `term`.
+    /// Counts the pods that `selector` selects, in each domain of the term's topology key.
     fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
         let domains = snapshot.matching_pods_by_domain(selector, &term.topology_key, &"".into(), |_| true)?;
         Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domains })
@@ -67,7 +67,8 @@ fn satisfies_affinity(
     if required.iter().all(|c| c.domains.count(c.topology.domain_of(slot)) + delta > 0) {
         return true;
     }
-    // If pods have affinity to each other, the first of them has no match yet, so it may go anywhere.
+    // In a group of pods with affinity to each other, the first pod to be scheduled has no match yet, so it may go
+    // anywhere.
     matches_self && required.iter().all(|c| c.domains.total() + delta <= 0)
 }
 

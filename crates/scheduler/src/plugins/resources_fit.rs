@@ -1,4 +1,5 @@
-//! The pod's requests must fit into the node's free resources. A strategy scores the node's utilization.
+//! The pod's requests must fit into the node's free resources. Nodes are scored by their utilization, according to a
+//! configurable strategy.
 
 use super::allocation::{ResourceWeight, weighted_requests};
 use crate::cluster_event::{ClusterEvent, EventKinds};

@@ -41,7 +41,7 @@ pub(crate) fn default_topology_keys(configured: Option<&[TopologySpreadConstrain
 }
 
 impl TopologySpread {
-    /// Creates the plugin with the given default constraints, or with the system defaults if there are none.
+    /// Creates the plugin with the given default constraints, or with the system defaults if `defaults` is `None`.
     pub(super) fn new(defaults: Option<Vec<TopologySpreadConstraint>>) -> Self {
         Self { system_defaulted: defaults.is_none(), defaults: defaults.unwrap_or_else(system_defaults) }
     }
@@ -181,7 +181,7 @@ impl Filter for TopologySpread {
     }
 }
 
-/// A ScheduleAnyway constraint, with the numbers of matching pods.
+/// A ScheduleAnyway constraint, with its counts of matching pods.
 struct SoftConstraint<'a> {
     topology: &'a Topology,
     pod_counts: PodCounts,
@@ -189,7 +189,7 @@ struct SoftConstraint<'a> {
     max_skew_minus_one: i64,
 }
 
-/// The numbers of matching pods: per node for the hostname topology key, and per domain for all other keys.
+/// The counts of matching pods: per node for the hostname topology key, and per domain for all other keys.
 enum PodCounts {
     Nodes(Arc<Vec<i64>>),
     Domains(Arc<DomainCounts>),
@@ -255,8 +255,8 @@ impl Score for TopologySpread {
     }
 }
 
-/// Returns the number of domains that the nodes in `slots` belong to. Nodes without the topology label together count
-/// as one additional domain.
+/// Returns the number of domains that the nodes in `slots` belong to. All nodes without the topology label count as one
+/// additional domain.
 fn count_domains(slots: impl Iterator<Item = usize>, topology: &Topology) -> usize {
     let mut seen = vec![false; topology.len() + 1];
     for slot in slots {

@@ -1,4 +1,4 @@
-//! A node can attach only a limited number of volumes for each CSI driver.
+//! For each CSI driver, only a limited number of volumes can be attached to a node.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};
@@ -17,7 +17,8 @@ fn csi_volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
         let claim = storage.claim(&claim_ref.name)?;
         match storage.volume(&claim.volume) {
             Some(volume) => volume.csi.clone(),
-            // A volume that is not provisioned yet counts as a separate volume.
+            // If the volume is not provisioned yet, the claim's name stands in for its handle, so that the volume is
+            // still counted.
             None => {
                 let placeholder = format!("{}/{}", claim.name.namespace, claim.name.name);
                 let provisioner = &storage.classes.get(&claim.class)?.provisioner;

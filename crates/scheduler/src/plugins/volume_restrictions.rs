@@ -1,4 +1,5 @@
-//! Checks claims with the access mode ReadWriteOncePod, and disks that two pods cannot use at the same time.
+//! Checks for volumes that two pods cannot use at the same time: claims with the access mode ReadWriteOncePod, and
+//! inline disks.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::framework::{Filter, PreFilterResult};

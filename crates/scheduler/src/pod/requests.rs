@@ -72,8 +72,8 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
     total
 }
 
-/// Returns CPU (millicores) and memory (bytes) for scoring nodes. Containers without requests are treated as requesting
-/// `DEFAULT_REQUESTS`. `requests` is the result of [`requests`].
+/// Returns the CPU (millicores) and memory (bytes) requests that are used to score nodes. Containers without requests
+/// are treated as requesting `DEFAULT_REQUESTS`. The `requests` argument must come from the function of the same name.
 pub(super) fn non_zero_requests(spec: &Spec, status: &Status, requests: &Amounts) -> (i64, i64) {
     let needs_no_defaults = |container: &Container| {
         DEFAULT_REQUESTS.iter().all(|(resource, _)| container.resources.requests.contains_key(*resource))
@@ -89,9 +89,9 @@ fn cpu_and_memory(total: &Amounts) -> (i64, i64) {
     (total.get(CPU).copied().unwrap_or(0), total.get(MEMORY).copied().unwrap_or(0))
 }
 
-/// Returns the most that the pod requests at any time. This is the larger of two sums: all app containers plus all
-/// sidecars, or one init container plus the sidecars started before it. Pod-level requests take precedence; the pod's
-/// overhead is added.
+/// Returns the largest amounts that the pod requests at any one time. Each is the larger of two sums: all app
+/// containers plus all sidecars, or one init container plus the sidecars started before it. Pod-level requests take
+/// precedence; the pod's overhead is added.
 fn peak_requests(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amounts {
     let mut total = Amounts::new();
     for container in &spec.containers {

@@ -31,7 +31,7 @@ pub(super) struct Spec {
     pub(super) volumes: Vec<PodVolume>,
     pub(super) resource_claims: Vec<PodResourceClaim>,
 }
-/// An entry of `spec.resourceClaims`, or a claim reference in the pod's status.
+/// An entry in `spec.resourceClaims`, or a claim reference in the pod's status.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct PodResourceClaim {

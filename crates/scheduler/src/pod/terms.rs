@@ -57,7 +57,7 @@ impl PodSelector {
         let texts: Vec<String> = parts.iter().map(NamespacedSelector::to_string).collect();
         Self { key: format!("{skip_terminating} {}", texts.join(" & ")).into(), parts, skip_terminating }
     }
-    /// Selects pods of one namespace that are not being deleted.
+    /// Selects the pods in `namespace` that match `selector` and are not being deleted.
     pub(crate) fn non_terminating(namespace: &SmolStr, selector: Selector) -> Self {
         let part = NamespacedSelector { namespaces: vec![namespace.clone()], namespace_selector: None, selector };
         Self::new(vec![part], true)
@@ -78,7 +78,7 @@ impl PodSelector {
         !self.parts.is_empty()
             && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(pod.labels.as_slice()))
     }
-    /// Returns a label (key and value) that all matching pods must have, under which the selector can be indexed.
+    /// Returns a label (key and value) that all matching pods must have. The selector can be indexed under this label.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {
         let exact = |r: &Requirement| match (r.operator, r.values.as_slice()) {
             (Operator::In, [value]) => Some((r.key.clone(), value.clone())),

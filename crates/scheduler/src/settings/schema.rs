@@ -83,7 +83,7 @@ pub(super) const CONFIGURATION: Shape = Object(&[
 
 const RESOURCES: Shape = List(&[("name", Text), ("weight", Number)]);
 
-/// Returns the fields of a plugin's arguments. None if the plugin takes no arguments.
+/// Returns the shape of a plugin's arguments, or `None` if the plugin takes no arguments.
 pub(super) fn arguments(plugin: &str) -> Option<Shape> {
     Some(match plugin {
         "NodeResourcesFit" => Object(&[

@@ -67,7 +67,8 @@ impl Channels {
         Ok(Self { protocol, sink, stream, waiting, inbound, in_use })
     }
 
-    /// Returns the connections one by one, then forwards the client's data to them until all have ended.
+    /// Returns one connection per call. After the last one, the next call forwards the client's data to the connections
+    /// until they have all ended, and then returns `None`.
     pub(super) async fn accept(&mut self) -> Result<Option<ForwardedConnection>, Error> {
         if let Some(next) = self.waiting.pop_front() {
             return Ok(Some(next));

@@ -23,7 +23,7 @@ pub struct ForwardedConnection {
     pub error: Stream,
 }
 
-/// A stream of a forwarded connection.
+/// The data stream or the error stream of a forwarded connection.
 pub struct Stream {
     /// The sending half.
     pub send: Sender,
@@ -67,7 +67,8 @@ impl Sender {
         }
     }
 
-    /// Ends the sending direction if the framing supports it. WebSocket channels only end when the WebSocket closes.
+    /// Ends the sending direction if the wire format supports that. WebSocket channels end only when the WebSocket
+    /// closes.
     ///
     /// # Errors
     /// If the connection has ended.
@@ -92,8 +93,8 @@ impl Receiver {
     }
 }
 
-/// One side of a port-forward session, which carries any number of forwarded connections. Over SPDY, it can be the
-/// client or the server; over WebSocket channels, only the server.
+/// One side of a port-forward session, which carries any number of forwarded connections. Over SPDY, this type can act
+/// as the client or the server; over WebSocket channels, only as the server.
 pub struct Forwarder(ForwardTransport);
 
 enum ForwardTransport {
@@ -127,7 +128,7 @@ impl Forwarder {
     }
 
     /// Returns the next connection that the client requests. Returns `None` if the client has disconnected, or if all
-    /// connections have ended and the framing allows no new ones.
+    /// connections have ended and the wire format allows no new ones.
     ///
     /// # Errors
     /// If the client sent a malformed frame.
@@ -138,7 +139,7 @@ impl Forwarder {
         }
     }
 
-    /// Opens a connection to a port, on the client's side.
+    /// Opens a connection to a port. Only for use by clients.
     ///
     /// # Errors
     /// If the server does not accept the streams.

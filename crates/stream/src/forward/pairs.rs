@@ -81,7 +81,7 @@ impl StreamPairs {
         }
     }
 
-    /// Opens a connection to a port, on the client's side.
+    /// Opens a connection to a port. Only for use by clients.
     pub(super) async fn open(&mut self, port: u16) -> Result<ForwardedConnection, Error> {
         let (id, port_text) = (self.next_request_id.to_string(), port.to_string());
         self.next_request_id += 1;

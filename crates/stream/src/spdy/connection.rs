@@ -25,7 +25,7 @@ const ACCEPT_QUEUE_CAPACITY: usize = 32;
 /// The initial flow-control window of a SPDY/3.1 connection, in bytes. All streams share it.
 const CONNECTION_WINDOW: u32 = 64 * 1024;
 
-/// Limits of a connection.
+/// The limits that apply to a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of open streams. Any further streams that the peer opens are refused.
@@ -60,8 +60,8 @@ pub(super) struct Shared {
     pub(super) limits: Limits,
     /// The receive window that this side announces and renews for each stream, or `None` if only the transport limits
     /// the peer. A client announces no window, because container runtimes do not support windows and close the
-    /// connection after sending their last data. A window update that arrived after that would make their kernel drop
-    /// the data that is still in transit.
+    /// connection after sending their last data. A window update that arrived after the close would make the runtime's
+    /// kernel drop the data that is still in transit.
     pub(super) window: Option<u32>,
     /// Cancelled when the connection has ended.
     closed: CancellationToken,
@@ -160,7 +160,7 @@ impl Connection {
     /// Starts a connection on an upgraded transport. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// If the compression cannot be initialised.
+    /// If header compression cannot be initialised.
     pub fn new<T: Io>(io: T, role: Role, limits: Limits) -> Result<Self, Error> {
         let (data, data_queue) = mpsc::channel(DATA_QUEUE_CAPACITY);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
@@ -224,13 +224,13 @@ impl Connection {
         streams.next += 2;
         Ok(self.shared.register(&mut streams, id, headers.clone(), Some(reply)))
     }
-    /// Returns the next stream that the peer opens, already accepted, or `None` after a graceful end of the
-    /// connection.
+    /// Accepts and returns the next stream that the peer opens. Returns `None` once the connection has ended
+    /// gracefully.
     ///
     /// # Errors
     /// The error that ended the connection.
     pub async fn accept(&mut self) -> Result<Option<Stream>, Error> {
-        // Reserve a slot for the response first, so that a cancelled call loses no stream.
+        // Reserve queue space for the reply first, so that cancelling this call does not lose a stream.
         let permit = self.shared.data.reserve().await.map_err(|_| Error::Closed);
         if let Some(stream) = self.incoming.recv().await {
             permit?.send(Outgoing::Frame(Frame::SynReply { id: stream.id, fin: false, headers: Headers::default() }));

@@ -1,11 +1,11 @@
-//! Encodes and decodes frames.
+//! Encodes and decodes SPDY frames.
 
 use super::headers::{Compressor, Decompressor, Headers};
 use crate::Error;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec;
 
-/// Maximum size of a control frame in bytes. Only header blocks are long.
+/// Maximum size of a control frame in bytes. Only frames with a header block come close to it.
 pub const MAX_CONTROL: usize = 64 * 1024;
 /// Maximum size of one [`Frame::Data`] in bytes. A longer frame is returned in several pieces.
 pub const MAX_DATA: usize = 64 * 1024;
@@ -34,27 +34,27 @@ mod kind {
 pub enum Frame {
     /// Opens a stream.
     SynStream {
-        /// Odd for clients, even for servers, and increasing.
+        /// The stream's ID: odd if the client opens the stream, even if the server does. IDs increase with each stream.
         id: u32,
-        /// True if the sender will send no data on it.
+        /// True if the sender will send no data on the stream.
         fin: bool,
-        /// True if the receiver may send no data on it.
+        /// True if the receiver must not send data on the stream.
         unidirectional: bool,
         /// The stream's headers.
         headers: Headers,
     },
     /// Accepts a stream.
     SynReply {
-        /// The stream.
+        /// The stream's ID.
         id: u32,
-        /// True if the sender will send no data on it.
+        /// True if the sender will send no data on the stream.
         fin: bool,
-        /// Headers of the response.
+        /// The response headers.
         headers: Headers,
     },
     /// Ends both directions of a stream immediately.
     RstStream {
-        /// The stream.
+        /// The stream's ID.
         id: u32,
         /// The reason, see [`super::status`].
         status: u32,
@@ -65,14 +65,14 @@ pub enum Frame {
     Ping(u32),
     /// No further streams are accepted.
     GoAway {
-        /// The last stream that was processed.
+        /// The ID of the last stream that was processed.
         last: u32,
         /// 0 for a graceful end.
         status: u32,
     },
-    /// Further headers of a stream.
+    /// Additional headers for a stream.
     Headers {
-        /// The stream.
+        /// The stream's ID.
         id: u32,
         /// True if the sender will send no more data on the stream.
         fin: bool,
@@ -81,14 +81,14 @@ pub enum Frame {
     },
     /// Allows the receiver to send more data.
     WindowUpdate {
-        /// The stream, or 0 for the whole connection.
+        /// The stream's ID, or 0 for the whole connection.
         id: u32,
         /// Number of additional bytes.
         delta: u32,
     },
     /// Carries data on a stream.
     Data {
-        /// The stream.
+        /// The stream's ID.
         id: u32,
         /// True if the sender will send no more data on the stream.
         fin: bool,

@@ -87,7 +87,7 @@ Aug Sept Oct Nov Dec 00:00:00 Mon, Tue, Wed, Thu, Fri, Sat, Sun, GMTchunked,text
 image/gif,application/xml,application/xhtml+xml,text/plain,text/javascript,publicprivatemax-age=gzip,deflate,\
 sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
-/// Returns the preset zlib dictionary of SPDY/3.
+/// Returns SPDY/3's preset zlib dictionary.
 fn dictionary() -> Vec<u8> {
     let mut d = Vec::with_capacity(1423);
     for word in DICTIONARY_WORDS {
@@ -98,7 +98,7 @@ fn dictionary() -> Vec<u8> {
     d
 }
 
-/// Headers of a stream, in order. Names are sent in lower case.
+/// A stream's headers, in order. Names are sent in lower case.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Headers(pub Vec<(String, String)>);
 

@@ -2,7 +2,7 @@
 //!
 //! kubectl, client-go and containerd neither announce nor respect flow-control windows. The send window therefore only
 //! applies after the peer has announced one in a SETTINGS frame. Incoming data is limited by pausing reads while a
-//! stream's queue is full. Windows are used if both endpoints use this crate.
+//! stream's queue is full. In practice, windows take effect only if both endpoints use this crate.
 
 mod connection;
 pub mod frame;

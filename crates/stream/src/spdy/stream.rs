@@ -21,7 +21,7 @@ pub(super) enum Inbound {
 pub struct Stream {
     /// The stream's ID.
     pub id: u32,
-    /// The headers with which it was opened.
+    /// The headers with which the stream was opened.
     pub headers: Headers,
     /// The sending half.
     pub send: SendHalf,
@@ -116,7 +116,8 @@ impl RecvHalf {
     /// Returns the next bytes, or `None` if the peer has finished sending.
     ///
     /// # Errors
-    /// [`Error::Reset`], or [`Error::Closed`] if the connection was interrupted before the end.
+    /// [`Error::Reset`] if the peer reset the stream, or [`Error::Closed`] if the connection ended before the stream
+    /// did.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, Error> {
         if self.ended {
             return Ok(None);

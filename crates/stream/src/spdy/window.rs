@@ -53,7 +53,7 @@ impl Window {
         update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.notify_waiters();
     }
-    /// Returns bytes to the window that were taken from it but not sent.
+    /// Gives back window space that was taken but not used for sending.
     pub(super) fn give_back(&self, bytes: usize) {
         self.change(|s| s.sent = s.sent.saturating_sub(bytes as i64));
     }

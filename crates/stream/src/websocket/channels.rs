@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Message;
 
-/// The channel for half-close messages (v5). Their payload is the number of the channel that is closed.
+/// The channel for half-close messages (v5). The payload of such a message is the number of the channel to close.
 const HALF_CLOSE_CHANNEL: u8 = 255;
 
 /// The channel subprotocols.
@@ -14,11 +14,11 @@ const HALF_CLOSE_CHANNEL: u8 = 255;
 pub enum Subprotocol {
     /// `v5.channel.k8s.io`: binary, with half-close.
     V5,
-    /// `v4.channel.k8s.io`: binary, the final status as JSON.
+    /// `v4.channel.k8s.io`: binary, with the command's final status as JSON.
     V4,
     /// `v4.base64.channel.k8s.io`: like V4, but as base64 text.
     V4Base64,
-    /// `channel.k8s.io`: binary, the final status as plain text.
+    /// `channel.k8s.io`: binary, with the command's final status as plain text.
     V1,
     /// `base64.channel.k8s.io`: like V1, but as base64 text.
     V1Base64,

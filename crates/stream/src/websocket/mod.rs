@@ -19,7 +19,8 @@ use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{self, CloseFrame, WebSocketConfig};
 
-/// Maximum size of a message in bytes. Clients send terminal input and file contents in 32 KiB chunks, far below this.
+/// Maximum size of a message in bytes. Clients send terminal input and file contents in 32 KiB chunks, far below this
+/// limit.
 const MAX_MESSAGE: usize = 4 << 20;
 
 /// Sends messages to the peer.

@@ -1,4 +1,4 @@
-//! Tests list, watch, patch, exec and apply with the `kube` crate. Prints one `ok` line for each.
+//! Tests list, watch, patch, exec and apply with the `kube` crate. Prints one `ok` line for each operation.
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt};

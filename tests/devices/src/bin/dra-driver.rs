@@ -95,7 +95,7 @@ impl Driver {
         }
     }
 
-    /// Writes a CDI specification that describes the claim's devices to the container runtime.
+    /// Writes a CDI specification, from which the container runtime learns about the claim's devices.
     async fn prepare(&self, claim: &pb::Claim) -> Result<Vec<pb::Device>> {
         let claims = Resource::new("resource.k8s.io", "v1", "resourceclaims");
         let found = self.api.get(&claims, &claim.namespace, &claim.name).await?;

@@ -1,4 +1,4 @@
-//! Injects the CA bundle that the API servers must trust, as cert-manager's CA injector does.
+//! Injects the CA bundle that the API servers need in order to trust the operator, as cert-manager's CA injector does.
 
 use crate::certificate::Certificate;
 use anyhow::Result;
@@ -9,8 +9,8 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 
-/// Watches the webhook configuration or APIService called `name`, and writes the certificate into its `caBundle`
-/// whenever it is missing there. Runs forever.
+/// Watches the webhook configuration or APIService called `name`, and writes the certificate into its `caBundle` field
+/// whenever the field has a different value. Runs forever.
 pub async fn inject_ca_bundle<K: Resource<DynamicType = ()>>(
     client: &Client,
     name: &str,

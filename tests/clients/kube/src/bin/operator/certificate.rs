@@ -46,7 +46,7 @@ impl Certificate {
         Ok(Self { certificate: take("tls.crt")?, key: take("tls.key")? })
     }
 
-    /// Returns a TLS server configuration. With `client_ca`, clients need a certificate signed by this CA.
+    /// Returns a TLS server configuration. If `client_ca` is set, clients need a certificate signed by that CA.
     pub fn server_config(&self, client_ca: Option<&str>) -> Result<ServerConfig> {
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;

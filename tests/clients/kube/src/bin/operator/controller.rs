@@ -104,7 +104,7 @@ impl Context {
     }
 }
 
-/// Makes the API server store each Greeting again, by setting an annotation to `revision`.
+/// Makes the API server write each Greeting to storage again, by setting an annotation on it to `revision`.
 pub async fn rewrite(client: &Client, group: &str, revision: &str) -> Result<()> {
     let greetings: Api<Greeting> = Api::default_namespaced_with(client.clone(), &resource(group));
     for greeting in greetings.list(&ListParams::default()).await? {

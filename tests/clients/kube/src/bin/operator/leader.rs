@@ -1,4 +1,4 @@
-//! Leader election with a Lease, following the rules of client-go.
+//! Leader election with a Lease, following the same rules as client-go.
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -17,8 +17,8 @@ pub struct Election {
     leases: Api<Lease>,
     lease: String,
     replica: String,
-    /// The Lease as last read, and when this replica last saw it change. Expiry is measured from that instant, because
-    /// the timestamps in the Lease come from another replica's clock.
+    /// The Lease's spec as last read, and the instant at which this replica last saw it change. Expiry is measured from
+    /// that instant, because the timestamps in the Lease come from another replica's clock.
     observed: Option<(LeaseSpec, Instant)>,
 }
 
