@@ -97,10 +97,10 @@ fn yaml_cases_give_the_expected_decisions() {
     for entry in std::fs::read_dir(dir).expect("cases") {
         let path = entry.expect("entry").path();
         let text = std::fs::read_to_string(&path).expect("case file");
-        let yaml_cases_give_the_expected_decisions: Vec<Case> =
+        let cases: Vec<Case> =
             serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{} does not parse: {e}", path.display()));
-        yaml_cases_give_the_expected_decisions.iter().for_each(check);
-        count += yaml_cases_give_the_expected_decisions.len();
+        cases.iter().for_each(check);
+        count += cases.len();
     }
     assert!(count >= 40, "only {count} cases were found");
 }

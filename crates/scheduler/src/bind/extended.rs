@@ -69,7 +69,9 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
     json!({
         "apiVersion": <ApiClaim as k8s_openapi::Resource>::API_VERSION,
         "kind": <ApiClaim as k8s_openapi::Resource>::KIND,
-        "metadata": {"name": desired.name.name, "annotations": {EXTENDED_CLAIM_ANNOTATION: "true"}, "ownerReferences": [owner]},
+        "metadata": {
+            "name": desired.name.name, "annotations": {EXTENDED_CLAIM_ANNOTATION: "true"}, "ownerReferences": [owner],
+        },
         "spec": {"devices": {"requests": requests(desired).map(request).collect::<Vec<_>>()}},
     })
 }

@@ -103,7 +103,8 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
         let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": app}}});
         pod(
             "p",
-            json!({"containers": [{}], "affinity": {affinity_field: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}),
+            json!({"containers": [{}],
+                "affinity": {affinity_field: {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}),
         )
     };
     let (wants_web, avoids_web) = (pod_with_term("podAffinity", "web"), pod_with_term("podAntiAffinity", "web"));
