@@ -6,7 +6,7 @@
 //!
 //! Entry points, each usable by clients and servers:
 //! - [`negotiate`]: for servers, selects the protocol for an upgrade request and creates the response headers; for
-//! clients, creates upgrade requests and checks the responses.
+//!   clients, creates upgrade requests and checks the responses.
 //! - [`session::Session`]: the streams of one remote command (stdin, stdout, stderr, error, resize).
 //! - [`forward::Forwarder`]: the data and error streams of a port-forward.
 //! - [`websocket::output`]: sends one-way output from a server, such as a log or a watch, as WebSocket messages.
