@@ -66,8 +66,8 @@ fn parse_schema(text: &str) -> Schema<'_> {
     let mut schema = Schema::new();
     let mut current = "";
     for line in text.lines() {
-        if let Some(head) = line.strip_prefix('=') {
-            current = head.split(' ').next().unwrap_or_default();
+        if let Some(header) = line.strip_prefix('=') {
+            current = header.split(' ').next().unwrap_or_default();
             schema.entry(current).or_default();
         } else if let Some((name, rest)) = line.strip_prefix(' ').and_then(|l| l.split_once(' ')) {
             let field_type = rest.split(' ').next().unwrap_or_default();

@@ -115,7 +115,7 @@ fn write_definition(text: &mut String, name: &str, schema: &Value) -> Result<()>
 }
 
 fn is_free_form(name: &str) -> bool {
-    const FREE: &[&str] = &[
+    const FREE_FORM_TYPES: &[&str] = &[
         "FieldsV1",
         "RawExtension",
         "JSON",
@@ -124,7 +124,7 @@ fn is_free_form(name: &str) -> bool {
         "JSONSchemaPropsOrStringArray",
         "Patch",
     ];
-    name.rsplit('.').next().is_some_and(|last| FREE.contains(&last))
+    name.rsplit('.').next().is_some_and(|last| FREE_FORM_TYPES.contains(&last))
 }
 
 fn type_of(schema: &Value) -> String {

@@ -54,7 +54,8 @@ fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
     if lines > MAX_FILE_LINES && !file.contains("/tests/") {
         violations.push(format!("{file}: {lines} lines (at most {MAX_FILE_LINES}); split it by responsibility"));
     }
-    let outside_table = !file.contains("crates/api/src/kinds") && !file.contains("tests") && file.starts_with("crates");
+    let is_outside_kind_table =
+        !file.contains("crates/api/src/kinds") && !file.contains("tests") && file.starts_with("crates");
     for (i, line) in text.lines().enumerate() {
         let code = line.trim_start();
         if code.starts_with("//") || file.ends_with("tidy.rs") {
@@ -65,7 +66,10 @@ fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
                 violations.push(format!("{file}:{}: {forbidden}: {advice}", i + 1));
             }
         }
-        if outside_table && code.contains("=>") && KIND_PLURALS.iter().any(|k| code.starts_with(&format!("\"{k}\""))) {
+        if is_outside_kind_table
+            && code.contains("=>")
+            && KIND_PLURALS.iter().any(|k| code.starts_with(&format!("\"{k}\"")))
+        {
             violations.push(format!("{file}:{}: matches on a kind's name; move this to the kind table", i + 1));
         }
     }

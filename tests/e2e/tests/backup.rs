@@ -61,17 +61,17 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     assert_eq!(compare(&["service/web"]).0, Some(0));
     assert_eq!(compare(&["--to", "/nonexistent"]).0, Some(2));
 
-    let data = dir.path("first");
+    let data_dir = dir.path("first");
     let restore = |passphrase_flags: &[&str]| {
-        kybern.snapshot(&[&["restore", &file, "--data-dir", &data], passphrase_flags].concat())
+        kybern.snapshot(&[&["restore", &file, "--data-dir", &data_dir], passphrase_flags].concat())
     };
     assert!(restore(&[]).expect_err("no passphrase").contains("--passphrase-file"));
-    assert!(!Path::new(&data).join("server").exists(), "nothing was changed");
+    assert!(!Path::new(&data_dir).join("server").exists(), "nothing was changed");
     restore(&passphrase_args).expect("restored");
     assert!(restore(&passphrase_args).expect_err("the directory is in use").contains("holds the data of a cluster"));
 
     let copy = dir.path("copy.snapshot");
-    let save_local_args = ["save", &copy, "--local", "--data-dir", &data];
+    let save_local_args = ["save", &copy, "--local", "--data-dir", &data_dir];
     let saved = kybern
         .snapshot(&[&save_local_args[..], &passphrase_args].concat())
         .expect("a snapshot of a stopped server's data");
@@ -79,27 +79,27 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
     assert!(compared.expect("every object is there").contains("no differences"));
 
-    let start = |name: &str, join: &[&str]| {
-        let server = LocalServer::start(&dir, name, join);
+    let start = |name: &str, join_flags: &[&str]| {
+        let server = LocalServer::start(&dir, name, join_flags);
         server.wait_until_ready();
         server
     };
     let first = start("first", &[]);
-    let join = first.join_flags();
-    let others = ["second", "third"].map(|name| start(name, &join.each_ref().map(String::as_str)));
+    let join_flags = first.join_flags();
+    let others = ["second", "third"].map(|name| start(name, &join_flags.each_ref().map(String::as_str)));
     eventually("all three servers are voters", || {
         let list = kybern.run(&["server", "list", "--kubeconfig", first.kubeconfig()]).unwrap_or_else(|error| error);
         let voters = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
         ensure(voters == 3, || list)
     });
 
-    let (old, new) = (Kubectl::new(), others[1].kubectl());
+    let (old_cluster, new_cluster) = (Kubectl::new(), others[1].kubectl());
     for resource in ["configmap/settings", "secret/login", "service/web"] {
-        assert_eq!(get_object(&new, &ns, resource), get_object(&old, &ns, resource), "{resource}");
+        assert_eq!(get_object(&new_cluster, &ns, resource), get_object(&old_cluster, &ns, resource), "{resource}");
     }
     let spec = |client| get_object(client, &ns, "deployment/web")["spec"].take();
-    assert_eq!(spec(&new), spec(&old));
-    let in_namespace = |args: &[&str]| new.run(&[&["--namespace", ns.name()], args].concat(), None);
+    assert_eq!(spec(&new_cluster), spec(&old_cluster));
+    let in_namespace = |args: &[&str]| new_cluster.run(&[&["--namespace", ns.name()], args].concat(), None);
     assert!(in_namespace(&["get", "configmap", "later"]).is_err(), "it was created after the snapshot");
     in_namespace(&["create", "configmap", "new"]).expect("the new cluster accepts writes");
     assert!(ns.kubectl(&["get", "configmap", "new"]).is_err(), "the old cluster does not see the write");
@@ -135,25 +135,25 @@ fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
     };
     let dir = TempDir::new("full-disk");
     let disk = SmallDisk::mount(dir.path("disk"));
-    let previous = format!("{}/a.snapshot", disk.0);
-    std::fs::write(&previous, "the previous one").expect("a file");
+    let previous_snapshot = format!("{}/a.snapshot", disk.0);
+    std::fs::write(&previous_snapshot, "the previous one").expect("a file");
     let passphrase = dir.path("passphrase");
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
     let save = |file: &str| {
         kybern.snapshot(&["save", file, "--passphrase-file", &passphrase, "--kubeconfig", &kybern.kubeconfig])
     };
-    let error = save(&previous).expect_err("no space");
+    let error = save(&previous_snapshot).expect_err("no space");
     assert!(error.contains("No space left on device"), "{error}");
-    assert_eq!(std::fs::read_to_string(&previous).expect("the file"), "the previous one");
+    assert_eq!(std::fs::read_to_string(&previous_snapshot).expect("the file"), "the previous one");
     assert_eq!(std::fs::read_dir(&disk.0).expect("the disk").count(), 1, "no other file is left");
 
     let file = dir.path("cluster.snapshot");
     save(&file).expect("a snapshot");
-    let data = format!("{}/data", disk.0);
-    let restored = kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data]);
+    let data_dir = format!("{}/data", disk.0);
+    let restored = kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data_dir]);
     let error = restored.expect_err("no space");
     assert!(error.contains("cannot restore"), "{error}");
-    assert!(!Path::new(&data).join("server").exists(), "nothing is left");
+    assert!(!Path::new(&data_dir).join("server").exists(), "nothing is left");
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn an_autoscaler_enforces_its_minimum_and_reports_its_status() {
 }
 
 #[test]
-fn dependents_are_orphaned_or_deleted_first() {
+fn cascading_deletion_orphans_dependents_or_deletes_them_first() {
     let ns = Namespace::new("cascade");
     ns.apply(&web_deployment("web", 1));
     ns.wait_for_rollout("web");

@@ -12,7 +12,7 @@ fn config_map(value: &str) -> String {
 }
 
 #[test]
-fn server_side_apply_reports_and_forces_conflicts() {
+fn server_side_apply_reports_conflicts_unless_forced() {
     let ns = Namespace::new("serverside");
     let apply = |manager: &str, value: &str, extra_args: &[&str]| {
         let manager = format!("--field-manager={manager}");
@@ -129,8 +129,8 @@ fn a_pod_is_run_from_the_command_line() {
     );
     ns.wait_until_ready("stays");
     assert_eq!(ns.jsonpath(&["service", "stays"], "{.spec.ports[0].port}").expect("a port"), "8080");
-    let dry = ns.run(&["run", "dry", image, "--dry-run=server", "-o", "jsonpath={.status.phase}"]);
-    assert_eq!(dry, "Pending");
+    let dry_run_phase = ns.run(&["run", "dry", image, "--dry-run=server", "-o", "jsonpath={.status.phase}"]);
+    assert_eq!(dry_run_phase, "Pending");
     let events = ns.run(&["events", "--for", "pod/stays", "--types=Normal"]);
     assert!(events.contains("Scheduled") && events.contains("Started"), "{events}");
 }
@@ -287,10 +287,10 @@ fn a_plugin_reaches_the_cluster() {
 
 #[test]
 fn explain_supports_api_versions_and_recursive_output() {
-    let old = run(&["explain", "hpa.spec", "--api-version=autoscaling/v1"], None).expect("explain");
-    assert!(old.contains("targetCPUUtilizationPercentage"), "{old}");
-    let new = run(&["explain", "hpa.spec"], None).expect("explain");
-    assert!(new.contains("metrics\t<[]MetricSpec>"), "{new}");
+    let v1_spec = run(&["explain", "hpa.spec", "--api-version=autoscaling/v1"], None).expect("explain");
+    assert!(v1_spec.contains("targetCPUUtilizationPercentage"), "{v1_spec}");
+    let default_version_spec = run(&["explain", "hpa.spec"], None).expect("explain");
+    assert!(default_version_spec.contains("metrics\t<[]MetricSpec>"), "{default_version_spec}");
     let list = run(&["api-resources", "--verbs=list", "--no-headers"], None).expect("resources");
     // Pick one kind from each API group version, and run `explain --recursive` on it.
     let mut kind_by_api_version = BTreeMap::new();

@@ -30,8 +30,8 @@ impl<'a> DriverPod<'a> {
     }
 
     fn exec(&self, command: &[&str]) -> Result<String> {
-        let words = [&["exec", self.name.as_str(), "--"][..], command].concat();
-        self.ns.kubectl(&words)
+        let args = [&["exec", self.name.as_str(), "--"][..], command].concat();
+        self.ns.kubectl(&args)
     }
 
     /// Injects a fault into the next call to the CSI method `method`.
@@ -127,9 +127,9 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
         }
         driver.wait_for_mounts(handle, 0);
     }
-    let volumes = format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{DRIVER}");
+    let volumes_dir = format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{DRIVER}");
     eventually("the volume's directory is removed from the node", || {
-        let remaining = driver.exec(&["busybox", "ls", &volumes])?;
+        let remaining = driver.exec(&["busybox", "ls", &volumes_dir])?;
         ensure(remaining.trim().is_empty(), || remaining.clone())
     });
 }

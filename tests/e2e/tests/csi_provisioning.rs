@@ -100,8 +100,8 @@ fn copy(ns: &Namespace) {
 
 /// Moves the volume to another node. It is attached there only after the first node has unmounted it.
 fn move_to_other_node(ns: &Namespace, volume: &str) {
-    let node = "  nodeSelector: { kubernetes.io/hostname: node-2 }\n";
-    ns.apply(&(pod("reader", "data", "cat /data/file; sleep 3600") + node));
+    let node_selector = "  nodeSelector: { kubernetes.io/hostname: node-2 }\n";
+    ns.apply(&(pod("reader", "data", "cat /data/file; sleep 3600") + node_selector));
     let message = format!("Multi-Attach error for volume {volume:?} Volume is already used by pod(s) writer");
     wait_for_event(ns, "reader", "FailedAttachVolume", &message);
     ns.run(&["delete", "pod", "writer"]);
@@ -110,7 +110,7 @@ fn move_to_other_node(ns: &Namespace, volume: &str) {
 }
 
 /// Deletes all claims and the snapshot, and checks that nothing is left in the driver's directory.
-fn delete(ns: &Namespace, data: &TempDir) {
+fn delete(ns: &Namespace, driver_dir: &TempDir) {
     ns.run(&["delete", "pod", "reader", "restored", "cloned"]);
     ns.run(&["delete", "pvc,volumesnapshots", "--all", "--timeout=60s"]);
     eventually("the volumes are deleted", || {
@@ -120,7 +120,8 @@ fn delete(ns: &Namespace, data: &TempDir) {
         ensure(remaining.is_empty(), || remaining.clone())
     });
     for subdirectory in ["volumes", "snapshots"] {
-        let remaining = std::fs::read_dir(data.path(&format!("disks/{subdirectory}"))).expect("the driver's directory");
+        let remaining =
+            std::fs::read_dir(driver_dir.path(&format!("disks/{subdirectory}"))).expect("the driver's directory");
         assert_eq!(remaining.count(), 0, "{subdirectory}");
     }
 }
@@ -131,12 +132,12 @@ fn a_volume_is_provisioned_expanded_copied_moved_and_deleted() {
         return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     // The nodes of a dev cluster share the host's file system.
-    let data = TempDir::new("csi");
+    let driver_dir = TempDir::new("csi");
     let ns = Namespace::new("disks");
-    let _driver = CsiDriver::install(&ns, &image, &data.path("disks"));
+    let _driver = CsiDriver::install(&ns, &image, &driver_dir.path("disks"));
     let volume = provision(&ns);
     expand(&ns);
     copy(&ns);
     move_to_other_node(&ns, &volume);
-    delete(&ns, &data);
+    delete(&ns, &driver_dir);
 }

@@ -77,16 +77,16 @@ fn test_wait(ns: &Namespace) {
 fn test_permissions(ns: &Namespace) {
     ns.run(&["create", "role", "reader", "--verb=get,list", "--resource=backups.e2e.example.com"]);
     ns.run(&["create", "rolebinding", "reader", "--role=reader", "--user=reader"]);
-    let can = |verb: &str, extra_args: &[&str]| {
+    let can_i = |verb: &str, extra_args: &[&str]| {
         let args = [&["auth", "can-i", verb, "backups.e2e.example.com", "--as=reader"][..], extra_args].concat();
         let output = ns.client().output(&args, None).expect("kubectl auth can-i");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     eventually("the role takes effect", || {
-        let answer = can("list", &[]);
+        let answer = can_i("list", &[]);
         ensure(answer == "yes", || answer.clone())
     });
-    assert_eq!([can("delete", &[]), can("get", &["--subresource=status"])], ["no", "no"]);
+    assert_eq!([can_i("delete", &[]), can_i("get", &["--subresource=status"])], ["no", "no"]);
 }
 
 #[test]

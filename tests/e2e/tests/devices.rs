@@ -133,12 +133,12 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
     wait_until_unhealthy(&ns, "first");
     wait_for_allocatable(&ns, &node, "1");
 
-    let container = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
-    let before = container(&ns.object_json(&["pod", "first"]).expect("the pod"));
+    let container_id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+    let before = container_id(&ns.object_json(&["pod", "first"]).expect("the pod"));
     if restart_agent(&ns, &node, [&driver_pods[0], &driver_pods[1]]) {
         wait_for_allocatable(&ns, &node, "1");
         wait_until_unhealthy(&ns, "first");
-        assert_eq!(container(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
+        assert_eq!(container_id(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
         assert_eq!(devices(&ns, "first"), first_devices);
     }
     // The scheduler counts the first pod's device as used even though it is unhealthy, so a second pod only fits once

@@ -45,8 +45,8 @@ fn explain_shows_fields_types_and_the_recursive_tree() {
     }
     let pod = run(&["explain", "pod.spec.containers.image"], None).unwrap();
     assert!(pod.contains("FIELD: image <string>"), "{pod}");
-    let required = run(&["explain", "pod.spec"], None).unwrap();
-    assert!(required.lines().any(|l| l.contains("containers") && l.contains("<[]Container> -required-")), "{required}");
+    let pod_spec = run(&["explain", "pod.spec"], None).unwrap();
+    assert!(pod_spec.lines().any(|l| l.contains("containers") && l.contains("<[]Container> -required-")), "{pod_spec}");
     let tree = run(&["explain", "deployment", "--recursive"], None).unwrap();
     for line in ["  spec\t<DeploymentSpec>", "    replicas\t<integer>", "        containers\t<[]Container> -required-"]
     {
@@ -85,7 +85,7 @@ fn auth_can_i_matches_the_actual_permissions() {
     assert_eq!(ns.run(&["get", "pods", &user]), "");
     let forbidden = ns.run_expecting_error(&["delete", "pod", "any", &user]);
     assert!(forbidden.contains("(Forbidden)") && forbidden.matches("cannot delete").count() == 1, "{forbidden}");
-    let secrets = ns.run_expecting_error(&["get", "secrets", &user]);
+    let secrets_error = ns.run_expecting_error(&["get", "secrets", &user]);
     let expected = format!("cannot list resource \"secrets\" in API group \"\" in the namespace \"{}\"", ns.name());
-    assert!(secrets.contains(&expected), "{secrets}");
+    assert!(secrets_error.contains(&expected), "{secrets_error}");
 }

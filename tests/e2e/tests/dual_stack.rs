@@ -25,17 +25,17 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
     );
     ns.wait_for_rollout("web");
     ns.wait_until_ready("client");
-    let get = |host: &str| {
+    let fetch_page = |host: &str| {
         let url = format!("http://{host}/");
         ns.kubectl(&["exec", "client", "--", "timeout", "3", "wget", "-q", "-O", "-", &url])
     };
     let pod_ips = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[*].status.podIPs[1].ip}").unwrap();
     assert_eq!(pod_ips.split(' ').filter(|ip| ip.contains(':')).count(), 2, "{pod_ips}");
     for ip in pod_ips.split(' ') {
-        assert!(get(&format!("[{ip}]:8080")).unwrap().contains("web-"), "pod {ip}");
+        assert!(fetch_page(&format!("[{ip}]:8080")).unwrap().contains("web-"), "pod {ip}");
     }
     let service_ip = ns.jsonpath(&["service", "web"], "{.spec.clusterIPs[1]}").unwrap();
-    let page = eventually("the service is reachable over IPv6", || get(&format!("[{service_ip}]")));
+    let page = eventually("the service is reachable over IPv6", || fetch_page(&format!("[{service_ip}]")));
     assert!(page.contains("web-"), "{page}");
     let owner = ns.jsonpath(&["ipaddresses", &service_ip], "{.spec.parentRef.name}").unwrap();
     assert_eq!(owner, "web");
@@ -52,8 +52,8 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
          spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}}",
     );
     eventually("the policy blocks the service", || {
-        ensure(get(&format!("[{service_ip}]")).is_err(), || "still reachable".into())
+        ensure(fetch_page(&format!("[{service_ip}]")).is_err(), || "still reachable".into())
     });
     ns.run(&["delete", "networkpolicy", "closed"]);
-    eventually("the policy is gone", || get(&format!("[{service_ip}]")));
+    eventually("the policy is gone", || fetch_page(&format!("[{service_ip}]")));
 }

@@ -49,13 +49,13 @@ impl Etcd {
         let (data, certificate) = (dir.path("etcd"), Certificate::create(dir));
         let (url, peer) = (format!("https://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
         let cluster = format!("default={peer}");
-        let member = ["--data-dir", &data, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
-        run(&etcdctl, &[&["snapshot", "restore", snapshot][..], &member].concat());
+        let member_flags = ["--data-dir", &data, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
+        run(&etcdctl, &[&["snapshot", "restore", snapshot][..], &member_flags].concat());
         let listen = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", &peer];
         let Certificate { ca, cert, key } = &certificate;
         let tls = ["--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth"];
         let mut command = Command::new(format!("{bin_dir}/etcd"));
-        let process = Process::start(command.args(member).args(listen).args(tls));
+        let process = Process::start(command.args(member_flags).args(listen).args(tls));
         let etcd = Self { _process: process, url, etcdctl, certificate };
         eventually("etcd responds", || {
             let health = Command::new(&etcd.etcdctl).args(etcd.credentials()).args(["endpoint", "health"]).output()?;
@@ -159,8 +159,8 @@ fn objects_move_into_etcd_and_back() {
     let server = LocalServer::start(&dir, "imported", &[]);
     server.wait_until_ready();
     let (old, new) = (Kubectl::new(), server.kubectl());
-    let custom = format!("{}/w", widget.definition);
-    for resource in ["configmap/settings", "secret/login", "service/web", &custom] {
+    let widget_resource = format!("{}/w", widget.definition);
+    for resource in ["configmap/settings", "secret/login", "service/web", &widget_resource] {
         let imported = eventually(resource, || get_object(&new, &ns, resource));
         assert_eq!(imported, get_object(&old, &ns, resource).expect(resource), "{resource}");
     }

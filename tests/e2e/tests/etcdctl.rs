@@ -103,16 +103,17 @@ struct Etcd {
 
 impl Etcd {
     /// Starts an etcd, with the keys of a snapshot if there is one.
-    fn start(bin_dir: &str, data: &str, snapshot: Option<&str>) -> Self {
+    fn start(bin_dir: &str, data_dir: &str, snapshot: Option<&str>) -> Self {
         let [url, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let cluster = format!("default={peer}");
-        let member = ["--data-dir", data, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
+        let member_flags =
+            ["--data-dir", data_dir, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
         if let Some(file) = snapshot {
-            let restore = [&["snapshot", "restore", file][..], &member].concat();
+            let restore = [&["snapshot", "restore", file][..], &member_flags].concat();
             etcdctl(bin_dir, &[]).run(&restore, None).expect("a valid snapshot");
         }
         let mut command = Command::new(format!("{bin_dir}/etcd"));
-        command.args(member).args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+        command.args(member_flags).args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         let process = Process::start(command.args(["--listen-peer-urls", &peer]));
         let etcd = Self { _process: process, client: etcdctl(bin_dir, &["--endpoints", &url]) };
         wait_until_healthy(&etcd.client);
@@ -244,10 +245,10 @@ fn responses_match_etcd() {
     assert_eq!(actual.len(), expected.len());
 
     server.kubectl().run(&["create", "configmap", "settings", "--from-literal=a=xyzzy"], None).expect("created");
-    let object = "/registry/configmaps/default/settings";
-    let value = client.run(&["get", object, "--print-value-only"], None).expect("an object");
+    let object_key = "/registry/configmaps/default/settings";
+    let value = client.run(&["get", object_key, "--print-value-only"], None).expect("an object");
     assert!(value.starts_with("k8s\0") && value.contains("xyzzy"), "{value:?}");
-    let error = client.run(&["put", object, "x"], None).expect_err("objects are read-only").to_string();
+    let error = client.run(&["put", object_key, "x"], None).expect_err("objects are read-only").to_string();
     assert!(error.contains("change them through the Kubernetes API"), "{error}");
     let without_certificate = etcdctl(&bin_dir, &["--endpoints", &url, "--insecure-skip-tls-verify"]);
     without_certificate.run(&["get", "key/a"], None).expect_err("a certificate is required");

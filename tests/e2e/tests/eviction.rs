@@ -28,16 +28,16 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
     let ns = Namespace::new("taint");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("example.com/{}", ns.name());
-    let pod = |name: &str, seconds_field: Option<&str>| {
+    let create_pod = |name: &str, seconds_field: Option<&str>| {
         let toleration = seconds_field.map(|seconds| {
             format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{seconds} }}]\n")
         });
         let node_selector = format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}\n");
         ns.apply(&(shell_pod(name, "sleep 600") + &node_selector + &toleration.unwrap_or_default()));
     };
-    pod("intolerant", None);
-    pod("timed", Some(", tolerationSeconds: 5"));
-    pod("unlimited", Some(""));
+    create_pod("intolerant", None);
+    create_pod("timed", Some(", tolerationSeconds: 5"));
+    create_pod("unlimited", Some(""));
     ["intolerant", "timed", "unlimited"].iter().for_each(|name| ns.wait_until_ready(name));
 
     let start = Instant::now();

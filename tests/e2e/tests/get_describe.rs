@@ -40,9 +40,9 @@ fn get_supports_all_output_formats_and_selectors() {
     let labelled = ns.run(&["get", "configmap", "-L", "tier", "--sort-by", "{.metadata.labels.tier}", "-l", "tier"]);
     let tiers: Vec<_> = labelled.lines().map(|l| l.split_whitespace().last().unwrap()).collect();
     assert_eq!(tiers, ["TIER", "back", "front"]);
-    let everywhere = run(&["get", "configmap", "-A", "-l", "tier=front"], None).unwrap();
-    assert_eq!(table_cells(everywhere.lines().next().unwrap()), ["NAMESPACE", "NAME", "DATA", "AGE"]);
-    assert!(everywhere.lines().any(|l| table_cells(l).starts_with(&[ns.name(), "one", "1"])), "{everywhere}");
+    let all_namespaces = run(&["get", "configmap", "-A", "-l", "tier=front"], None).unwrap();
+    assert_eq!(table_cells(all_namespaces.lines().next().unwrap()), ["NAMESPACE", "NAME", "DATA", "AGE"]);
+    assert!(all_namespaces.lines().any(|l| table_cells(l).starts_with(&[ns.name(), "one", "1"])), "{all_namespaces}");
 }
 
 #[test]

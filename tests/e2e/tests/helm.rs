@@ -63,8 +63,12 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
     release.run("upgrade", &[&chart, "--set", "forbidden=eggs,replicas=2"]).unwrap();
     greetings.wait_until_rejected("eggs", "the text must not contain \"eggs\"");
     eventually("the previously forbidden word is allowed", || greetings.create_dry_run("spam"));
-    let revision = r"{.metadata.annotations.e2e\.example\.com/revision}";
-    assert_eq!(ns.jsonpath(&[&plural, "first"], revision).unwrap(), "2", "the post-upgrade hook rewrites all objects");
+    let revision_path = r"{.metadata.annotations.e2e\.example\.com/revision}";
+    assert_eq!(
+        ns.jsonpath(&[&plural, "first"], revision_path).unwrap(),
+        "2",
+        "the post-upgrade hook rewrites all objects"
+    );
     assert_eq!(ns.jsonpath(&["deployment", "operator"], "{.status.readyReplicas}").unwrap(), "2");
 
     release.run("rollback", &["1"]).unwrap();

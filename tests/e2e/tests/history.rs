@@ -11,8 +11,8 @@ fn history_shows_changed_fields_managers_and_users() {
     let ns = Namespace::new("history");
     ns.run(&["create", "configmap", "settings", "--from-literal=color=red"]);
     let first_revision = ns.jsonpath(&["configmap", "settings"], "{.metadata.resourceVersion}").expect("its revision");
-    let blue = r#"{"data":{"color":"blue"}}"#;
-    ns.run(&["patch", "configmap", "settings", "--field-manager=painter", "--patch", blue]);
+    let blue_patch = r#"{"data":{"color":"blue"}}"#;
+    ns.run(&["patch", "configmap", "settings", "--field-manager=painter", "--patch", blue_patch]);
     let history = |extra_args: &[&str]| {
         let history_args = ["history", "configmap/settings", "-n", ns.name(), "--kubeconfig", &kybern.kubeconfig];
         kybern.run(&[&history_args[..], extra_args].concat()).expect("its history")

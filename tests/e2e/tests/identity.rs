@@ -141,9 +141,9 @@ fn a_new_cluster_passes_the_security_checks() {
         eprintln!("skipped: KYBERN is not set");
         return;
     };
-    let data = format!("/var/lib/kybern/dev/{cluster}/server-1");
+    let data_dir = format!("/var/lib/kybern/dev/{cluster}/server-1");
     // `KUBECONFIG` selects the administrator's kubeconfig.
-    let out = Command::new(program).args(["doctor", "--security", "--data-dir", &data]).output().expect("kybern");
+    let out = Command::new(program).args(["doctor", "--security", "--data-dir", &data_dir]).output().expect("kybern");
     let output = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
     let passed = output.lines().filter(|line| line.starts_with("pass ")).count();
     assert!(out.status.success() && !output.contains("FAIL") && passed >= 7, "{output}");
@@ -294,7 +294,7 @@ curl --cacert ${CACERT} -X GET ${APISERVER}/api
 "#;
 
 #[test]
-fn curl_from_inside_a_pod_as_documented() {
+fn the_documented_curl_script_works_inside_a_pod() {
     if !std::path::Path::new("/usr/bin/curl").exists() {
         eprintln!("skipped: this machine has no curl to mount into the pod");
         return;
@@ -337,16 +337,16 @@ metadata:
 type: kubernetes.io/service-account-token
 ",
     );
-    let data = |key: &str| {
+    let secret_value = |key: &str| {
         let path = format!("jsonpath={{.data.{key}}}");
         std::fs::write(dir.path("b64"), ns.run(&["get", "secret", "build-robot-secret", "-o", &path])).unwrap();
         openssl(&["base64", "-d", "-A", "-in", &dir.path("b64")])
     };
     let token = eventually("the token is populated", || {
-        let token = data("token");
+        let token = secret_value("token");
         ensure(!token.is_empty(), || "not yet".into()).map(|()| token)
     });
-    assert!(data("ca\\.crt").starts_with("-----BEGIN CERTIFICATE-----"));
+    assert!(secret_value("ca\\.crt").starts_with("-----BEGIN CERTIFICATE-----"));
     let whoami = || {
         let config = kubeconfig(&dir, &["--token", &token]);
         run(&["--kubeconfig", &config, "auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"], None)

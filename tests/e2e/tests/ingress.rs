@@ -16,11 +16,11 @@ fn curl(args: &[&str]) -> Result<String> {
 }
 
 /// Fetches `path` from `host`, connecting through the address `node`. Fails on an HTTP error status.
-fn fetch_page(node: &str, host: &str, path: &str, extra: &[&str]) -> Result<String> {
-    let scheme = if extra.contains(&"--cacert") { "https" } else { "http" };
+fn fetch_page(node: &str, host: &str, path: &str, curl_args: &[&str]) -> Result<String> {
+    let scheme = if curl_args.contains(&"--cacert") { "https" } else { "http" };
     let port = if scheme == "https" { 443 } else { 80 };
     let (resolve, url) = (format!("{host}:{port}:{node}"), format!("{scheme}://{host}{path}"));
-    let args = [&["--fail", "--noproxy", "*", "--resolve", &resolve, &url], extra].concat();
+    let args = [&["--fail", "--noproxy", "*", "--resolve", &resolve, &url], curl_args].concat();
     curl(&args)
 }
 
@@ -38,7 +38,7 @@ fn node_addresses() -> Vec<String> {
     all.into_iter().map(|a| if a.contains(':') { format!("[{a}]") } else { a }).collect()
 }
 
-fn ingress(name: &str, host: &str, service: &str, extra: &str) -> String {
+fn ingress(name: &str, host: &str, service: &str, extra_spec: &str) -> String {
     format!(
         r#"
 apiVersion: networking.k8s.io/v1
@@ -48,7 +48,7 @@ spec:
   rules:
   - host: {host}
     http: {{ paths: [{{ path: /, pathType: Prefix, backend: {{ service: {{ name: {service}, port: {{ number: 80 }} }} }} }}] }}
-{extra}
+{extra_spec}
 "#
     )
 }
@@ -68,8 +68,8 @@ fn create_certificate(ns: &Namespace, dir: &TempDir, label: &str, host: &str) ->
         ["-subj", &subject, "-addext", &alt_name, "-days", "1", "-keyout", &key, "-out", &certificate];
     let output = Command::new("openssl").args(request).args(certificate_args).output().expect("openssl");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let (key, file) = (format!("--key={key}"), format!("--cert={certificate}"));
-    let secret = ns.run(&["create", "secret", "tls", "cert", &key, &file, "--dry-run=client", "-o", "yaml"]);
+    let (key, cert_flag) = (format!("--key={key}"), format!("--cert={certificate}"));
+    let secret = ns.run(&["create", "secret", "tls", "cert", &key, &cert_flag, "--dry-run=client", "-o", "yaml"]);
     ns.apply(&secret);
     certificate
 }
@@ -192,10 +192,10 @@ fn browse(dir: &TempDir, node: &str, url: &str, key_hashes: &[&str]) -> Result<S
 
 /// Returns the hash of a certificate's public key, which Chromium uses to identify it.
 fn public_key_hash(certificate: &str) -> String {
-    let line = format!(
+    let script = format!(
         "openssl x509 -in {certificate} -noout -pubkey | openssl pkey -pubin -outform der | openssl dgst -sha256 -binary | base64"
     );
-    let out = Command::new("sh").args(["-c", &line]).output().expect("openssl");
+    let out = Command::new("sh").args(["-c", &script]).output().expect("openssl");
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
@@ -229,9 +229,13 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     let wildcard = format!("*.{}.test", ns.name());
     let old = public_key_hash(&create_certificate(&ns, &dir, "old", &wildcard));
     let backend = |service: &str| format!("backend: {{ service: {{ name: {service}, port: {{ number: 80 }} }} }}");
-    let rule = |host: &str, root: &str, shop: &str| {
+    let rule = |host: &str, root_service: &str, shop_service: &str| {
         let path = |path: &str, service: &str| format!("{{ path: {path}, pathType: Prefix, {} }}", backend(service));
-        format!("  - host: {host}\n    http: {{ paths: [{}, {}] }}\n", path("/", root), path("/shop", shop))
+        format!(
+            "  - host: {host}\n    http: {{ paths: [{}, {}] }}\n",
+            path("/", root_service),
+            path("/shop", shop_service)
+        )
     };
     ns.apply(&format!(
         "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: {{ name: web }}\nspec:\n  \

@@ -66,10 +66,10 @@ fn a_localhost_seccomp_profile_restricts_system_calls() {
                  volumes: [{ name: p, hostPath: { path: /var/lib/kubelet/seccomp, type: DirectoryOrCreate } }]\n";
     ns.apply(&pin_to_node(&node, &(shell_pod("installer", &install_profile) + probe_and_volume)));
     ns.wait_until_ready("installer");
-    let confined =
+    let security_context =
         format!("    securityContext: {{ seccompProfile: {{ type: Localhost, localhostProfile: {name} }} }}\n");
     let script = "touch /tmp/file && echo touched; mkdir /tmp/dir 2>/dev/null || echo refused";
-    ns.apply(&pin_to_node(&node, &(shell_pod("p", script) + &confined)));
+    ns.apply(&pin_to_node(&node, &(shell_pod("p", script) + &security_context)));
     assert_eq!(logs_after_success(&ns, "p"), "touched\nrefused");
     ns.run(&["delete", "pod", "installer"]);
 }

@@ -132,11 +132,11 @@ fn a_cron_job_runs_on_schedule_and_on_demand() {
         "exit 0",
     ]);
     assert_eq!(output, "cronjob.batch/tick created");
-    let stamp = "{.items[*].metadata.annotations.batch\\.kubernetes\\.io/cronjob-scheduled-timestamp}";
+    let timestamp_path = "{.items[*].metadata.annotations.batch\\.kubernetes\\.io/cronjob-scheduled-timestamp}";
     eventually("the first job is created, and lastScheduleTime is set", || {
-        let stamps = ns.jsonpath(&["jobs"], stamp)?;
+        let timestamps = ns.jsonpath(&["jobs"], timestamp_path)?;
         let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastScheduleTime}")?;
-        ensure(!last.is_empty() && !stamps.is_empty(), || format!("{stamps} {last}"))
+        ensure(!last.is_empty() && !timestamps.is_empty(), || format!("{timestamps} {last}"))
     });
     eventually("a job succeeds", || {
         let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastSuccessfulTime}")?;

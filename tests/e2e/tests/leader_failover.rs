@@ -49,9 +49,11 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
 /// Watches the objects, and resumes from the last received revision after each interruption. Returns the revision of
 /// each object by name.
 fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
-    let (mut seen, mut last) = (BTreeMap::new(), start_revision);
+    let (mut seen, mut last_revision) = (BTreeMap::new(), start_revision);
     while !stop.load(Ordering::Relaxed) {
-        let path = format!("/api/v1/namespaces/{namespace}/configmaps?watch=1&timeoutSeconds=5&resourceVersion={last}");
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/configmaps?watch=1&timeoutSeconds=5&resourceVersion={last_revision}"
+        );
         let child = Command::new(kubectl_program())
             .args(["get", "--raw", &path])
             .stdout(Stdio::piped())
@@ -64,8 +66,8 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
             assert_eq!(event["type"], "ADDED", "only creations happen here: {event}");
             let meta = &event["object"]["metadata"];
             let revision: u64 = meta["resourceVersion"].as_str().unwrap().parse().unwrap();
-            assert!(revision > last, "revisions increase: {revision} after {last}");
-            last = revision;
+            assert!(revision > last_revision, "revisions increase: {revision} after {last_revision}");
+            last_revision = revision;
             let name = meta["name"].as_str().unwrap().to_owned();
             assert!(seen.insert(name.clone(), revision).is_none(), "{name} was received twice");
         }
@@ -89,11 +91,11 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let start_revision: u64 = list["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
 
     let stop = Arc::new(AtomicBool::new(false));
-    let end_watch = Arc::new(AtomicBool::new(false));
+    let stop_watch = Arc::new(AtomicBool::new(false));
     let acked = Arc::new(Mutex::new(Vec::new()));
     let count = Arc::new(AtomicU64::new(0));
     let watcher = {
-        let (namespace, end) = (ns.name().to_owned(), end_watch.clone());
+        let (namespace, end) = (ns.name().to_owned(), stop_watch.clone());
         std::thread::spawn(move || watch_objects(&namespace, start_revision, &end))
     };
     let writers: Vec<_> = (0..WRITERS)
@@ -131,7 +133,7 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     assert!(lost.is_empty(), "acknowledged but lost: {lost:?}");
 
     std::thread::sleep(Duration::from_secs(6)); // longer than one watch request
-    end_watch.store(true, Ordering::Relaxed);
+    stop_watch.store(true, Ordering::Relaxed);
     let seen = watcher.join().unwrap();
     let missed: Vec<&&str> = stored.iter().filter(|n| n.starts_with('w') && !seen.contains_key(**n)).collect();
     assert!(missed.is_empty(), "stored, but missing from the watch: {missed:?}");

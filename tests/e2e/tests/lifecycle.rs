@@ -74,8 +74,8 @@ fn pod_events_are_recorded_and_can_be_selected() {
     });
     let reasons = |selector: &str| ns.jsonpath(&["events", "--field-selector", selector], "{.items[*].reason}");
     eventually("the scheduler and the agent report events", || {
-        let found = reasons("involvedObject.name=p")?;
-        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| found.contains(r)), || found.clone())
+        let recorded = reasons("involvedObject.name=p")?;
+        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| recorded.contains(r)), || recorded.clone())
     });
     assert_eq!(reasons("involvedObject.name=p,reason=Started").unwrap(), "Started");
     assert_eq!(reasons("involvedObject.name=nobody").unwrap(), "");

@@ -107,9 +107,12 @@ fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
         let mounts = csi_mounts();
         ensure(in_use.is_empty() && mounts.is_empty(), || format!("{in_use} {mounts:?}"))
     });
-    let attached_nodes =
+    let attached_nodes_path =
         format!("jsonpath={{.items[?(@.spec.source.persistentVolumeName==\"{volume}\")].spec.nodeName}}");
-    assert_eq!(run(&["get", "volumeattachments", "-o", &attached_nodes], None).expect("the attachments"), "node-2");
+    assert_eq!(
+        run(&["get", "volumeattachments", "-o", &attached_nodes_path], None).expect("the attachments"),
+        "node-2"
+    );
     wait_for_starts(&ns, "node-1 node-2");
 
     // The volume must be unmounted and deleted before the driver is uninstalled.

@@ -47,9 +47,9 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
     wait_for_roles(&first, &["votes", "votes", "witness"]);
 
     let new_program = changed_program(&dir);
-    let plan = ["upgrade", "--to", &new_program, "--dry-run", "--kubeconfig", first.kubeconfig()];
+    let plan_args = ["upgrade", "--to", &new_program, "--dry-run", "--kubeconfig", first.kubeconfig()];
     eventually("the upgrade plan includes the witness", || {
-        let planned = run_kybern(&plan)?;
+        let planned = run_kybern(&plan_args)?;
         let is_planned = |line: &str| line.starts_with("witness witness ") && line.ends_with(" upgrade");
         ensure(planned.lines().any(is_planned), || planned.clone())
     });

@@ -103,7 +103,7 @@ struct PolicyMatrix {
     other: Namespace,
     direction: &'static str,
     subject: Target,
-    others: [Target; 3],
+    peer_targets: [Target; 3],
 }
 
 impl PolicyMatrix {
@@ -116,8 +116,8 @@ impl PolicyMatrix {
             ns.apply(&server(name, node));
         }
         other.apply(&server("foreign", &last));
-        let others = PEERS.map(|name| Target::from_pod(if name == "foreign" { &other } else { &ns }, name));
-        Self { subject: Target::from_pod(&ns, "subject"), ns, other, direction, others }
+        let peer_targets = PEERS.map(|name| Target::from_pod(if name == "foreign" { &other } else { &ns }, name));
+        Self { subject: Target::from_pod(&ns, "subject"), ns, other, direction, peer_targets }
     }
 
     fn is_ingress(&self) -> bool {
@@ -132,7 +132,7 @@ impl PolicyMatrix {
     /// `subject` can reach on it (egress).
     fn probe(&self) -> Result<[String; 3]> {
         if !self.is_ingress() {
-            let probes = PEERS.iter().zip(&self.others).map(|(name, t)| t.probe(&format!("{name}:")));
+            let probes = PEERS.iter().zip(&self.peer_targets).map(|(name, t)| t.probe(&format!("{name}:")));
             let reached = run_probe(&self.ns, "subject", &probes.fold(Probe::default(), Probe::merge))?;
             return Ok(PEERS.map(|name| {
                 let ports = reached.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
@@ -179,7 +179,7 @@ impl PolicyMatrix {
     }
 
     fn test_peers(&self) {
-        let [_, far, foreign] = self.others.clone().map(|t| format!("{}/32", t.address));
+        let [_, far, foreign] = self.peer_targets.clone().map(|t| format!("{}/32", t.address));
         let app = |name: &str| json!({"matchLabels": {"app": name}});
         let app_expression =
             |op: &str, names: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": op, "values": names}]});
@@ -288,14 +288,16 @@ fn policies_apply_from_a_new_pods_first_connection() {
     ns.apply(&server("subject", &node));
     ns.apply(&server("isolated", &node));
     let (subject, isolated) = (Target::from_pod(&ns, "subject"), Target::from_pod(&ns, "isolated"));
-    let call = format!(
+    let connect_script = format!(
         "for i in 1 2 3 4 5 6; do timeout 0.3 wget -q -O /dev/null http://{}:8080/ && echo reached; done 2>/dev/null; echo end",
         subject.address
     );
     let probes = isolated.probe("").script();
-    for (name, label, command, host_network) in
-        [("blocked", "isolated", &call, false), ("free", "free", &call, false), ("host", "host", &probes, true)]
-    {
+    for (name, label, command, host_network) in [
+        ("blocked", "isolated", &connect_script, false),
+        ("free", "free", &connect_script, false),
+        ("host", "host", &probes, true),
+    ] {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": label}},

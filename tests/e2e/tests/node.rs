@@ -40,8 +40,11 @@ fn hostname_host_aliases_and_dns_config_are_applied() {
     assert!(hosts.starts_with("# Kubernetes-managed hosts file."), "{hosts}");
     assert!(hosts.contains(&format!("{fqdn}\tdb\n")) && hosts.contains("192.0.2.7\tone\ttwo"), "{hosts}");
     assert_eq!(exec(&ns, "p", "cat /proc/sys/kernel/hostname"), fqdn);
-    let resolv = exec(&ns, "p", "cat /etc/resolv.conf");
-    assert!(resolv.contains("corp.example") && resolv.contains("ndots:2") && !resolv.contains("ndots:5"), "{resolv}");
+    let resolv_conf = exec(&ns, "p", "cat /etc/resolv.conf");
+    assert!(
+        resolv_conf.contains("corp.example") && resolv_conf.contains("ndots:2") && !resolv_conf.contains("ndots:5"),
+        "{resolv_conf}"
+    );
 }
 
 #[test]
@@ -79,13 +82,14 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
             serde_json::Value::from(script(name))
         )
     };
-    let probe = "  restartPolicy: Always\n  startupProbe: { exec: { command: [\"true\"] }, periodSeconds: 1 }\n";
+    let sidecar_fields =
+        "  restartPolicy: Always\n  startupProbe: { exec: { command: [\"true\"] }, periodSeconds: 1 }\n";
     let indent = |t: String| t.lines().map(|l| format!("  {l}\n")).collect::<String>();
     let manifest = format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{ name: p }}\nspec:\n  terminationGracePeriodSeconds: 15\n  volumes: [{{ name: \
          log, hostPath: {{ path: /tmp/kybern-e2e-{}, type: DirectoryOrCreate }} }}]\n  initContainers:\n{}  containers:\n{}",
         ns.name(),
-        indent(container("first", probe) + &container("second", probe)),
+        indent(container("first", sidecar_fields) + &container("second", sidecar_fields)),
         indent(container("main", ""))
     );
     ns.apply(&manifest);
@@ -107,9 +111,9 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
 #[test]
 fn failing_probes_restart_a_container_or_keep_it_unready() {
     let ns = Namespace::new("probes");
-    let failing = "livenessProbe: { exec: { command: [\"false\"] }, periodSeconds: 1, failureThreshold: 1, \
+    let failing_probe = "livenessProbe: { exec: { command: [\"false\"] }, periodSeconds: 1, failureThreshold: 1, \
                    terminationGracePeriodSeconds: 1 }";
-    ns.apply(&pod("live", "terminationGracePeriodSeconds: 60", failing).replacen(
+    ns.apply(&pod("live", "terminationGracePeriodSeconds: 60", failing_probe).replacen(
         "  terminationGracePeriodSeconds: 1\n",
         "",
         1,
@@ -165,7 +169,7 @@ fn security_contexts_and_default_confinement_are_applied() {
 }
 
 #[test]
-fn unavailable_images_report_the_reason() {
+fn a_pod_reports_why_its_image_is_unavailable() {
     let ns = Namespace::new("images");
     for (name, image, policy) in [
         ("never", "kybern.local/none:1", "Never"),
@@ -279,8 +283,9 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
         let expected = "Failed Evicted: Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\".";
         ensure(status.trim_end() == expected, || status.clone())
     });
-    let disrupted = ns.jsonpath(&["pod", "p"], "{.status.conditions[?(@.type==\"DisruptionTarget\")].reason}").unwrap();
-    assert_eq!(disrupted, "TerminationByKubelet");
+    let disruption_reason =
+        ns.jsonpath(&["pod", "p"], "{.status.conditions[?(@.type==\"DisruptionTarget\")].reason}").unwrap();
+    assert_eq!(disruption_reason, "TerminationByKubelet");
 }
 
 #[test]

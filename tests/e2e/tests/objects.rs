@@ -53,7 +53,7 @@ fn apply_reports_created_configured_and_unchanged() {
 }
 
 #[test]
-fn unknown_fields_and_invalid_names_are_rejected_with_their_path() {
+fn errors_for_unknown_fields_and_invalid_names_include_the_field_path() {
     let ns = Namespace::new("strict");
     let bad = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndatta: { a: b }\n";
     let text = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], bad).unwrap_err());
@@ -111,8 +111,8 @@ fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
     let ns = Namespace::new("dry");
     let manifest =
         |v: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: c }}\ndata: {{ a: \"{v}\" }}\n");
-    let dry = ns.run(&["create", "configmap", "c", "--from-literal=a=1", "--dry-run=server", "-o", "name"]);
-    assert_eq!(dry, "configmap/c");
+    let dry_run = ns.run(&["create", "configmap", "c", "--from-literal=a=1", "--dry-run=server", "-o", "name"]);
+    assert_eq!(dry_run, "configmap/c");
     assert!(ns.run_expecting_error(&["get", "configmap", "c"]).contains("(NotFound)"));
     let applied = ns.kubectl_with(&["apply", "--dry-run=server", "-f", "-"], &manifest("1")).unwrap();
     assert_eq!(applied.trim(), "configmap/c created (server dry run)");
@@ -129,7 +129,7 @@ fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
 }
 
 #[test]
-fn labels_are_added_and_removed_and_changing_one_needs_overwrite() {
+fn labels_can_be_added_and_removed_but_changing_one_needs_overwrite() {
     let ns = Namespace::new("labels");
     ns.run(&["create", "configmap", "c"]);
     assert_eq!(ns.run(&["label", "configmap", "c", "tier=a"]), "configmap/c labeled");
@@ -141,8 +141,11 @@ fn labels_are_added_and_removed_and_changing_one_needs_overwrite() {
     assert_eq!(ns.jsonpath(&["configmap", "c"], "{.metadata.labels}").unwrap(), "");
     assert_eq!(ns.run(&["annotate", "configmap", "c", "note=x"]), "configmap/c annotated");
     assert_eq!(ns.run(&["annotate", "configmap", "c", "note-"]), "configmap/c annotated");
-    let bad = ns.run_expecting_error(&["label", "configmap", "c", "tier=not/good"]);
-    assert!(bad.contains("invalid") || bad.contains("valid label"), "{bad}");
+    let invalid_label_error = ns.run_expecting_error(&["label", "configmap", "c", "tier=not/good"]);
+    assert!(
+        invalid_label_error.contains("invalid") || invalid_label_error.contains("valid label"),
+        "{invalid_label_error}"
+    );
 }
 
 #[test]

@@ -167,9 +167,10 @@ fn create_certificate(ns: &Namespace) {
     });
     let files = TempDir::new("kopf-certificate");
     let (cert, key) = (files.path("tls.crt"), files.path("tls.key"));
-    let names = format!("subjectAltName=DNS:operator.{}.svc", ns.name());
+    let alt_name = format!("subjectAltName=DNS:operator.{}.svc", ns.name());
     let args = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=operator"];
-    let output = Command::new("openssl").args(args).args(["-addext", &names, "-keyout", &key, "-out", &cert]).output();
+    let output =
+        Command::new("openssl").args(args).args(["-addext", &alt_name, "-keyout", &key, "-out", &cert]).output();
     let output = output.expect("openssl");
     assert!(output.status.success(), "openssl: {}", String::from_utf8_lossy(&output.stderr));
     ns.run(&["create", "secret", "tls", "certificate", &format!("--cert={cert}"), &format!("--key={key}")]);
@@ -227,8 +228,8 @@ fn test_operator(framework: Framework) {
     eventually("the webhooks answer without the leader", || {
         ns.kubectl(&["patch", &plural, "first", "--type=merge", "-p", r#"{"spec":{"text":"good evening"}}"#])
     });
-    let next = greetings.wait_for_answer("first", "good evening");
-    assert_ne!(next, leader, "a deleted pod has answered");
+    let next_leader = greetings.wait_for_answer("first", "good evening");
+    assert_ne!(next_leader, leader, "a deleted pod has answered");
 
     // While the operator is down, its finalizer blocks the deletion.
     ns.run(&["scale", "deployment/operator", "--replicas=0"]);

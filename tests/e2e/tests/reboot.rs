@@ -15,7 +15,7 @@ fn run_dev(verb: &str) {
 /// Returns three workloads: `db`, a database that writes its name once, counts its starts and has an in-memory volume;
 /// `once`, a pod that completes; and `half`, a pod in which one of the two containers completes.
 fn workloads() -> String {
-    let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \
+    let script = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \
                  echo start >> /cache/starts; cat /config/word > /cache/word; sleep 3600";
     format!(
         r#"
@@ -38,7 +38,7 @@ spec:
       containers:
       - name: db
         image: kybern.local/web:1
-        command: ["/bin/sh", "-c", "{start}"]
+        command: ["/bin/sh", "-c", "{script}"]
         volumeMounts:
         - {{ name: data, mountPath: /data }}
         - {{ name: cache, mountPath: /cache }}

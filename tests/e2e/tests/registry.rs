@@ -34,14 +34,14 @@ fn create_storage(scratch: &TempDir, root: &Path) -> PathBuf {
     let image = json!({ "architecture": architecture, "os": "linux", "config": { "Env": ["PATH=/bin"] },
         "rootfs": { "type": "layers", "diff_ids": [diff_id] } });
     std::fs::write(&config, image.to_string()).expect("config");
-    let describe = |path: &Path, media_type: &str| {
+    let descriptor = |path: &Path, media_type: &str| {
         let size = std::fs::metadata(path).expect("size").len();
         json!({ "mediaType": media_type, "size": size, "digest": format!("sha256:{}", digest(path)) })
     };
     const MANIFEST_MEDIA_TYPE: &str = "application/vnd.docker.distribution.manifest.v2+json";
     let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE,
-        "config": describe(&config, "application/vnd.docker.container.image.v1+json"),
-        "layers": [describe(&layer, "application/vnd.docker.image.rootfs.diff.tar")] });
+        "config": descriptor(&config, "application/vnd.docker.container.image.v1+json"),
+        "layers": [descriptor(&layer, "application/vnd.docker.image.rootfs.diff.tar")] });
     let manifest_path = PathBuf::from(scratch.path("manifest.json"));
     std::fs::write(&manifest_path, manifest.to_string()).expect("manifest");
     let (base, manifest_digest) = (root.join("docker/registry/v2"), digest(&manifest_path));

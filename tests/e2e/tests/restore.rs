@@ -62,9 +62,9 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
         Err(error) if error.contains("with --local") => Ok(()),
         other => Err(anyhow!("{other:?}")),
     });
-    let data = cluster.data_dir(SERVERS[0]);
+    let data_dir = cluster.data_dir(SERVERS[0]);
     for saved in [
-        save(&["--local", "--data-dir", &data]),
+        save(&["--local", "--data-dir", &data_dir]),
         kybern.snapshot(&["list", "--dir", &dir.path("")]),
         kybern.snapshot(&["verify", &dir.path("local.snapshot")]),
     ] {
@@ -85,9 +85,9 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     ns.run(&["create", "configmap", "deleted", "--from-literal=color=red"]);
     let pods = ns.run(&["get", "pods", "--selector", "app=web", "--output", "name"]);
     let pods: Vec<&str> = pods.lines().collect();
-    let in_pod = |pod: &str, command: &str| ns.kubectl(&["exec", pod, "--", "/bin/sh", "-c", command]);
+    let run_in_pod = |pod: &str, command: &str| ns.kubectl(&["exec", pod, "--", "/bin/sh", "-c", command]);
     for pod in &pods {
-        in_pod(pod, "echo untouched >/tmp/mark").expect("a file in the container");
+        run_in_pod(pod, "echo untouched >/tmp/mark").expect("a file in the container");
     }
     let before = containers(&ns, &pods).expect("the containers");
     let (file, passphrase) = (dir.path("second.snapshot"), dir.path("passphrase"));
@@ -98,8 +98,8 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
         kybern.snapshot(&[&args[..], &passphrase_args].concat()).expect("a snapshot")
     };
     save(&dir.path("first.snapshot"));
-    let blue = r#"{"data":{"color":"blue"}}"#;
-    ns.run(&["patch", "configmap", "deleted", "--field-manager=painter", "--patch", blue]);
+    let blue_patch = r#"{"data":{"color":"blue"}}"#;
+    ns.run(&["patch", "configmap", "deleted", "--field-manager=painter", "--patch", blue_patch]);
     under_load(&ns, || save(&file));
     ns.run(&["create", "configmap", "later"]);
     ns.run(&["delete", "configmap", "deleted"]);
@@ -109,8 +109,8 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     }
     check_local_snapshot(&cluster, &dir, &passphrase_args);
     cluster.lose_servers();
-    let data = cluster.data_dir(SERVERS[0]);
-    kybern.snapshot(&[&["restore", &file, "--data-dir", &data][..], &passphrase_args].concat()).expect("restored");
+    let data_dir = cluster.data_dir(SERVERS[0]);
+    kybern.snapshot(&[&["restore", &file, "--data-dir", &data_dir][..], &passphrase_args].concat()).expect("restored");
     for host in SERVERS {
         cluster.dev("start", host);
     }
@@ -124,7 +124,7 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
         kybern.run(&[&history_args[..], &args, &passphrase_args].concat()).expect("the changes before the restore");
     assert!(changes.contains("by painter") && changes.contains(r#"data.color: "red" -> "blue""#), "{changes}");
     for pod in &pods {
-        let mark = eventually("the node is back", || in_pod(pod, "cat /tmp/mark"));
+        let mark = eventually("the node is back", || run_in_pod(pod, "cat /tmp/mark"));
         assert_eq!(mark.trim_end(), "untouched", "{pod}");
     }
     ns.run(&["scale", "deployment/web", "--replicas=3"]);

@@ -31,9 +31,9 @@ impl Cluster {
 
     /// Runs `kybern ARGS` on the first server and returns its output.
     fn run(&self, args: &[&str]) -> String {
-        let data = self.data_dir("server-1");
+        let data_dir = self.data_dir("server-1");
         let mut command = Command::new(&self.program);
-        command.args(args).args(["--data-dir", &data, "--kubeconfig", &self.kubeconfig]);
+        command.args(args).args(["--data-dir", &data_dir, "--kubeconfig", &self.kubeconfig]);
         let out = command.output().expect("kybern");
         let text = [out.stdout, out.stderr].map(|s| String::from_utf8_lossy(&s).into_owned()).concat();
         assert!(out.status.success(), "kybern {args:?}: {text}");
@@ -107,13 +107,13 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     ns.wait_until_ready("client");
     let old_config = dir.path("old");
     std::fs::copy(&cluster.kubeconfig, &old_config).expect("a copy");
-    let old = Kubectl::new().with_args(&["--kubeconfig", &old_config]);
+    let old_client = Kubectl::new().with_args(&["--kubeconfig", &old_config]);
     let (server_ca, node_certificate) = (cluster.ca("server-1", "server"), cluster.node_certificate());
 
     under_load(&ns, "rotate", || assert!(cluster.certificate(&["rotate"]).contains("done")));
     assert_ne!(cluster.node_certificate(), node_certificate, "the node has a new certificate");
     assert_eq!(cluster.ca("server-1", "server"), server_ca, "the CA is unchanged");
-    old.run(&["get", "ns"], None).expect("users' certificates are left alone");
+    old_client.run(&["get", "ns"], None).expect("users' certificates are left alone");
 
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
     for ca_name in ["client", "server", "peer"] {
@@ -131,7 +131,7 @@ fn all_certificates_and_cas_are_rotated_under_load() {
         // The bundle also contains the CA that signs the nodes' certificates.
         ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
     });
-    let rejection = format!("{:#}", old.run(&["get", "ns"], None).expect_err("a kubeconfig with the old CAs"));
+    let rejection = format!("{:#}", old_client.run(&["get", "ns"], None).expect_err("a kubeconfig with the old CAs"));
     assert!(rejection.contains("certificate"), "{rejection}");
     let rejection =
         output(&["--kubeconfig", &old_config, "--insecure-skip-tls-verify", "get", "ns"], None).expect("kubectl");

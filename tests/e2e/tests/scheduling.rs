@@ -78,14 +78,14 @@ fn an_unschedulable_pod_has_the_reason_in_its_condition_and_an_event() {
 }
 
 #[test]
-fn a_gated_pod_is_scheduled_when_its_gates_are_lifted() {
+fn a_gated_pod_is_scheduled_when_its_gates_are_removed() {
     let ns = Namespace::new("gates");
     ns.apply(&pod("gated", &format!("  schedulingGates: [{{ name: example.com/wait }}]\n{SLEEP_CONTAINER}")));
     assert_eq!(condition(&ns, "gated", "PodScheduled", "reason"), "SchedulingGated");
     let row = ns.run(&["get", "pod", "gated", "--no-headers"]);
     assert!(row.contains("SchedulingGated"), "{row}");
-    let lift = r#"[{"op": "remove", "path": "/spec/schedulingGates/0"}]"#;
-    ns.run(&["patch", "pod", "gated", "--type=json", "-p", lift]);
+    let remove_gate = r#"[{"op": "remove", "path": "/spec/schedulingGates/0"}]"#;
+    ns.run(&["patch", "pod", "gated", "--type=json", "-p", remove_gate]);
     ns.wait_until_ready("gated");
     assert_eq!(condition(&ns, "gated", "PodScheduled", "status"), "True");
 }
@@ -96,7 +96,7 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     let high = PriorityClass::new(&ns, "high", 1000, "PreemptLowerPriority");
     let polite = PriorityClass::new(&ns, "polite", 2000, "Never");
     // Only one pod can use a host port, so the other pods do not fit on the first pod's node.
-    let with_port = |class: &str, node: &str| {
+    let spec_with_host_port = |class: &str, node: &str| {
         format!(
             r#"
   {class}
@@ -109,10 +109,10 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
 "#
         )
     };
-    ns.apply(&pod("lesser", &with_port("", "")));
+    ns.apply(&pod("lesser", &spec_with_host_port("", "")));
     ns.wait_until_ready("lesser");
     let same_node = format!("nodeSelector: {{ kubernetes.io/hostname: {} }}", node_of(&ns, "lesser"));
-    ns.apply(&pod("polite", &with_port(&format!("priorityClassName: {}", polite.0), &same_node)));
+    ns.apply(&pod("polite", &spec_with_host_port(&format!("priorityClassName: {}", polite.0), &same_node)));
     eventually("the pod that does not preempt waits", || {
         let message = condition(&ns, "polite", "PodScheduled", "message");
         ensure(message.contains("not eligible due to preemptionPolicy=Never."), || message.clone())
@@ -120,7 +120,7 @@ fn a_higher_priority_pod_preempts_unless_its_policy_is_never() {
     assert_eq!(ns.jsonpath(&["pod", "lesser"], "{.metadata.deletionTimestamp}").unwrap(), "");
     ns.run(&["delete", "pod", "polite", "--wait=true"]);
 
-    ns.apply(&pod("greater", &with_port(&format!("priorityClassName: {}", high.0), &same_node)));
+    ns.apply(&pod("greater", &spec_with_host_port(&format!("priorityClassName: {}", high.0), &same_node)));
     ns.wait_until_ready("greater");
     assert!(ns.run_expecting_error(&["get", "pod", "lesser"]).contains("NotFound"));
     eventually("the victim has a Preempted event", || {

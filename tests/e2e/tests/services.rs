@@ -143,12 +143,12 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
         first_response.contains(&format!("from {client_ip} at")),
         "the source address is preserved: {first_response}"
     );
-    let pod = |text: &str| text.split(" at ").nth(1).map(str::to_owned);
+    let responding_pod = |text: &str| text.split(" at ").nth(1).map(str::to_owned);
 
-    ns.run(&["delete", "pod", "--wait=false", pod(&first_response).unwrap().trim()]);
+    ns.run(&["delete", "pod", "--wait=false", responding_pod(&first_response).unwrap().trim()]);
     eventually("another endpoint takes over", || {
         let text = get("who")?;
-        ensure(pod(&text) != pod(&first_response), || text)
+        ensure(responding_pod(&text) != responding_pod(&first_response), || text)
     });
 }
 

@@ -17,7 +17,7 @@ fn total_pod_count(default: usize) -> usize {
 /// The directories of a dev cluster's first node. `Node::first` returns `None` if the tests do not run on a dev
 /// cluster.
 struct Node {
-    data: PathBuf,
+    data_dir: PathBuf,
     run: PathBuf,
     cluster: String,
 }
@@ -26,9 +26,9 @@ impl Node {
     fn first() -> Option<Self> {
         let cluster = std::env::var("KYBERN_NAME").ok()?;
         let node_dir = |base: &str| Path::new(base).join(&cluster).join("node-1");
-        let (data, run) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
+        let (data_dir, run) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
         assert!(run.join("containerd.pid").exists(), "no containerd runs in {}", run.display());
-        Some(Self { data, run, cluster })
+        Some(Self { data_dir, run, cluster })
     }
 
     /// Counts the resources on this machine that the node's pods use.
@@ -36,15 +36,15 @@ impl Node {
         let count_entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
         let is_node_mount = |line: &&str| {
-            [&self.data, &self.run].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
+            [&self.data_dir, &self.run].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
                 && !line.contains("/netns ")
         };
         let links =
             Command::new("ip").args(["-o", "link"]).output().map_or(0, |o| o.stdout.split(|b| *b == b'\n').count());
         BTreeMap::from([
             ("mounts", mounts.lines().filter(is_node_mount).count()),
-            ("pod directories", count_entries(&self.data.join("pods"))),
-            ("log directories", count_entries(&self.data.join("logs"))),
+            ("pod directories", count_entries(&self.data_dir.join("pods"))),
+            ("log directories", count_entries(&self.data_dir.join("logs"))),
             ("network namespaces", count_entries(&self.run.join("containerd/io.containerd.grpc.v1.cri/netns"))),
             ("addresses", self.count_addresses()),
             ("shims", count_entries(&self.run.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
@@ -55,7 +55,7 @@ impl Node {
 
     /// Counts the allocated addresses. Skips the lock file and the file that records the last allocation.
     fn count_addresses(&self) -> usize {
-        let entries = std::fs::read_dir(self.data.join("cni/addresses/addresses")).into_iter().flatten().flatten();
+        let entries = std::fs::read_dir(self.data_dir.join("cni/addresses/addresses")).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| name.parse::<Ipv4Addr>().is_ok()).count()
     }

@@ -5,13 +5,13 @@ use kybern_e2e::{Namespace, ensure, eventually, run, table_cells};
 
 /// Returns a workload that runs the web test image. Its pods start and stop quickly.
 fn workload(kind: &str, name: &str, extra_spec: &str) -> String {
-    let (api, selector) = match kind {
+    let (api_version, selector) = match kind {
         "ReplicationController" => ("v1", format!("{{ app: {name} }}")),
         _ => ("apps/v1", format!("{{ matchLabels: {{ app: {name} }} }}")),
     };
     format!(
         r#"
-apiVersion: {api}
+apiVersion: {api_version}
 kind: {kind}
 metadata: {{ name: {name} }}
 spec:

@@ -117,8 +117,8 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     ns.apply(&(shell_pod("p", "echo own > /data/file; cat /data/file; sleep 600") + mount + &volume));
     ns.wait_until_ready("p");
     assert_eq!(ns.run(&["logs", "p"]), "own");
-    let owner = "{.metadata.labels.of} {.metadata.ownerReferences[0].name} {.status.phase}";
-    assert_eq!(ns.jsonpath(&["pvc", "p-data"], owner).unwrap(), "p p Bound");
+    let owner_path = "{.metadata.labels.of} {.metadata.ownerReferences[0].name} {.status.phase}";
+    assert_eq!(ns.jsonpath(&["pvc", "p-data"], owner_path).unwrap(), "p p Bound");
     let volume = ns.jsonpath(&["pvc", "p-data"], "{.spec.volumeName}").unwrap();
     ns.run(&["delete", "pod", "p", "--wait=true"]);
     eventually("claim and volume are deleted with the pod", || {
@@ -225,9 +225,9 @@ fn a_claim_with_a_custom_data_source_is_bound_to_the_populated_volume() {
     let source = "spec:\n  dataSourceRef: { apiGroup: example.com, kind: Backup, name: monday }\n";
     ns.apply(&claim("data").replace("spec:\n", source));
     ns.apply(&pod_with_claim("reader", "cat /data/file"));
-    let selected_node = r"{.metadata.annotations.volume\.kubernetes\.io/selected-node}";
+    let selected_node_path = r"{.metadata.annotations.volume\.kubernetes\.io/selected-node}";
     let node = eventually("the scheduler selects a node", || {
-        let node = ns.jsonpath(&["pvc", "data"], selected_node)?;
+        let node = ns.jsonpath(&["pvc", "data"], selected_node_path)?;
         ensure(!node.is_empty(), || "no node".into()).map(|()| node)
     });
 

@@ -152,14 +152,14 @@ fn check_status(kind: &str, (phase, fields): (&str, &Value), pointer: &str, stat
     // Wait for the controller to set the phase. After that, it no longer changes the status.
     let in_phase = format!("--for=jsonpath={{.status.phase}}={phase}");
     ns.run(&["wait", kind, ns.name(), &in_phase, "--timeout=30s"]);
-    let path = [kind, ns.name(), "--subresource=status"];
-    let stored_message = || ns.object_json(&path).unwrap().pointer(pointer).cloned();
+    let status_args = [kind, ns.name(), "--subresource=status"];
+    let stored_message = || ns.object_json(&status_args).unwrap().pointer(pointer).cloned();
 
     let patch = json!({"status": status("patched")}).to_string();
-    ns.run(&[&["patch"][..], &path, &["--type=merge", "-p", &patch]].concat());
+    ns.run(&[&["patch"][..], &status_args, &["--type=merge", "-p", &patch]].concat());
     assert_eq!(stored_message(), Some("patched".into()));
     eventually("the status is updated", || {
-        let mut stored = ns.object_json(&path)?;
+        let mut stored = ns.object_json(&status_args)?;
         stored["status"] = status("updated");
         stored["status"]["phase"] = phase.into();
         ns.kubectl_with(&["replace", "--subresource=status", "-f", "-"], &stored.to_string())

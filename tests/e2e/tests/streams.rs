@@ -50,7 +50,7 @@ fn logs_support_limits_timestamps_follow_and_previous() {
 }
 
 #[test]
-fn exec_carries_input_output_and_exit_code() {
+fn exec_forwards_input_output_and_exit_code() {
     let ns = Namespace::new("exec");
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
@@ -68,7 +68,7 @@ fn exec_carries_input_output_and_exit_code() {
 
 /// As in `kubectl exec … | less`: no output is lost when the runtime or the server closes its connection early.
 #[test]
-fn slow_readers_receive_all_output_of_a_command() {
+fn slow_readers_receive_all_output_from_a_command() {
     let ns = Namespace::new("slow");
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
@@ -131,7 +131,7 @@ fn files_and_directories_are_copied_both_ways() {
 }
 
 #[test]
-fn ports_of_pods_and_services_are_forwarded() {
+fn port_forward_works_for_pods_services_and_deployments() {
     let ns = Namespace::new("forward");
     ns.apply(&web_deployment("web", 1));
     ns.wait_for_rollout("web");

@@ -47,7 +47,7 @@ impl ApiClient {
 
     fn from_kubeconfig(kubeconfig: &Path, servers: Vec<String>) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig)?;
-        let data = |key: &str| -> Result<Vec<u8>> {
+        let decode_field = |key: &str| -> Result<Vec<u8>> {
             let line = text
                 .lines()
                 .find_map(|l| l.trim().strip_prefix(&format!("{key}: ")))
@@ -55,12 +55,12 @@ impl ApiClient {
             Ok(STANDARD.decode(line.trim_matches('"'))?)
         };
         let mut roots = rustls::RootCertStore::empty();
-        for ca in CertificateDer::pem_slice_iter(&data("certificate-authority-data")?) {
+        for ca in CertificateDer::pem_slice_iter(&decode_field("certificate-authority-data")?) {
             roots.add(ca?)?;
         }
-        let certificate = data("client-certificate-data")?;
+        let certificate = decode_field("client-certificate-data")?;
         let chain = CertificateDer::pem_slice_iter(&certificate).collect::<Result<Vec<_>, _>>()?;
-        let key = PrivateKeyDer::from_pem_slice(&data("client-key-data")?)?;
+        let key = PrivateKeyDer::from_pem_slice(&decode_field("client-key-data")?)?;
         Ok(Self { tls: Arc::new(tls_config(roots, chain, key)?), servers, port: 6443 })
     }
 

@@ -15,7 +15,7 @@ const NODES: [&str; 2] = ["node-1", "node-2"];
 const ROUNDS: usize = 3;
 /// Time within which a node notices that a server is gone.
 const DETECTION_TIME: Duration = Duration::from_secs(8);
-const CALLS: usize = 30;
+const API_CALLS: usize = 30;
 
 const WORKLOADS: &str = r#"
 apiVersion: apps/v1
@@ -78,13 +78,13 @@ pub(super) fn run() -> Result<()> {
             powered_off_at.elapsed().as_secs_f64()
         );
         std::thread::sleep(DETECTION_TIME);
-        let call = format!("for i in $(seq {CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
+        let call = format!("for i in $(seq {API_CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
         let output = cluster
             .retry("a pod calls the API", || cluster.kubectl(&["exec", "daemonset/web", "--", "sh", "-c", &call]))?;
         ensure!(!output.contains("lost"), "the `kubernetes` Service routes to a server that is off:\n{output}");
         cluster.kybern(&["dev", "start", &leader])?;
     }
-    println!("    with a server off, {CALLS} of {CALLS} calls from a pod reach the API");
+    println!("    with a server off, {API_CALLS} of {API_CALLS} calls from a pod reach the API");
     drop(cluster);
     inventory.check_no_leftovers()
 }

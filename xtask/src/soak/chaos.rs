@@ -293,11 +293,11 @@ fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
     let entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
     let mut counts = BTreeMap::new();
     for node in HOSTS.iter().filter(|host| host.starts_with("node")) {
-        let data = cluster.host_dir(node);
+        let data_dir = cluster.host_dir(node);
         let containerd = Path::new("/run/kybern/chaos").join(node).join("containerd");
-        counts.insert(format!("{node}: pod directories"), entries(&data.join("pods")));
-        counts.insert(format!("{node}: addresses"), count_addresses(&data.join("cni/addresses/addresses")));
-        counts.insert(format!("{node}: volumes"), entries(&data.join("storage")));
+        counts.insert(format!("{node}: pod directories"), entries(&data_dir.join("pods")));
+        counts.insert(format!("{node}: addresses"), count_addresses(&data_dir.join("cni/addresses/addresses")));
+        counts.insert(format!("{node}: volumes"), entries(&data_dir.join("storage")));
         let namespaces = containerd.join("io.containerd.grpc.v1.cri/netns");
         counts.insert(format!("{node}: network namespaces"), entries(&namespaces));
         let tasks = containerd.join("io.containerd.runtime.v2.task/k8s.io");

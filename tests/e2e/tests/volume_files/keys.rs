@@ -44,13 +44,13 @@ impl Source {
         }
     }
 
-    /// Checks the permissions and the content of the volume's file. `security` is the pod's securityContext.
-    fn check_file(self, options: &Value, security: &Value, mode: &str) {
+    /// Checks the permissions and the content of the volume's file. `security_context` is the pod's securityContext.
+    fn check_file(self, options: &Value, security_context: &Value, mode: &str) {
         let ns = namespace();
         self.create(&ns, "keys", "value-1");
         let file = format!("/volumes/0/{}", options["items"][0]["path"].as_str().unwrap_or("data-1"));
         let mut pod = pod(&format!("stat -Lc %a {file}; cat {file}"), &[self.volume("keys", options)]);
-        pod["spec"]["securityContext"] = security.clone();
+        pod["spec"]["securityContext"] = security_context.clone();
         assert_eq!(run_to_completion(&ns, &pod), format!("{mode}\nvalue-1"));
     }
 
@@ -135,11 +135,11 @@ fn all_keys_with_mode(mode: u32) -> Value {
     json!({"defaultMode": mode})
 }
 
-fn mapping() -> Value {
+fn key_mapping() -> Value {
     json!({"items": [{"key": "data-1", "path": "path/to/data-2"}]})
 }
 
-fn mapping_with_mode(mode: u32) -> Value {
+fn key_mapping_with_mode(mode: u32) -> Value {
     json!({"items": [{"key": "data-1", "path": "path/to/data-2", "mode": mode}]})
 }
 
@@ -164,19 +164,19 @@ fn config_map_with_default_mode() {
 /// "ConfigMap Volume, with mapping"
 #[test]
 fn config_map_with_mapping() {
-    ConfigMap.check_file(&mapping(), &as_root(), "644");
+    ConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, with mapping, volume mode set"
 #[test]
 fn config_map_with_mapping_and_mode() {
-    ConfigMap.check_file(&mapping_with_mode(0o400), &as_root(), "400");
+    ConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping, non-root user"
 #[test]
 fn config_map_with_mapping_as_non_root() {
-    ConfigMap.check_file(&mapping(), &as_non_root(), "644");
+    ConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, multiple volume maps"
@@ -218,13 +218,13 @@ fn secret_with_default_mode() {
 /// "Secrets Volume, mapping"
 #[test]
 fn secret_with_mapping() {
-    Secret.check_file(&mapping(), &as_root(), "644");
+    Secret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Secrets Volume, mapping, volume mode 0400"
 #[test]
 fn secret_with_mapping_and_mode() {
-    Secret.check_file(&mapping_with_mode(0o400), &as_root(), "400");
+    Secret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping multiple volume paths"
@@ -260,19 +260,19 @@ fn projected_config_map_with_default_mode() {
 /// "Projected Volume, ConfigMap, mapped"
 #[test]
 fn projected_config_map_with_mapping() {
-    ProjectedConfigMap.check_file(&mapping(), &as_root(), "644");
+    ProjectedConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, mapped, volume mode 0400"
 #[test]
 fn projected_config_map_with_mapping_and_mode() {
-    ProjectedConfigMap.check_file(&mapping_with_mode(0o400), &as_root(), "400");
+    ProjectedConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped, non-root user"
 #[test]
 fn projected_config_map_with_mapping_as_non_root() {
-    ProjectedConfigMap.check_file(&mapping(), &as_non_root(), "644");
+    ProjectedConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, multiple volume paths"
@@ -314,13 +314,13 @@ fn projected_secret_with_default_mode() {
 /// "Projected Volume, Secrets, mapped"
 #[test]
 fn projected_secret_with_mapping() {
-    ProjectedSecret.check_file(&mapping(), &as_root(), "644");
+    ProjectedSecret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, Secrets, mapped, volume mode 0400"
 #[test]
 fn projected_secret_with_mapping_and_mode() {
-    ProjectedSecret.check_file(&mapping_with_mode(0o400), &as_root(), "400");
+    ProjectedSecret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped, multiple paths"
@@ -363,7 +363,7 @@ fn config_map_with_text_and_binary_data() {
 
 /// "Secrets Volume, volume mode default, secret with same name in different namespace"
 #[test]
-fn secret_with_the_name_of_another_namespaces_secret() {
+fn secret_with_the_same_name_in_another_namespace() {
     let (ns, other) = (namespace(), namespace());
     Secret.create(&ns, "keys", "own");
     Secret.create(&other, "keys", "other");

@@ -18,8 +18,8 @@ const POLICIES: usize = 10;
 const REPETITIONS: usize = 1_000;
 
 /// Runs all measurements in order.
-pub(super) async fn run(cluster: &Cluster, api: &ApiClient, maps: &Objects) -> Result<()> {
-    let config_map = maps.object("reviewed", "none");
+pub(super) async fn run(cluster: &Cluster, api: &ApiClient, config_maps: &Objects) -> Result<()> {
+    let config_map = config_maps.object("reviewed", "none");
     measure_webhooks(cluster, api, &config_map).await?;
     measure_policies(api, &config_map).await
 }

@@ -44,7 +44,7 @@ impl Generator {
     /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
     /// every third one has CEL rules.
     pub(super) fn definition(&self, number: usize) -> Value {
-        let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
+        let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
@@ -55,10 +55,10 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(SIZE / names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
             })
         };
-        let versions: Vec<Value> = names.iter().map(version).collect();
+        let versions: Vec<Value> = version_names.iter().map(version).collect();
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": name(number)},
@@ -139,12 +139,12 @@ fn add_descriptions(schema: &mut Value, words: &mut Words) {
 /// A pseudo-random sequence of words that depends only on the seed.
 struct Words {
     state: u64,
-    all: Vec<&'static str>,
+    vocabulary: Vec<&'static str>,
 }
 
 impl Words {
     fn new(state: u64) -> Self {
-        Self { state, all: WORDS.split(' ').collect() }
+        Self { state, vocabulary: WORDS.split(' ').collect() }
     }
 
     fn next_below(&mut self, end: usize) -> usize {
@@ -156,8 +156,8 @@ impl Words {
     /// Returns a sentence of 8 to 31 words. That averages about 120 bytes, like the descriptions in real definitions.
     fn sentence(&mut self) -> String {
         let count = 8 + self.next_below(24);
-        let indexes: Vec<usize> = (0..count).map(|_| self.next_below(self.all.len())).collect();
-        indexes.into_iter().map(|index| self.all[index]).collect::<Vec<_>>().join(" ")
+        let indexes: Vec<usize> = (0..count).map(|_| self.next_below(self.vocabulary.len())).collect();
+        indexes.into_iter().map(|index| self.vocabulary[index]).collect::<Vec<_>>().join(" ")
     }
 }
 

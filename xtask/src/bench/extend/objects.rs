@@ -117,12 +117,12 @@ mod tests {
 
     #[test]
     fn both_kinds_have_objects_of_the_same_size() {
-        let (definition, gadgets, maps) = Objects::comparable_pair("a").expect("the objects");
-        assert_eq!(gadgets.size(), maps.size());
+        let (definition, gadgets, config_maps) = Objects::comparable_pair("a").expect("the objects");
+        assert_eq!(gadgets.size(), config_maps.size());
         let rules =
             definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-validations");
         assert_eq!(rules.and_then(Value::as_array).map(Vec::len), Some(2));
-        let map: Value = serde_json::from_slice(&maps.object("a", "b")).expect("JSON");
+        let map: Value = serde_json::from_slice(&config_maps.object("a", "b")).expect("JSON");
         assert_eq!(map["data"].as_object().map(Map::len), Some(30));
         assert_eq!(map["metadata"], json!({"name": "a", "labels": {"for": "b"}}));
     }

@@ -210,8 +210,8 @@ async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Durat
     for ((label, with_definitions), without_definitions) in
         ["creates", "gets"].into_iter().zip(with_definitions).zip(without_definitions)
     {
-        let percentage = |figure: fn(&LoadResult) -> f64| {
-            median_of(&with_definitions, figure) / median_of(&without_definitions, figure) * 100.0
+        let percentage = |metric: fn(&LoadResult) -> f64| {
+            median_of(&with_definitions, metric) / median_of(&without_definitions, metric) * 100.0
         };
         let [rate, cpu_time] = [percentage(|load| load.rate), percentage(|load| load.cpu_time)];
         let label = format!("ConfigMap {label}, relative to the rate without definitions");

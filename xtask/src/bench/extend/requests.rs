@@ -34,8 +34,8 @@ pub(super) async fn run(
             runs.push([custom, measure(cluster, api, config_maps, operation, duration).await?]);
         }
         let percentage = median_of(&runs, |[custom, built_in]: &[LoadResult; 2]| custom.rate / built_in.rate) * 100.0;
-        let medians = |figure: fn(&LoadResult) -> f64| {
-            [0, 1].map(|kind| median_of(&runs, |run: &[LoadResult; 2]| figure(&run[kind])))
+        let medians = |metric: fn(&LoadResult) -> f64| {
+            [0, 1].map(|kind| median_of(&runs, |run: &[LoadResult; 2]| metric(&run[kind])))
         };
         let ([custom, built_in], cpu_times) = (medians(|load| load.rate), medians(|load| load.cpu_time));
         let [custom_cpu, built_in_cpu] = cpu_times;

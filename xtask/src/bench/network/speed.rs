@@ -29,13 +29,13 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
         pod_results.push(measure_throughput(cluster, pods.0, pods.1)?);
         plain_results.push(measure_throughput(cluster, plain.0, plain.1)?);
     }
-    let column_median = |results: &[[f64; 2]], i: usize| median(results.iter().map(|f| f[i]).collect());
+    let median_at = |results: &[[f64; 2]], i: usize| median(results.iter().map(|f| f[i]).collect());
     print_row(
         label,
-        format!("{:.1} Gbit/s", column_median(&pod_results, 0)),
-        &format!("plain {:.1} Gbit/s", column_median(&plain_results, 0)),
+        format!("{:.1} Gbit/s", median_at(&pod_results, 0)),
+        &format!("plain {:.1} Gbit/s", median_at(&plain_results, 0)),
     );
-    let percentage = column_median(&pod_results, 1) / column_median(&plain_results, 1) * 100.0;
+    let percentage = median_at(&pod_results, 1) / median_at(&plain_results, 1) * 100.0;
     print_row("  relative to the plain link, by CPU time", format!("{percentage:.0} %"), ">= 90 %");
     Ok(())
 }

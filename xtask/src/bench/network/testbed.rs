@@ -72,10 +72,10 @@ fn find_pod_netns(seconds: u32) -> Result<String> {
     bail!("no process sleeps for {seconds} seconds")
 }
 
-pub(super) fn run_ip(line: &str) -> Result<()> {
-    let out = Command::new("ip").args(line.split(' ')).output().context("ip")?;
+pub(super) fn run_ip(args: &str) -> Result<()> {
+    let out = Command::new("ip").args(args.split(' ')).output().context("ip")?;
     if !out.status.success() {
-        bail!("ip {line}: {}", String::from_utf8_lossy(&out.stderr).trim());
+        bail!("ip {args}: {}", String::from_utf8_lossy(&out.stderr).trim());
     }
     Ok(())
 }

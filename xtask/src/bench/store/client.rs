@@ -86,7 +86,7 @@ impl System {
         }
         let rate = times.len() as f64 / start_time.elapsed().as_secs_f64();
         times.sort_unstable_by(f64::total_cmp);
-        let quantile = |share: f64| times.get((times.len() as f64 * share) as usize).copied().unwrap_or_default();
+        let quantile = |fraction: f64| times.get((times.len() as f64 * fraction) as usize).copied().unwrap_or_default();
         Ok(Speed { rate, p50: quantile(0.5), p99: quantile(0.99) })
     }
 }
