@@ -25,7 +25,7 @@ const LICENCES: &[&str] = &[
     "bzip2-1.0.6",
 ];
 
-/// Banned crates, with the reason.
+/// Banned crates, each with the reason and the crate to use instead.
 const BANNED: &[(&str, &str)] = &[
     ("openssl", "one TLS stack: rustls"),
     ("openssl-sys", "one TLS stack: rustls"),

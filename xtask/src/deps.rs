@@ -110,7 +110,7 @@ fn packages(metadata: &Value) -> impl Iterator<Item = &Value> {
     metadata["packages"].as_array().into_iter().flatten()
 }
 
-/// Returns `api` for `kybern-api`; None for the binary and xtask, which the table does not restrict.
+/// Strips the prefix `kybern-`. Returns `None` for the `kybern` binary and xtask, which the table does not restrict.
 fn short_name(name: &str) -> Option<&str> {
     name.strip_prefix("kybern-")
 }

@@ -71,7 +71,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
     anchors
 }
 
-/// Returns each link's target with the text that follows the link, up to the next one.
+/// Returns each link's target, together with the text between that link and the next one.
 fn links(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')'))
 }
@@ -127,8 +127,8 @@ fn sources() -> Result<String> {
     Ok(text.replace("\\\"", "\""))
 }
 
-/// Finds the messages that `page` quotes as code in the first column of a table, and returns the parts of them that
-/// `sources` does not contain. In a message, `…` stands for any text.
+/// Finds the messages that `page` quotes as code in the first column of a table. In a message, `…` stands for any text.
+/// Returns those of the remaining parts that `sources` does not contain.
 fn missing_messages<'a>(page: &'a str, sources: &'a str) -> impl Iterator<Item = &'a str> {
     let cells = prose(page).filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0));
     let messages = cells.filter(|cell| !cell.contains('`'));

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use std::path::PathBuf;
 
-/// Returns the path of a program.
+/// Returns the path of the release build of the program called `name`.
 pub(crate) fn program_path(name: &str) -> Result<PathBuf> {
     let target = std::env::var("CARGO_TARGET_DIR").context("CARGO_TARGET_DIR is not set: run through deploy/env.sh")?;
     Ok(PathBuf::from(target).join("release").join(name))

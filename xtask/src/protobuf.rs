@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// The directory of each repository, and the prefix of its definitions' names in the schema table.
+/// Each repository's directory, and the prefix that the names of its definitions have in the schema table.
 const ROOTS: &[(&str, &str)] = &[
     ("api", "io.k8s.api"),
     ("apimachinery", "io.k8s.apimachinery"),
@@ -28,7 +28,7 @@ const ROOTS: &[(&str, &str)] = &[
 /// A field of a Go struct with a protobuf tag.
 struct TaggedField {
     number: u32,
-    /// The name in JSON; None when JSON omits the field (`-`, or no tag).
+    /// The field's name in JSON, or `None` if JSON omits the field (`-`, or no tag).
     json: Option<String>,
     go_type: String,
     inline: bool,

@@ -26,7 +26,8 @@ const SCALARS: &[(&str, &str)] = &[
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "x"),
 ];
 
-/// Defaults for fields that are keys in a list of type `map`: an item without the field has this value as its key.
+/// Defaults for fields that are keys in a list of type `map`, as (definition, field, default). If an item lacks the
+/// field, the default serves as its key.
 const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
     ("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP"),

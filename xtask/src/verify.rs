@@ -33,9 +33,9 @@ pub fn run(with_tests: bool) -> Result<()> {
     Ok(())
 }
 
-/// Runs unit and integration tests with the workspace's crates unoptimised, because they then compile in a third of the
-/// time and run only slightly slower. Dependencies are optimised as in a release build. Unoptimised code has larger
-/// stack frames, so the tests get larger stacks.
+/// Runs unit and integration tests with the workspace's crates unoptimised, because the tests then compile in a third
+/// of the time and run only slightly slower. Dependencies are optimised as in a release build. Unoptimised code has
+/// larger stack frames, so the tests get larger stacks.
 fn run_tests() -> Result<()> {
     let members = deps::members()?;
     let unoptimised = members.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));

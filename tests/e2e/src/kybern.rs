@@ -44,7 +44,11 @@ impl Kybern {
             return Ok(text(&out.stdout));
         }
         let stderr = text(&out.stderr);
-        assert_eq!(stderr.lines().filter(|line| line.starts_with("error: ")).count(), 1, "one error line: {stderr}");
+        assert_eq!(
+            stderr.lines().filter(|line| line.starts_with("error: ")).count(),
+            1,
+            "expected one error line: {stderr}"
+        );
         Err(stderr)
     }
 
@@ -57,7 +61,7 @@ impl Kybern {
     }
 }
 
-/// Copies the program that `KYBERN` points to and appends a byte, so that the copy works the same but counts as a
+/// Copies the program that `KYBERN` points to and appends a byte, so that the copy behaves the same but counts as a
 /// different build. Returns the path of the copy.
 ///
 /// # Panics

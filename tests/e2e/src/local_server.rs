@@ -18,8 +18,8 @@ pub struct LocalServer {
 }
 
 impl LocalServer {
-    /// Starts a server with the program that `KYBERN` points to. `flags` are appended to the flags for its name, paths
-    /// and ports.
+    /// Starts a server with the program that `KYBERN` points to. `flags` are appended to the flags that set the
+    /// server's name, paths and ports.
     pub fn start(dir: &TempDir, name: &str, flags: &[&str]) -> Self {
         let (api_port, peer_port) = (free_port().to_string(), free_port().to_string());
         let (data_dir, kubeconfig) = (dir.path(name), dir.path(&format!("{name}.yaml")));
@@ -52,7 +52,7 @@ impl LocalServer {
         eventually("the server is ready", || self.kubectl().run(&["get", "--raw", "/readyz"], None));
     }
 
-    /// Returns the flags with which another server joins this one.
+    /// Returns the flags that another server needs to join this one.
     ///
     /// # Panics
     /// If no token can be created.

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use std::time::{Duration, Instant};
 
-/// Default timeout.
+/// How long `eventually` waits.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Repeats `check` until it succeeds or [`DEFAULT_TIMEOUT`] has passed.

@@ -86,9 +86,9 @@ fn a_user_is_created_authorized_and_revoked() {
     };
     let (ns, dir) = (Namespace::new("user"), TempDir::new("user"));
     let (user, group) = (format!("ann-{}", std::process::id()), format!("devs-{}", std::process::id()));
-    let (config, data) = (dir.path("config"), format!("/var/lib/kybern/dev/{cluster}/server-1"));
+    let (config, data_dir) = (dir.path("config"), format!("/var/lib/kybern/dev/{cluster}/server-1"));
     let create_user = |groups: &[&str]| {
-        let mut args = vec!["kubeconfig", "create", &user, "--expires", "1h", "-o", &config, "--data-dir", &data];
+        let mut args = vec!["kubeconfig", "create", &user, "--expires", "1h", "-o", &config, "--data-dir", &data_dir];
         args.extend(groups.iter().flat_map(|g| ["--group", g]));
         kybern(&args)
     };
@@ -107,7 +107,7 @@ fn a_user_is_created_authorized_and_revoked() {
     assert!(auth_why("delete").starts_with("no: "), "{}", auth_why("delete"));
 
     let certificate = dir.path("ann.crt");
-    let data = run(
+    let certificate_base64 = run(
         &[
             "config",
             "view",
@@ -119,7 +119,7 @@ fn a_user_is_created_authorized_and_revoked() {
         ],
         None,
     );
-    std::fs::write(dir.path("b64"), data.unwrap()).unwrap();
+    std::fs::write(dir.path("b64"), certificate_base64.unwrap()).unwrap();
     let decode = ["base64", "-d", "-A", "-in", &dir.path("b64"), "-out", &certificate];
     assert!(Command::new("openssl").args(decode).status().expect("openssl").success());
     let (revoked, output) = kybern(&["certificate", "revoke", &certificate, "--reason", "lost laptop"]);

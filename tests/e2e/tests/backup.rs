@@ -109,7 +109,7 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     assert!(extracted.contains("kind: Secret") && extracted.contains("password: eHl6enk="), "{extracted}");
 }
 
-/// A file system of 16 KB, which is unmounted when this value is dropped.
+/// A 16 KB file system, which is unmounted when this value is dropped.
 struct SmallDisk(String);
 
 impl SmallDisk {

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, eventually};
 use std::time::{Duration, Instant};
 
-/// `BANDWIDTH` is the limit in bits per second. `SERVE_FILE` is a command that serves a file that takes two seconds to
+/// `BANDWIDTH` is the limit in bits per second. The command `SERVE_FILE` serves a file that takes two seconds to
 /// transfer at that limit.
 const BANDWIDTH: &str = "8M";
 const SERVE_FILE: &str = "dd if=/dev/zero of=/tmp/part bs=1M count=2 2>/dev/null; mv /tmp/part /tmp/zeros; \

@@ -4,8 +4,8 @@
 use kybern_e2e::{Namespace, shell_pod};
 use std::process::Command;
 
-/// Creates a namespace with a running pod, and runs a client program with their names as its last arguments. Returns
-/// the lines of its output.
+/// Creates a namespace with a running pod, and runs a client program with the namespace and the pod name as its last
+/// arguments. Returns the lines that the program prints.
 fn run_client(program: &str, leading_args: &[&str], namespace_prefix: &str) -> Vec<String> {
     let ns = Namespace::new(namespace_prefix);
     ns.apply(&shell_pod("runner", "echo started; sleep 600"));

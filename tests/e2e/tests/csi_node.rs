@@ -94,7 +94,7 @@ fn kill_agent(program: &str) {
 }
 
 /// For each CSI call that mounts or unmounts a volume, kills the agent after the call has taken effect but before the
-/// driver responds. `source` must be a volume that contains `file` with the text `kept` and that no pod uses.
+/// driver responds. The volume `source` must be unused, and must contain a file named `file` with the text `kept`.
 fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, handle: &str) {
     let ns = driver.ns;
     for (name, method) in [
@@ -159,7 +159,7 @@ fn volumes_survive_driver_and_agent_crashes() {
     ns.wait_until_ready("reader");
     assert_eq!(ns.run(&["logs", "reader"]), "kept");
     let restarts = ns.jsonpath(&["pod", &driver.name], "{.status.containerStatuses[0].restartCount}").unwrap();
-    assert_eq!(restarts, "1", "the driver crashed after mounting the volume");
+    assert_eq!(restarts, "1", "the driver crashed once, after mounting the volume");
     driver.wait_for_mounts(&handle, 3);
 
     ns.run(&["delete", "pod", "writer", "reader"]);

@@ -65,7 +65,7 @@ fn provision(ns: &Namespace) -> String {
     volume
 }
 
-/// Expands the volume while its pod runs.
+/// Expands the volume while its pod is running.
 fn expand(ns: &Namespace) {
     ns.run(&["patch", "pvc", "data", "-p", r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#]);
     eventually("the volume grows", || {
@@ -74,7 +74,8 @@ fn expand(ns: &Namespace) {
     });
 }
 
-/// Takes a snapshot, changes the volume, and creates volumes from the snapshot and from the volume.
+/// Takes a snapshot and then changes the volume. Restores the snapshot into one new volume, and clones the changed
+/// volume into another.
 fn copy(ns: &Namespace) {
     ns.apply(
         "apiVersion: snapshot.storage.k8s.io/v1\nkind: VolumeSnapshot\nmetadata: { name: before }\n\

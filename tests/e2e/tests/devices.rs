@@ -32,7 +32,7 @@ impl Drop for Cleanup {
 }
 
 /// Returns a pod with one device from the plugin and one from the DRA driver. `placement` contains additional fields
-/// for its spec.
+/// for the pod's spec.
 fn pod(name: &str, placement: &str) -> String {
     format!(
         r#"
@@ -89,7 +89,7 @@ fn wait_for_allocatable(ns: &Namespace, node: &str, expected: &str) {
 }
 
 /// Kills a node's agent, and waits until the plugin and the driver, which run in `driver_pods`, have registered with
-/// the new agent. Returns false if this is not a `kybern dev` cluster.
+/// the restarted agent. Does nothing and returns false if this is not a `kybern dev` cluster.
 fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
     let (Ok(kybern), Ok(cluster)) = (std::env::var("KYBERN"), std::env::var("KYBERN_NAME")) else { return false };
     // The logs cannot be read while there is no agent.
@@ -142,7 +142,7 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
         assert_eq!(devices(&ns, "first"), first_devices);
     }
     // The scheduler counts the first pod's device as used even though it is unhealthy, so a second pod only fits once
-    // both devices are healthy.
+    // both of the plugin's devices are healthy.
     ns.run(&["exec", &driver_pods[0], "--", "device-plugin", "healthy", &first_devices[0]]);
     wait_for_allocatable(&ns, &node, "2");
     ns.apply(&pod("second", &format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}")));

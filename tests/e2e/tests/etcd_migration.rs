@@ -12,7 +12,7 @@ fn run(program: &str, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A certificate for 127.0.0.1, and its CA. Both etcd and its clients use it.
+/// A certificate for 127.0.0.1, and its CA. Both etcd and its clients use this certificate.
 struct Certificate {
     ca: String,
     cert: String,
@@ -35,7 +35,7 @@ impl Certificate {
     }
 }
 
-/// A running etcd with the content of a snapshot.
+/// A running etcd that was restored from a snapshot.
 struct Etcd {
     _process: Process,
     url: String,

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Commands that use the keys that [`transcript`] puts first. The placeholders FIRST to FOURTH stand for the revisions
-/// of those four puts.
+/// Commands that use the keys from the four puts at the start of [`transcript`]. The placeholders FIRST to FOURTH stand
+/// for the revisions of those puts.
 const READS_AND_WRITES: &[&str] = &[
     "get key/a",
     "get key",
@@ -38,7 +38,7 @@ const TRANSACTIONS: &[&str] = &[
     "\nput key/a 1\nput key/a 2\n\n\n",
 ];
 
-/// Commands that use a lease of 600 seconds. LEASE stands for its ID.
+/// Commands that use a 600-second lease. LEASE stands for its ID.
 const LEASE_COMMANDS: &[&str] = &[
     "put key/leased 1 --lease=LEASE",
     "lease timetolive LEASE --keys",
@@ -102,7 +102,7 @@ struct Etcd {
 }
 
 impl Etcd {
-    /// Starts an etcd, with the keys of a snapshot if there is one.
+    /// Starts an etcd. If `snapshot` is given, restores it first.
     fn start(bin_dir: &str, data_dir: &str, snapshot: Option<&str>) -> Self {
         let [url, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let cluster = format!("default={peer}");
@@ -198,7 +198,7 @@ fn kvs(client: &Kubectl) -> Vec<Value> {
     serde_json::from_value(response["kvs"].take()).expect("a list of keys")
 }
 
-/// Runs a fixed series of commands on a cluster to which no etcd client has written yet. Returns etcdctl's output.
+/// Runs a fixed series of commands on a cluster that no etcd client has written to yet. Returns etcdctl's output.
 fn transcript(client: &Kubectl) -> Vec<String> {
     let mut session = Session { client, placeholders: Vec::new(), transcript: Vec::new() };
     for (name, key, value) in

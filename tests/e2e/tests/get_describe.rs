@@ -1,4 +1,4 @@
-//! Tests every output format of `kubectl get`, and `kubectl describe`.
+//! Tests `kubectl describe`, and every output format of `kubectl get`.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod, table_cells, web_deployment};
 

@@ -15,7 +15,7 @@ struct Release<'a> {
 }
 
 impl Release<'_> {
-    /// Runs `helm VERB greetings ...` and waits for the result.
+    /// Runs `helm VERB greetings ...` with `--wait`, and returns its output.
     fn run(&self, verb: &str, args: &[&str]) -> Result<String> {
         let common = ["--namespace", self.ns.name(), "--wait", "--timeout", "90s"];
         let output = Command::new(&self.helm).args([verb, "greetings"]).args(args).args(common).output()?;
@@ -50,7 +50,8 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
     let (release, directory, plural) = (Release { helm, ns: &ns }, TempDir::new(prefix), greetings.plural());
     let chart = copy_chart(&directory, greetings.group());
 
-    // The operator is not allowed to create its certificate, so it starts only if the pre-install hook has created it.
+    // The operator is not allowed to create its own certificate, so it starts only if the pre-install hook has created
+    // one.
     release.run("install", &[&chart]).unwrap();
     let accepted = eventually("the webhooks have their certificate", || greetings.create_dry_run(" hello "));
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");

@@ -3,7 +3,7 @@
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
 use std::time::{Duration, Instant};
 
-/// Starts a pod that prints a message when it receives SIGTERM, with a shell command as its preStop hook.
+/// Starts a pod that prints a message when it receives SIGTERM. Its preStop hook is the shell command `hook`.
 fn start_pod_with_hook(ns: &Namespace, grace_seconds: u32, hook: &str) {
     let script = "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done";
     let pod = shell_pod("p", script).replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace_seconds}"));

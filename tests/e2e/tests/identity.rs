@@ -199,7 +199,7 @@ spec:
 /// response.
 fn request_from_pod(ns: &Namespace, credentials: &str, path: &str) -> anyhow::Result<String> {
     let token_dir = "/var/run/secrets/kubernetes.io/serviceaccount";
-    // Uses an empty kubeconfig and hides the pod's environment, so that only the given flags have an effect.
+    // Use an empty kubeconfig and hide the pod's environment, so that only the given flags have an effect.
     let script = format!(
         "unset KUBERNETES_SERVICE_HOST && cd {token_dir} && : > /tmp/none && \
          kubectl --kubeconfig /tmp/none --server https://kubernetes.default.svc \
@@ -226,8 +226,8 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     let user = format!("system:serviceaccount:{}:web", ns.name());
     assert!(text.contains("(Forbidden)") && text.contains(&user), "{text}");
     // Kybern has no anonymous user, so the answer is "Unauthorized" rather than the "Forbidden" for system:anonymous
-    // that older documentation shows. kubectl insists on credentials, so it gets a username and a password, which the
-    // API ignores.
+    // that older documentation shows. kubectl insists on credentials, so pass a username and a password, which the API
+    // server ignores.
     let without_token = "--username nobody --password none";
     for request_path in [path("pods"), "/api".to_owned()] {
         let text = error_of(without_token, &request_path);
@@ -265,7 +265,7 @@ fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted
     let forged = format!("{}AAAA", &token[..token.len() - 4]);
     let text = format!("{:#}", get(&forged, "pods").unwrap_err());
     assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
-    // A token becomes invalid when the object to which it is bound is deleted.
+    // A token becomes invalid when the object it is bound to is deleted.
     ns.run(&["delete", "pod", "client"]);
     eventually("the token is invalid once its pod is deleted", || {
         let is_rejected = get(&token, "pods")

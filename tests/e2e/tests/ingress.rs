@@ -199,8 +199,8 @@ fn public_key_hash(certificate: &str) -> String {
     String::from_utf8_lossy(&out.stdout).trim().to_owned()
 }
 
-/// Deploys a page that loads three scripts: two from different paths on its own host, and one from `other_host`. The
-/// page records in the DOM any script that fails to load.
+/// Deploys a page that loads three scripts: two from different paths on its own host, and one from `other_host`. If a
+/// script fails to load, the page records that in the DOM.
 fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
     let page = ["/own.js", "/shop/own.js", &format!("https://{other_host}/own.js")].map(script).concat();

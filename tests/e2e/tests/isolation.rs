@@ -128,7 +128,7 @@ fn a_pod_uses_the_handler_of_its_runtime_class() {
     });
 }
 
-/// Returns true if the feature at the JSONPath `path` in the first node's status is `true`.
+/// Returns true if the field at the JSONPath `path` in the first node's status is `true`.
 fn has_feature(path: &str) -> bool {
     let output = format!("jsonpath={{.items[0].status.{path}}}");
     run(&["get", "nodes", "-o", &output], None).expect("a node") == "true"

@@ -31,7 +31,7 @@ fn leader() -> anyhow::Result<String> {
     Ok(host)
 }
 
-/// Creates objects until `stop` is set, and records the names of those that were acknowledged.
+/// Creates ConfigMaps until `stop` is set, and records the names of those whose creation was acknowledged.
 fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mutex<Vec<String>>, count: &AtomicU64) {
     for i in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -46,8 +46,8 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
     }
 }
 
-/// Watches the objects, and resumes from the last received revision after each interruption. Returns the revision of
-/// each object by name.
+/// Watches the ConfigMaps until `stop` is set, and resumes from the last received revision after each interruption.
+/// Returns the revision of each ConfigMap by name.
 fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
     let (mut seen, mut last_revision) = (BTreeMap::new(), start_revision);
     while !stop.load(Ordering::Relaxed) {

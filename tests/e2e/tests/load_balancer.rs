@@ -26,7 +26,7 @@ impl Drop for Pool {
     }
 }
 
-/// Returns the address in the nodes' subnet that has this last octet.
+/// Returns the address in the nodes' subnet that ends in `last_octet`.
 fn node_network_address(last_octet: u8) -> Ipv4Addr {
     let path = "-o=jsonpath={.items[0].status.addresses[?(@.type==\"InternalIP\")].address}";
     let addresses = run(&["get", "nodes", path], None).unwrap();

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 const NODE: &str = "node-1";
 const TAINT: &str = "node.kubernetes.io/out-of-service";
-/// Long enough for the cluster to detect that a node is down (40 seconds), and for the node to clean up after it
-/// returns.
+/// Long enough for the cluster to detect that a node is down (40 seconds), and for the node to clean up after it comes
+/// back.
 const NODE_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// A database whose pod appends its node's name to a file at each start.
+/// A database whose pod appends its node's name to a file each time it starts.
 const DATABASE: &str = r#"
 apiVersion: apps/v1
 kind: StatefulSet
@@ -75,7 +75,8 @@ fn csi_mounts() -> Vec<String> {
     points.filter(|point| point.contains(&format!("/{cluster}/{NODE}/"))).filter(is_csi).map(str::to_owned).collect()
 }
 
-/// Waits until the database has recorded starts on exactly `nodes`, a space-separated list in the order of the starts.
+/// Waits until the database's file shows that it has started on exactly `nodes`, a space-separated list in
+/// chronological order.
 fn wait_for_starts(ns: &Namespace, nodes: &str) {
     eventually_within("the database runs with its data", NODE_TIMEOUT, || {
         let text = ns.kubectl(&["exec", "db-0", "--", "cat", "/data/nodes"])?;

@@ -124,7 +124,7 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) ->
     }
     for name in ["fifth", "fourth"] {
         eventually("the server is removed", || {
-            // The response may be lost, so check the list instead.
+            // The response to `server remove` may be lost, so check the server list instead.
             let removed = run_kybern(&["server", "remove", name, "--kubeconfig", first.kubeconfig()]);
             let list = run_kybern(&["server", "list", "--kubeconfig", first.kubeconfig()])?;
             ensure(!list.contains(name), || format!("{removed:?}"))

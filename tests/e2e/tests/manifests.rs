@@ -4,8 +4,8 @@ use kybern_e2e::{Namespace, ensure, eventually, run};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Returns the path of a file in a server's manifests directory, or None if this is not a `kybern dev` cluster, whose
-/// servers run on this machine.
+/// Returns the path of a file in a server's manifests directory. Returns `None` unless this is a `kybern dev` cluster,
+/// whose servers run on this machine.
 fn manifest_path(server: &str, file: &str) -> Option<PathBuf> {
     let cluster = std::env::var("KYBERN_NAME").ok()?;
     let directory = format!("/var/lib/kybern/dev/{cluster}/{server}/server/manifests");
@@ -17,7 +17,7 @@ fn config_map(namespace: &str, name: &str, value: &str) -> String {
     format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {metadata}\ndata: {{ key: {value} }}\n")
 }
 
-/// Waits until a ConfigMap has this value.
+/// Waits until the entry `key` in the ConfigMap `name` equals `value`.
 fn wait_for_value(ns: &Namespace, name: &str, value: &str) {
     eventually("the manifest is applied", || {
         let found = ns.jsonpath(&["configmap", name], "{.data.key}")?;
@@ -52,7 +52,7 @@ fn files_on_any_server_are_applied_and_pruned() {
     std::fs::write(&first, both_config_maps("one")).expect("a manifest");
     wait_for_value(&ns, "a", "one");
     wait_for_value(&ns, "b", "one");
-    // If several servers have a file with the same name, the newest one wins.
+    // If several servers have a file with the same name, the newest file wins.
     std::fs::write(&third, config_map(ns.name(), "a", "two")).expect("a manifest");
     wait_for_value(&ns, "a", "two");
     wait_until_deleted(&ns, "b");

@@ -1,5 +1,5 @@
-//! Tests an extension API server in a pod that replaces the built-in metrics API. The test is in a separate file,
-//! because this server provides the metrics for the whole cluster while the test runs.
+//! Tests replacing the built-in metrics API with an extension API server that runs in a pod. The test is in a separate
+//! file, because this server provides the metrics for the whole cluster while the test runs.
 //!
 //! KYBERN_OPERATORS must name an image built by `tests/clients/image.sh`.
 
@@ -8,8 +8,8 @@ use serde_json::json;
 
 const API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 
-/// When the test ends, even if it fails, deletes the APIService and those of the server's RBAC objects that are outside
-/// its namespace.
+/// Deletes the APIService, and the metrics server's RBAC objects outside its namespace, when the test ends, even if it
+/// fails.
 struct Cleanup(String);
 
 impl Drop for Cleanup {
@@ -20,7 +20,8 @@ impl Drop for Cleanup {
     }
 }
 
-/// Creates the server's service account, with access to its certificate, its APIService, and the API servers' CA.
+/// Creates the metrics server's service account, with access to its certificate, its APIService, and the API servers'
+/// CA.
 fn create_account(ns: &Namespace) {
     let (name, account) = (ns.name(), format!("--serviceaccount={}:metrics", ns.name()));
     ns.run(&["create", "serviceaccount", "metrics"]);
@@ -34,8 +35,8 @@ fn create_account(ns: &Namespace) {
     run(&["create", "rolebinding", name, "--namespace=kube-system", reader, &account], None).unwrap();
 }
 
-/// Returns the server's pod, Service and APIService. The APIService has no `caBundle`, because the server fills that
-/// in.
+/// Returns the metrics server's pod, Service and APIService. The APIService has no `caBundle`, because the metrics
+/// server fills that in.
 fn manifest(ns: &Namespace, image: &str) -> String {
     let field = |path: &str| json!({"fieldRef": {"fieldPath": path}});
     let labels = json!({"app": "metrics"});

@@ -15,7 +15,7 @@ const ALL_PORTS: &str = "alt dns http svc";
 const NO_PORTS: &str = "";
 
 /// Returns a pod and its Service. The pod listens on two TCP ports, and declares a UDP port on which nothing listens.
-/// The kubelet's probes must reach it regardless of policies.
+/// The kubelet's probes must reach the pod regardless of policies.
 fn server(name: &str, node: &str) -> String {
     let command = "hostname >/tmp/index.html; httpd -p 8080 -h /tmp; exec httpd -f -p 9090 -h /tmp";
     let container = json!({
@@ -72,8 +72,8 @@ impl Target {
     }
 }
 
-/// Shell commands that print the reachable ports. `begin` starts all connection attempts in the background, and `end`
-/// checks the results of the UDP attempts.
+/// Shell commands that print the reachable ports (unrelated to the kubelet's probes). `begin` starts all connection
+/// attempts in the background, and `end` checks the results of the UDP attempts.
 #[derive(Default)]
 struct Probe {
     begin: String,
@@ -166,7 +166,7 @@ impl PolicyMatrix {
         self.ns.apply(&policy.to_string());
     }
 
-    /// Returns a rule with these peers and ports. An empty list means all.
+    /// Returns a rule with these peers and ports. An empty list allows all peers or all ports.
     fn rule(&self, peers: Value, ports: Value) -> Value {
         let side = if self.is_ingress() { "from" } else { "to" };
         let mut rule = json!({});
@@ -261,7 +261,7 @@ impl PolicyMatrix {
         assert_eq!(
             self.ns.jsonpath(&["pods"], path).unwrap(),
             "0 0 0",
-            "the node's probes pass, regardless of policies"
+            "the kubelet's probes pass, regardless of policies"
         );
     }
 }

@@ -99,7 +99,7 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
         .unwrap();
     assert_eq!(states, "first true true,second true true,");
     ns.run(&["delete", "pod", "p"]);
-    // Dev clusters use the file system of this machine.
+    // Only dev clusters share this machine's file system, so the file is missing on other clusters.
     let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());
     if let Ok(ends) = std::fs::read_to_string(&path) {
         let order: Vec<&str> = ends.lines().filter_map(|l| l.split(' ').nth(1)).collect();
@@ -160,7 +160,8 @@ fn security_contexts_and_default_confinement_are_applied() {
         let status = ns.jsonpath(&["pod", "sysctl"], "{.status.phase} {.status.reason}")?;
         ensure(status == "Failed SysctlForbidden", || status.clone())
     });
-    // The runtime does not support user namespaces. The pod stays pending instead of failing, because that may change.
+    // The runtime does not support user namespaces. The pod stays pending instead of failing, because the runtime may
+    // gain that support later.
     eventually("a pod with a user namespace waits", || {
         let events = ns.kubectl(&["get", "events", "--field-selector=involvedObject.name=users"])?;
         ensure(events.contains("FailedCreatePodSandBox"), || events)

@@ -1,4 +1,4 @@
-//! Tests backup and restore with the data of an older release, which tests/upgrade.sh creates.
+//! Tests backup and restore with data written by an older release. tests/upgrade.sh creates that data.
 
 use kybern_e2e::{Kybern, LocalServer, TempDir};
 use serde_json::Value;

@@ -16,7 +16,7 @@ enum Framework {
 }
 
 impl Framework {
-    /// Returns the prefix of the operator's namespace and of its API group.
+    /// Returns the framework's name, which is also the prefix of the operator's namespace and API group.
     fn name(self) -> &'static str {
         match self {
             Self::Kopf => "kopf",
@@ -91,7 +91,7 @@ fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
     json!({"apiGroups": groups, "resources": resources, "verbs": verbs})
 }
 
-/// Returns the operator's service account and its permissions, in its namespace and in the cluster.
+/// Returns the operator's service account, and the roles and bindings for its namespaced and cluster-wide permissions.
 fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
     let role = [
         rule(&[greetings.group()], &["greetings", "greetings/status"], &["get", "list", "watch", "patch"]),
@@ -212,7 +212,7 @@ fn test_operator(framework: Framework) {
     assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
     greetings.wait_until_rejected("no spam", "denied the request: the text must not contain \"spam\"");
 
-    // Watch, status and finalizer.
+    // The operator watches the Greeting, writes its status, and adds a finalizer.
     let plural = greetings.plural();
     greetings.create("first", "hello");
     let leader = greetings.wait_for_answer("first", "hello");
@@ -221,7 +221,7 @@ fn test_operator(framework: Framework) {
     ns.run(&["patch", &plural, "first", "--type=merge", "-p", r#"{"spec":{"text":"good morning"}}"#]);
     greetings.wait_for_answer("first", "good morning");
     let finalizers = ns.jsonpath(&[&plural, "first"], "{.metadata.finalizers}").unwrap();
-    assert!(!finalizers.is_empty(), "the operator has added no finalizer");
+    assert!(!finalizers.is_empty(), "the operator did not add a finalizer");
 
     // Another replica takes over.
     ns.run(&["delete", "pod", &leader, "--timeout=60s"]);
@@ -229,7 +229,7 @@ fn test_operator(framework: Framework) {
         ns.kubectl(&["patch", &plural, "first", "--type=merge", "-p", r#"{"spec":{"text":"good evening"}}"#])
     });
     let next_leader = greetings.wait_for_answer("first", "good evening");
-    assert_ne!(next_leader, leader, "a deleted pod has answered");
+    assert_ne!(next_leader, leader, "the deleted pod answered");
 
     // While the operator is down, its finalizer blocks the deletion.
     ns.run(&["scale", "deployment/operator", "--replicas=0"]);

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Encodes a length-delimited field: text, bytes or a message.
+/// Encodes a length-delimited field: a string, bytes or a message.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     let mut out = vec![number << 3 | 2];
     let mut length = content.len();
@@ -45,7 +45,7 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Returns the contents of all fields with this number.
+/// Returns the contents of all length-delimited fields with this field number.
 fn fields(mut bytes: &[u8], number: u64) -> Vec<&[u8]> {
     let mut found = Vec::new();
     while !bytes.is_empty() {

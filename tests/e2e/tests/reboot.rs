@@ -12,7 +12,7 @@ fn run_dev(verb: &str) {
     assert!(status.success(), "kybern dev {verb}");
 }
 
-/// Returns three workloads: `db`, a database that writes its name once, counts its starts and has an in-memory volume;
+/// Returns three workloads: `db`, a database that writes its name once, records each start and has an in-memory volume;
 /// `once`, a pod that completes; and `half`, a pod in which one of the two containers completes.
 fn workloads() -> String {
     let script = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; \

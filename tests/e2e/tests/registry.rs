@@ -110,7 +110,7 @@ fn trust_registry(scratch: &TempDir, node: &str, cluster: &str, kybern: &str) {
     run(kybern, &["dev", "kill", node, "--name", cluster]);
 }
 
-/// Creates a pod on `node` that uses `secret` to pull its image.
+/// Creates a pod on `node` that uses the image pull Secret `secret`.
 fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
     let image = format!("image: {REGISTRY}/private/tool:1\n    imagePullPolicy: Always");
     let manifest = shell_pod(name, "exec /bin/busybox echo it works").replace("image: kybern.local/web:1", &image);

@@ -50,7 +50,7 @@ fn containers(ns: &Namespace, pods: &[&str]) -> Result<String> {
     ns.jsonpath(pods, &format!("{{range .items[*]}}{columns};{{end}}"))
 }
 
-/// Checks that a server can save its own data after the cluster has lost its majority.
+/// Checks that a server can save a snapshot of its own data after the cluster has lost its majority.
 fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[&str]) {
     let kybern = &cluster.kybern;
     let save = |extra_args: &[&str]| {

@@ -55,7 +55,7 @@ impl Cluster {
     }
 }
 
-/// Repeats requests of every kind until `stop` is set: reads, writes, and an exec, which goes through a node.
+/// Repeats a mix of requests until `stop` is set: reads, writes, and an exec, which goes through a node.
 fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &AtomicU64, failed: &Mutex<Vec<String>>) {
     let config_map = format!("w{worker}");
     let calls: [&[&str]; 4] = [

@@ -4,7 +4,7 @@ use kybern_e2e::{Kubectl, run, shell_pod};
 
 const ROUNDS: usize = 8;
 
-/// Returns one kubectl for each server, which connects directly to that server.
+/// Returns one kubectl per server. Each connects directly to its server.
 fn servers() -> Vec<Kubectl> {
     let path = "jsonpath={range .endpoints[*]}{.addresses[0]} {end}";
     let addresses =
@@ -49,8 +49,8 @@ fn writes_through_one_server_take_effect_on_all_others() {
             .replace("spec:\n", "spec:\n  serviceAccountName: robot\n  schedulerName: none\n");
         other.run(&["--namespace", &name, "create", "-f", "-"], Some(&pod)).expect("the account exists");
         let token = kubectl(other, &["create", "token", "robot"]);
-        // If the server did not see the RoleBinding yet, it would respond with 403. The token must also be valid on the
-        // server that did not issue it.
+        // The RoleBinding is created below through `other`. If `one` did not see it yet, it would respond with 403.
+        // `one` must also accept the token, although `other` issued it.
         let robot =
             one.clone().with_args(&["--kubeconfig", "/dev/null", "--insecure-skip-tls-verify", "--token", &token]);
         kubectl(other, &["create", "role", "reader", "--verb=get,list", "--resource=configmaps"]);

@@ -1,4 +1,4 @@
-//! Tests which endpoints a Service selects for a client pod, and which source addresses the endpoints see.
+//! Tests which endpoints a Service routes a client pod's traffic to, and which source addresses the endpoints see.
 
 use kybern_e2e::{Namespace, call_eight_times, client_ip_daemon_set, client_ip_service, ensure, eventually};
 use serde_json::{Value, json};

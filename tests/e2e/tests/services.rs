@@ -134,7 +134,8 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
             .map(|text| unmap_ipv4(&text))
     };
     let first_response = eventually("the service answers", || get("who"));
-    // Without affinity, the chance that ten more requests reach the same one of three endpoints is 1 in 59,049.
+    // With three endpoints and no affinity, the chance that ten more requests all reach the same endpoint as the first
+    // request is 1 in 59,049.
     for _ in 0..10 {
         assert_eq!(get("who").unwrap(), first_response);
     }

@@ -1,5 +1,6 @@
-//! Long tests of a node: deleted pods leave nothing behind, and every pod ends in the right state even when the agent,
-//! containerd or a shim is killed. They run on demand (`-- --ignored`), and `CYCLES` sets the number of pods.
+//! Long-running tests of a node: deleted pods leave nothing behind, and every pod ends in the right state even when the
+//! agent, containerd or a shim is killed. The tests run on demand (`-- --ignored`), and `CYCLES` sets the number of
+//! pods.
 
 use kybern_e2e::{Namespace, ensure, eventually_within, shell_pod};
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ fn total_pod_count(default: usize) -> usize {
 /// cluster.
 struct Node {
     data_dir: PathBuf,
-    run: PathBuf,
+    run_dir: PathBuf,
     cluster: String,
 }
 
@@ -26,9 +27,9 @@ impl Node {
     fn first() -> Option<Self> {
         let cluster = std::env::var("KYBERN_NAME").ok()?;
         let node_dir = |base: &str| Path::new(base).join(&cluster).join("node-1");
-        let (data_dir, run) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
-        assert!(run.join("containerd.pid").exists(), "no containerd runs in {}", run.display());
-        Some(Self { data_dir, run, cluster })
+        let (data_dir, run_dir) = (node_dir("/var/lib/kybern/dev"), node_dir("/run/kybern"));
+        assert!(run_dir.join("containerd.pid").exists(), "no containerd.pid in {}", run_dir.display());
+        Some(Self { data_dir, run_dir, cluster })
     }
 
     /// Counts the resources on this machine that the node's pods use.
@@ -36,7 +37,7 @@ impl Node {
         let count_entries = |dir: &Path| std::fs::read_dir(dir).map_or(0, |d| d.count());
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
         let is_node_mount = |line: &&str| {
-            [&self.data_dir, &self.run].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
+            [&self.data_dir, &self.run_dir].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
                 && !line.contains("/netns ")
         };
         let links =
@@ -45,15 +46,15 @@ impl Node {
             ("mounts", mounts.lines().filter(is_node_mount).count()),
             ("pod directories", count_entries(&self.data_dir.join("pods"))),
             ("log directories", count_entries(&self.data_dir.join("logs"))),
-            ("network namespaces", count_entries(&self.run.join("containerd/io.containerd.grpc.v1.cri/netns"))),
+            ("network namespaces", count_entries(&self.run_dir.join("containerd/io.containerd.grpc.v1.cri/netns"))),
             ("addresses", self.count_addresses()),
-            ("shims", count_entries(&self.run.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
+            ("shims", count_entries(&self.run_dir.join("containerd/io.containerd.runtime.v2.task/k8s.io"))),
             ("cgroups", self.count_pod_cgroups()),
             ("network interfaces on this machine", links),
         ])
     }
 
-    /// Counts the allocated addresses. Skips the lock file and the file that records the last allocation.
+    /// Counts the allocated pod IP addresses. Skips the lock file and the file that records the last allocation.
     fn count_addresses(&self) -> usize {
         let entries = std::fs::read_dir(self.data_dir.join("cni/addresses/addresses")).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -74,12 +75,12 @@ impl Node {
     }
 
     fn containerd_pid(&self) -> Option<i32> {
-        std::fs::read_to_string(self.run.join("containerd.pid")).ok()?.trim().parse().ok()
+        std::fs::read_to_string(self.run_dir.join("containerd.pid")).ok()?.trim().parse().ok()
     }
 
     /// Returns the process IDs of the node's shims.
     fn shim_pids(&self) -> Vec<i32> {
-        let socket = self.run.join("containerd.sock").display().to_string();
+        let socket = self.run_dir.join("containerd.sock").display().to_string();
         let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
         let is_shim = |pid: &i32| {
             let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

@@ -19,7 +19,7 @@ fn deployment_on_two_nodes(name: &str, replicas: u32, rule: &str) -> Option<Stri
     Some(web_deployment(name, replicas).replace(containers, &format!("{affinity}{rule}{containers}")))
 }
 
-/// Returns the number of pods on each node. Unscheduled pods are counted under the empty name.
+/// Returns the number of pods on each node. Unscheduled pods are counted under the key `""`.
 fn pods_by_node(ns: &Namespace) -> anyhow::Result<BTreeMap<String, usize>> {
     let nodes = ns.jsonpath(&["pods"], "{range .items[*]}{.spec.nodeName},{end}")?;
     let mut pod_counts = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Tests of error messages: a failed command prints one line with the cause and the remedy, and exits with an
-//! error code.
+//! Tests of error messages: a failed command prints one line with the cause and the remedy, and exits with a non-zero
+//! status.
 
 use kybern_e2e::{TempDir, eventually, free_port, run};
 use std::net::TcpListener;
@@ -136,7 +136,7 @@ fn an_agent_reports_why_it_cannot_start() {
     let error = agent_error(&["env"], &server_url(), "K10nonsense", "a");
     assert!(error.contains("--token can't be used"), "{error}");
 
-    // A token from another cluster, then a data directory that belongs to another cluster.
+    // Try a token from another cluster, then a data directory that belongs to another cluster.
     let other = Server::new(&program, "other");
     let running = other.start_and_wait();
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];
@@ -151,8 +151,8 @@ fn an_agent_reports_why_it_cannot_start() {
     let error = agent_error(&["env"], &server_url(), &valid_token, "b");
     assert!(error.contains("belongs to a different cluster") && error.contains("--data-dir"), "{error}");
 
-    // A machine without containerd. The agent runs in separate network and mount namespaces, so that it changes nothing
-    // if it starts unexpectedly.
+    // Simulate a machine without containerd. The agent runs in separate network and mount namespaces, so that it
+    // changes nothing if it starts unexpectedly.
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", first_server_dir())).expect("the CA");
     std::fs::create_dir_all(dir.path("c/agent")).expect("a directory");
     std::fs::write(dir.path("c/agent/server-ca.crt"), pem).expect("written");

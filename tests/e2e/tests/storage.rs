@@ -149,7 +149,8 @@ fn a_claim_can_be_mounted_read_only() {
     });
 }
 
-/// Returns a StatefulSet with two pods. Each writes its name to its volume once, and adds a line there on every start.
+/// Returns a StatefulSet with two pods. Each writes its name to its volume once, and appends a line to the file
+/// `starts` there every time it starts.
 fn database() -> String {
     let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; touch /tmp/up; sleep 3600";
     format!(

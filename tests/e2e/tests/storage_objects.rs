@@ -21,7 +21,7 @@ fn object(ns: &Namespace, kind: &str, name: &str, fields: &Value) -> String {
     object.to_string()
 }
 
-/// Exercises every verb of a resource. `fields` must describe an object that has no effect on the cluster.
+/// Exercises every verb on a resource. `fields` must describe an object that has no effect on the cluster.
 fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let ns = Namespace::new(plural);
     let names = ["a", "b", "c"].map(|name| format!("{name}.{}.example.com", ns.name()));

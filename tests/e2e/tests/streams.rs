@@ -66,7 +66,8 @@ fn exec_forwards_input_output_and_exit_code() {
     assert!(error.contains("no-such-program"), "{error}");
 }
 
-/// As in `kubectl exec … | less`: no output is lost when the runtime or the server closes its connection early.
+/// A slow reader, as in `kubectl exec … | less`, loses no output even if the runtime or the server closes its
+/// connection before the reader has finished.
 #[test]
 fn slow_readers_receive_all_output_from_a_command() {
     let ns = Namespace::new("slow");

@@ -49,7 +49,8 @@ fn sub_path_expr_expands_environment_variables() {
     wait_for_logs(&ns, "p", "main", "here");
 }
 
-/// A directory on the node with shared mount propagation, so that one container can create mounts for others in it.
+/// A directory on the node with shared mount propagation, so that a mount that one container creates in it is visible
+/// to other containers.
 struct SharedDirectory(String);
 
 impl SharedDirectory {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// Opens connections to a cluster's API servers, with the credentials for them.
+/// Opens connections to a cluster's API servers, and holds the credentials for them.
 #[derive(Clone)]
 pub(crate) struct ApiClient {
     tls: Arc<rustls::ClientConfig>,
@@ -40,7 +40,7 @@ impl ApiClient {
         Self::from_kubeconfig(&cluster.kubeconfig, cluster.servers.clone())
     }
 
-    /// Returns a client for the same servers with another kubeconfig.
+    /// Returns a client for the same servers that uses the credentials from another kubeconfig.
     pub(crate) fn as_user(&self, kubeconfig: &Path) -> Result<Self> {
         Self::from_kubeconfig(kubeconfig, self.servers.clone())
     }
@@ -71,7 +71,7 @@ impl ApiClient {
         tls
     }
 
-    /// Opens a connection; `i` selects the server, round robin.
+    /// Opens a connection to server number `i`, modulo the number of servers.
     pub(crate) async fn connect(&self, i: usize) -> Result<Connection> {
         Connection::open(self.tls.clone(), &self.servers[i % self.servers.len()], self.port).await
     }
@@ -103,7 +103,7 @@ impl Connection {
         Ok(Self { send, host: host.to_owned() })
     }
 
-    /// True when the server has closed the connection.
+    /// Returns true if the server has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
         self.send.is_closed()
     }

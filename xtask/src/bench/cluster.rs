@@ -10,10 +10,10 @@ use std::sync::OnceLock;
 
 const CLUSTER_NAME: &str = "bench";
 
-/// The program from `--program`, which is measured instead of the one that cargo has built.
+/// The program from `--program`, which is measured instead of the one built by cargo.
 static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
 
-/// Makes all clusters of this run use another Kybern program.
+/// Makes all clusters in this run use the Kybern program at `path`.
 ///
 /// # Errors
 /// Fails if the program does not exist.

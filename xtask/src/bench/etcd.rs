@@ -1,4 +1,4 @@
-//! The reference system: Debian's etcd 3.4 with three members on this machine, measured in the same run.
+//! The baseline for the benchmarks: Debian's etcd 3.4 with three members on this machine, measured in the same run.
 //! The benchmarks' performance targets are defined for an idle reference machine. They are scaled to this machine by
 //! how fast etcd runs here: write targets by its put rate, read targets by its get rate.
 
@@ -114,7 +114,7 @@ pub(super) fn program() -> Result<PathBuf> {
     Ok(unpacked)
 }
 
-/// Starts three members. If a self-signed certificate is given, they and their clients use TLS.
+/// Starts three members. If a self-signed certificate is given, the members and their clients use TLS.
 pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>) -> Result<Members> {
     let directory = PathBuf::from("/var/lib/kybern/bench-etcd");
     let _ = std::fs::remove_dir_all(&directory);
@@ -142,8 +142,8 @@ pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>)
     Ok(members)
 }
 
-/// Writes the certificate and its key to files. Returns the flags that make etcd use it and require it from clients and
-/// peers.
+/// Writes the certificate and its key to files. Returns the flags that make etcd present the certificate and require it
+/// from clients and peers.
 fn tls_flags(directory: &Path, certificate: &CertifiedKey<KeyPair>) -> Result<Vec<String>> {
     let (cert, key) = (directory.join("tls.crt"), directory.join("tls.key"));
     std::fs::write(&cert, certificate.cert.pem())?;
@@ -246,7 +246,7 @@ fn encode_request(key: u64, value_size: usize) -> Bytes {
             continue;
         }
         fields.put_u8(tag);
-        // A length below 2^14 as a two-byte varint: seven bits per byte, the lower bits first.
+        // Encode the length, which must be below 2^14, as a two-byte varint: seven bits per byte, the lower bits first.
         fields.put_u8((bytes.len() & 0x7f) as u8 | 0x80);
         fields.put_u8((bytes.len() >> 7) as u8);
         fields.put_slice(&bytes);

@@ -78,7 +78,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(DIRECTORY).join(name)
 }
 
-/// Returns the last lines that the programs have written.
+/// Returns the last lines of the log that both programs write to.
 fn log_tail() -> String {
     let text = std::fs::read_to_string(path("log")).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();

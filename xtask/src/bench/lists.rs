@@ -1,5 +1,5 @@
-//! Benchmarks list requests: complete lists in each format, compared with the fastest that this machine can transfer
-//! the bytes, and lists whose selector has to search many objects.
+//! Benchmarks list requests: complete lists in each format, compared with the minimum time that this machine needs to
+//! transfer the bytes, and lists whose selector has to search many objects.
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use std::time::{Duration, Instant};
 
-/// Number of concurrent lists whose clients stop reading after the first bytes.
+/// Number of concurrent list requests whose clients stop reading after the first bytes.
 const STALLED_LISTS: usize = 32;
 const SEARCHES: usize = 20;
 const FORMATS: [(&str, &str, &str); 3] = [
@@ -26,7 +26,7 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
     let mut largest_size = 0;
     for (name, media_type, target) in FORMATS {
         let (rate, bytes, first_byte) = list_repeatedly(api, media_type, duration).await?;
-        // The factor by which the list took longer than the machine needs just to transfer the bytes.
+        // How many times longer the list took than the machine needs just to transfer the bytes.
         let factor = max_records_per_second * machine_limits::MAX_RECORD_SIZE as f64 / bytes as f64 / rate;
         let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
         let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte:.1} ms");

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 64;
-/// The number of pods that exist while complete lists are measured. `SEARCHED_PODS` is the same for lists with a
-/// selector.
+/// The number of pods that exist while complete lists are measured. `SEARCHED_PODS` is the number that exist while
+/// lists with a selector are measured.
 pub(super) const LISTED_PODS: usize = 10_000;
 const SEARCHED_PODS: usize = 100_000;
 const APPLIES: usize = 1_000;
@@ -82,7 +82,7 @@ pub(super) async fn measure_pods(
     let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % pod_count), "", Bytes::new());
     let gets = load.run(pids, api, get).await?;
     // The annotation includes the pod count, which differs between runs, so that every patch changes something. The
-    // server would not write a patch that changes nothing.
+    // server would skip the write for a patch that changes nothing.
     let patch = move |i: usize| {
         let patch = format!(r#"{{"metadata":{{"annotations":{{"bench":"{pod_count}-{i}"}}}}}}"#);
         ("PATCH", format!("{PODS}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
@@ -211,7 +211,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize
     Ok(())
 }
 
-/// Returns a pod that takes about 2.9 KB once stored. It stays unscheduled, because its scheduler does not exist.
+/// Returns a pod that takes up about 2.9 KB once stored. It stays unscheduled, because its scheduler does not exist.
 fn pod(i: usize) -> Bytes {
     let env: Vec<String> =
         (0..12).map(|e| format!(r#"{{"name":"VARIABLE_{e}","value":"value-of-variable-{e}"}}"#)).collect();

@@ -1,5 +1,5 @@
-//! Measures the raw speed of this machine's disk syncs, memory copies, TLS encryption and loopback network. These are
-//! the limits against which the other benchmarks are compared.
+//! Measures the raw speed of this machine's disk syncs, memory copies, TLS encryption and loopback network. The other
+//! benchmarks are compared with these limits.
 
 use super::print_row;
 use anyhow::{Result, bail};

@@ -1,4 +1,4 @@
-//! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine, and in the same run the machine's raw speed.
+//! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and, in the same run, the machine's raw speed.
 //! There are no assertions: compare each result with the target or baseline that is printed next to it.
 
 mod client;
@@ -121,8 +121,8 @@ pub fn node() -> Result<()> {
 /// # Errors
 /// Fails if the build or the benchmark fails.
 pub fn identity() -> Result<()> {
-    // Building the benchmark together with `kybern` gives its crate the same features, so their common dependencies are
-    // not rebuilt.
+    // Building the benchmark together with `kybern` enables the same Cargo features as a normal build, so the shared
+    // dependencies are not rebuilt.
     let packages = ["--package", "kybern", "--package", "kybern-apiserver"];
     let bench = [&["bench", "--locked"], &packages[..], &["--bench", "identity"]].concat();
     let status = std::process::Command::new("cargo").args(bench).status()?;

@@ -49,8 +49,8 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     Ok(())
 }
 
-/// Measures the container runtime alone, while the agent is stopped. Returns the milliseconds for each CRI call and for
-/// all of them together (`whole`), and the pods started per second (`rate`).
+/// Measures the container runtime alone, while the agent is stopped. Returns a map with the milliseconds for each CRI
+/// call and for all of them together (key `whole`), and the pods started per second (key `rate`).
 fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
     cluster.run_dev_command("stop", NODE)?;
     let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
@@ -75,7 +75,7 @@ pub(super) fn pod(name: &str) -> Value {
     json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "labels": { "app": "bench" } }, "spec": spec })
 }
 
-/// Returns a pod's directory on the node. `response` is the response to the request that created the pod.
+/// Returns a pod's directory on the node, given the response to the request that created the pod.
 fn pod_directory(response: &[u8]) -> Result<PathBuf> {
     let response: Value = serde_json::from_slice(response)?;
     let uid = response["metadata"]["uid"].as_str().context("a uid")?;

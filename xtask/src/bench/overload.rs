@@ -18,7 +18,7 @@ pub(super) const NODES: usize = 200;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The number of ConfigMaps that every client lists, and the size of each in bytes.
 const OBJECTS: (usize, usize) = (500, 2_000);
-/// The number of clients for the baseline, and for the overload: ten times the API's concurrency limit.
+/// The number of clients for the baseline, and for the overload. The latter is ten times the API's concurrency limit.
 const CLIENT_COUNTS: (usize, usize) = (64, 6_000);
 const OVERLOAD_DURATION: Duration = Duration::from_secs(60);
 
@@ -53,7 +53,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let user = create_user(cluster, api)?;
     run_clients(&user, CLIENT_COUNTS.0, Duration::from_secs(5)).await?;
     let is_done = Arc::new(AtomicBool::new(false));
-    // Uses its own thread, so that the clients do not delay the watcher.
+    // The watcher gets its own thread, so that the clients do not delay it.
     let (watcher_api, watcher_is_done) = (api.clone(), is_done.clone());
     let watcher = std::thread::spawn(move || {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -112,7 +112,7 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
                     connection = user.connect(c).await.ok();
                     continue;
                 };
-                // Rejected clients retry immediately, which is what keeps up the overload.
+                // Rejected clients retry immediately, which sustains the overload.
                 match open_connection.call("GET", CONFIG_MAPS, "", Bytes::new()).await {
                     Ok(_) => counts.succeeded.fetch_add(1, Ordering::Relaxed),
                     Err(_) => counts.rejected.fetch_add(1, Ordering::Relaxed),
@@ -135,8 +135,8 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
 
 async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<LeaseStats> {
     let mut leases = LeaseStats::default();
-    // The loop notices `is_done` in time, because with so many nodes renewing their Leases an event arrives every
-    // second.
+    // The loop only checks `is_done` after an event. That is often enough, because with so many nodes renewing their
+    // Leases, an event arrives every second.
     while !is_done.load(Ordering::Relaxed) {
         let event = watch.next().await?;
         let lease = &event["object"];

@@ -38,7 +38,8 @@ pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
     Ok(uptime - started / TICKS_PER_SECOND)
 }
 
-/// Returns the fields of /proc/PID/stat after the program's name. The first one is not a number and becomes 0.
+/// Returns the fields in /proc/PID/stat that follow the program's name. The first one, the process state, is not a
+/// number and becomes 0.
 fn stat_fields(pid: u32) -> Vec<f64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let fields = text.rsplit(')').next().unwrap_or_default();

@@ -40,7 +40,7 @@ pub(crate) async fn measure_first_rollout(api: &ApiClient) -> Result<()> {
     Ok(())
 }
 
-/// True when a condition in an object's status is true.
+/// Returns true if the object's status has the condition of type `condition` set to `True`.
 pub(crate) fn is_condition_true(object: &Value, condition: &str) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.into_iter().flatten().any(|c| c["type"] == condition && c["status"] == "True")

@@ -1,7 +1,7 @@
 //! Measures the speed of the scheduler and the controllers with many nodes and pods, as observed by a client.
 //!
-//! One process next to the servers (`kybern bench hollow`) simulates the nodes. It reports every pod as running
-//! as soon as it is bound; its requests are part of the load.
+//! A single process (`kybern bench hollow`) runs alongside the servers and simulates the nodes. It reports every pod as
+//! running as soon as the pod is bound; its requests are part of the load.
 
 use super::client::{ApiClient, Watch};
 use super::etcd::MachineSpeed;
@@ -59,7 +59,7 @@ fn to_bytes(body: &Value) -> Bytes {
     body.to_string().into()
 }
 
-/// Waits until this number of nodes is Ready and schedulable.
+/// Waits until `count` nodes are Ready and schedulable.
 async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
     let start_time = Instant::now();
     let mut watch = Watch::open(api, "/api/v1/nodes?watch=1").await?;
@@ -169,7 +169,7 @@ fn pods_path() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods")
 }
 
-/// For each standalone pod, the time when the watch first reported it, and when it first reported it as bound.
+/// For each standalone pod: when the watch first reported the pod, and when it first reported the pod as bound.
 type PodTimes = HashMap<String, (Instant, Option<Instant>)>;
 
 /// Watches the standalone pods until `count` of them are bound.

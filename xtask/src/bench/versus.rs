@@ -54,14 +54,14 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
     let duration = duration / RUNS as u32;
     compare_lists(&systems, duration).await?;
     compare_watches(&systems).await?;
-    // Measure memory now, while both systems have the same number of pods. The faster one creates more in the next
-    // step.
+    // Measure memory now, while both systems have the same number of pods. In the next step, the faster system creates
+    // more pods than the slower one.
     print_memory(&systems, "after lists and watches");
     compare_requests(&systems, duration).await
 }
 
-/// Creates the `default` service account, without which admission rejects pods. kube-apiserver runs without the
-/// controller that would create it.
+/// Creates the `default` service account, without which admission rejects pods. It is missing because kube-apiserver
+/// runs here without the controller that normally creates it.
 async fn create_service_account(api: &ApiClient) -> Result<()> {
     let body = r#"{"apiVersion":"v1","kind":"ServiceAccount","metadata":{"name":"default"}}"#;
     let path = "/api/v1/namespaces/bench/serviceaccounts";
@@ -100,7 +100,7 @@ async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<(
     Ok(())
 }
 
-/// Returns the results of all runs for each system. `measure` gets the number of the run.
+/// Returns each system's results from all runs. `measure` is passed the run number.
 async fn measure_alternately<R>(
     systems: &[System; 2],
     measure: impl AsyncFn(&System, usize) -> Result<R>,

@@ -110,7 +110,7 @@ fn claim_volume(number: usize) -> Value {
     json!({ "persistentVolumeClaim": { "claimName": volume_name(number) } })
 }
 
-/// Stands in for the external-attacher sidecar: marks VolumeAttachments as attached until there are `count` of them.
+/// Stands in for the external-attacher sidecar: marks VolumeAttachments as attached until `count` attachments exist.
 async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
     let path = format!("{STORAGE}/volumeattachments");
     let status = json!({ "status": { "attached": true } }).to_string();
@@ -164,7 +164,8 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
     Ok(())
 }
 
-/// Reads from the driver's log how long it takes to mount a volume for a pod. Returns the median in milliseconds.
+/// Reads from the driver's log how long the driver takes to mount a volume for a pod. Returns the median in
+/// milliseconds.
 async fn driver_time(connection: &mut Connection) -> Result<f64> {
     let pods = get(connection, &format!("{PODS}?labelSelector=app%3Dcsi-example")).await?;
     let name = pods["items"][0]["metadata"]["name"].as_str().context("the driver's pod")?;

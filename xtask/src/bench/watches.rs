@@ -171,7 +171,8 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     Ok(())
 }
 
-/// When an event reached its last watcher, in microseconds since the start, and how many watchers it has reached.
+/// The time at which an event reached its last watcher, in microseconds since the start, and the number of watchers
+/// that it has reached.
 #[derive(Default)]
 struct Arrival {
     micros: AtomicU64,

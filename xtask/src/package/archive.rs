@@ -19,7 +19,7 @@ pub(super) struct File {
 pub(super) struct Tree {
     pub(super) files: BTreeMap<String, File>,
     /// Directories that only root can read.
-    pub(super) private: Vec<String>,
+    pub(super) private_directories: Vec<String>,
 }
 
 impl Tree {
@@ -38,7 +38,7 @@ impl Tree {
         let add_prefix = |path: String| format!("{directory}/{path}");
         Self {
             files: self.files.into_iter().map(|(path, file)| (add_prefix(path), file)).collect(),
-            private: self.private.into_iter().map(add_prefix).collect(),
+            private_directories: self.private_directories.into_iter().map(add_prefix).collect(),
         }
     }
 
@@ -66,7 +66,7 @@ impl Tree {
     fn write_tar<W: Write>(&self, mtime: u64, output: W) -> Result<W> {
         let mut archive = Builder::new(output);
         for directory in self.directories() {
-            let mode = if self.private.iter().any(|private| private == directory) { 0o700 } else { 0o755 };
+            let mode = if self.private_directories.iter().any(|path| path == directory) { 0o700 } else { 0o755 };
             let mut header = header(EntryType::Directory, mode, 0, mtime)?;
             archive.append_data(&mut header, format!("{directory}/"), std::io::empty())?;
         }
@@ -91,7 +91,7 @@ fn header(kind: EntryType, mode: u32, size: usize, mtime: u64) -> Result<Header>
     Ok(header)
 }
 
-/// Returns a Debian package as deb(5) describes it.
+/// Returns a Debian package in the format described in deb(5).
 pub(super) fn debian_package(control: &Tree, data: &Tree, mtime: u64) -> Result<Vec<u8>> {
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),

@@ -11,14 +11,14 @@ use std::path::Path;
 
 /// The script that installs Kybern from the unpacked tar archive.
 pub(super) const INSTALL_SCRIPT: &str = "deploy/install.sh";
-/// The systemd units, which find the program in any of the usual directories.
+/// The systemd units. They find the `kybern` program in any of the usual install directories.
 const UNITS: [&str; 2] = ["kybern-agent.service", "kybern-server.service"];
 const PRESET: &str = "80-kybern.preset";
 /// The entry point of the image.
 const ENTRYPOINT: &str = "deploy/image/entrypoint.sh";
 /// The scripts that dpkg runs.
 pub(super) const MAINTAINER_SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
-/// The configuration file, which dpkg does not overwrite once it has been changed.
+/// The configuration file, which dpkg does not overwrite once the user has changed it.
 pub(super) const CONFIG_FILE: &str = "etc/kybern/config.yaml";
 
 /// The contents of the repository files that go into packages, keyed by their path in the repository.
@@ -38,7 +38,7 @@ impl Sources {
         paths.map(read).collect::<Result<_>>().map(Self)
     }
 
-    /// Returns the content of a file. Panics if the file is not in the list that [`Self::read`] reads.
+    /// Returns the content of a file. Panics if [`Self::read`] did not read that file.
     pub(super) fn get(&self, path: &str) -> Vec<u8> {
         self.0.get(path).cloned().unwrap_or_else(|| panic!("Sources::read does not read {path}"))
     }
@@ -71,7 +71,7 @@ fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
     // The configuration file may contain a token, so only root can read it.
     tree.add(CONFIG_FILE, sources.get("deploy/debian/config.yaml"));
     tree.files.entry(CONFIG_FILE.into()).and_modify(|file| file.mode = 0o600);
-    tree.private.push("etc/kybern".into());
+    tree.private_directories.push("etc/kybern".into());
 }
 
 /// Returns the files in the tar archive. `install.sh` copies the contents of `share` to `/usr/local/share`.

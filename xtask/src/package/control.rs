@@ -5,7 +5,7 @@ use super::archive::Tree;
 use super::contents::{CONFIG_FILE, MAINTAINER_SCRIPTS, Sources};
 use memchr::memmem;
 
-/// Pairs of N and the version of libstdc++6 that introduced the symbol version `GLIBCXX_3.4.N`.
+/// Each pair holds a number N and the version of libstdc++6 that introduced the symbol version `GLIBCXX_3.4.N`.
 const LIBSTDCXX_VERSIONS: [(u32, &str); 7] =
     [(28, "9"), (29, "11"), (30, "12"), (31, "13"), (32, "13.2"), (33, "14"), (34, "15")];
 

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The cargo profile with which the packaged binary is built.
+/// The cargo profile for building the packaged binary.
 const PROFILE: &str = "dist";
 /// The script that builds the image's lower layer and prints its path.
 const BASE_SCRIPT: &str = "deploy/image/base.sh";
@@ -140,8 +140,7 @@ fn image_package(
     Ok((name, image::build(program, sources, base, time)?))
 }
 
-/// Returns the lower layer of the image. If no file is given, a script builds the layer or reuses the one it built
-/// before.
+/// Returns the image's lower layer. If no file is given, `BASE_SCRIPT` builds the layer or reuses an earlier build.
 fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
     let file = match file {
         Some(file) => file.to_owned(),
@@ -167,8 +166,8 @@ fn build(target: &Path) -> Result<PathBuf> {
     Ok(target.join(PROFILE).join("kybern"))
 }
 
-/// Returns the timestamp of all packaged files: `SOURCE_DATE_EPOCH` as in other build tools, or the time of the last
-/// commit.
+/// Returns the timestamp for all packaged files: `SOURCE_DATE_EPOCH` if it is set, as in other build tools, or else the
+/// time of the last commit.
 fn source_date() -> Result<u64> {
     let text = match std::env::var("SOURCE_DATE_EPOCH") {
         Ok(text) => text,
@@ -190,7 +189,7 @@ impl Program {
         std::fs::remove_dir_all(&directory)?;
         Ok(Self {
             version,
-            // The program has just run here, so it is for this architecture.
+            // The program has just run on this machine, so it was built for this machine's architecture.
             architecture: match std::env::consts::ARCH {
                 "x86_64" => "amd64",
                 "aarch64" => "arm64",

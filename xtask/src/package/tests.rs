@@ -187,7 +187,8 @@ fn directories_come_before_their_content() {
     assert_eq!(paths, ["a/", "a-b/", "a/b/", "a-b/c", "a/b/c", "a/d"]);
 }
 
-/// Runs a maintainer script with a stand-in for systemctl. Returns systemctl's arguments.
+/// Runs a maintainer script with a stand-in for systemctl. Returns the arguments of each call to systemctl, one call
+/// per line.
 fn run_script(script: &str, arguments: &[&str]) -> String {
     let directory = std::env::temp_dir().join(format!("kybern-{script}-{}-{}", std::process::id(), arguments.len()));
     std::fs::create_dir_all(&directory).unwrap();

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const NODES: [&str; 2] = ["node-1", "node-2"];
 /// Number of times that each machine is turned off.
 const ROUNDS: usize = 3;
-/// Time within which a node notices that a server is gone.
+/// The longest that a node takes to notice that a server is gone.
 const DETECTION_TIME: Duration = Duration::from_secs(8);
 const API_CALLS: usize = 30;
 

@@ -25,7 +25,7 @@ pub(super) fn run() -> Result<()> {
     let minutes = std::env::var("MINUTES").unwrap_or_else(|_| "10".into());
     let minutes: usize = minutes.parse().with_context(|| format!("MINUTES is not a number: {minutes:?}"))?;
     let inventory = Inventory::take()?;
-    // From here on an interrupted run deletes its cluster.
+    // From here on, an interrupted run deletes its cluster.
     let mut interrupts = Interrupts::new()?;
     let cluster = Cluster::create("broken", 1, 1)?;
     let items = manifest();
@@ -64,7 +64,7 @@ impl Interrupts {
         Ok(Self { runtime, signals })
     }
 
-    /// Sleeps. Fails if a signal has arrived since the handlers were installed.
+    /// Sleeps for `duration`. Fails if a signal has arrived since the handlers were installed.
     fn sleep(&mut self, duration: Duration) -> Result<()> {
         let [interrupt, terminate] = &mut self.signals;
         self.runtime.block_on(async {
@@ -100,7 +100,7 @@ impl Sample {
     }
 }
 
-/// The statistics for one minute. CPU usage is in per cent of a core, and sizes are in MB.
+/// The statistics for one minute. CPU usage is a percentage of one core, and sizes are in MB.
 struct MinuteStats {
     writes_per_second: f64,
     /// The rate at which the server writes to any file.
@@ -230,8 +230,8 @@ fn manifest() -> Vec<Value> {
     for (fault, container, pod) in faults() {
         for kind in KINDS {
             items.extend((0..COPIES).map(|copy| {
-                // A missing Secret volume blocks the pod before the missing environment variable can. To test both,
-                // every second copy omits the volume.
+                // With both faults, the missing Secret volume blocks the pod first, and the missing environment
+                // variable is never reached. To test both, every other copy omits the volume.
                 let pod = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod };
                 workload(kind, fault, copy, &container, pod)
             }));

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use std::process::{Command, Stdio};
 
-/// Returns a `cargo test` command for the tests of `target` that `filter` selects.
+/// Returns a `cargo test` command for the tests in `target` that `filter` selects. `target` is a package name, followed
+/// by the arguments that select a test target.
 ///
 /// # Errors
 /// Fails if the filter selects no test, for example after a rename. Cargo itself would report success in that case.

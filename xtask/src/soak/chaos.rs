@@ -21,7 +21,7 @@ const REPLICAS: usize = 6;
 const WRITERS: usize = 3;
 /// Maximum number of Jobs.
 const JOBS: usize = 20;
-/// Requests fail after this time, because their server may be paused.
+/// The kubectl flag for a request timeout, which is needed because the server may be paused.
 const REQUEST_TIMEOUT: &str = "--request-timeout=5s";
 /// Interval between checks of the StatefulSet's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
@@ -37,7 +37,7 @@ enum Fault {
 
 const FAULTS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Disconnect, Fault::PowerOff];
 
-/// The objects that have been declared and acknowledged so far.
+/// What the test has declared and the cluster has acknowledged so far.
 #[derive(Default)]
 struct ExpectedState {
     round: usize,
@@ -147,12 +147,13 @@ fn is_writer(process: &str) -> bool {
     process.starts_with("sleep 8700")
 }
 
-/// Returns the command line of the Deployment's processes in a round.
+/// Returns the command line that the Deployment's processes have in `round`.
 fn replica_command(round: usize) -> String {
     format!("sleep 88{round:04}")
 }
 
-/// Returns the number of processes for each of the workloads' command lines. All nodes run on this machine.
+/// Counts the workloads' running processes by command line. This machine's process list is enough, because all nodes
+/// run here.
 fn running_processes() -> Result<BTreeMap<String, usize>> {
     let table = Command::new("ps").args(["-eo", "args"]).output().context("ps")?;
     let mut running = BTreeMap::new();
@@ -164,7 +165,7 @@ fn running_processes() -> Result<BTreeMap<String, usize>> {
     Ok(running)
 }
 
-/// Returns a Deployment whose pods have the round in their command line.
+/// Returns a Deployment whose pods have the round number in their command line.
 fn deployment(round: usize) -> String {
     let process = replica_command(round);
     format!(
@@ -306,7 +307,7 @@ fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Counts the allocated addresses. Skips the lock file and the file that records the last allocation.
+/// Counts the allocated pod IP addresses. Skips the lock file and the file that records the last allocation.
 fn count_addresses(directory: &Path) -> usize {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());

@@ -1,6 +1,6 @@
-//! Tests CronJobs and Job TTLs on a cluster with a shifted clock. The year ends seconds after the cluster starts. Then
-//! the server is restarted twice, with its clock first about half an hour ahead and then about three more hours. The
-//! machine's clock is not changed.
+//! Tests CronJobs and Job TTLs on a cluster with a shifted clock. On that clock, the year ends seconds after the
+//! cluster starts. Then the server is restarted twice, first with its clock advanced by about half an hour, and then by
+//! about three more hours. The machine's clock is not changed.
 
 use super::cluster::{Cluster, ClusterConfig};
 use super::leftovers::Inventory;
@@ -100,7 +100,7 @@ spec:
 fn cron_jobs() -> String {
     [
         cron_job("yearly", "0 0 1 1 *", ""),
-        // 13:30 in Auckland, which has daylight saving time then: 00:30 UTC.
+        // 13:30 in Auckland is 00:30 UTC, because daylight saving time applies there in January.
         cron_job("auckland", "30 13 1 1 *", "  timeZone: Pacific/Auckland"),
         cron_job("too-late", "30 0 1 1 *", "  startingDeadlineSeconds: 60"),
         cron_job("minutely", "* * * * *", "  concurrencyPolicy: Forbid\n  suspend: true"),

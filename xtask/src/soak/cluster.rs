@@ -14,7 +14,7 @@ pub(super) struct Cluster {
     name: &'static str,
     program: PathBuf,
     kubeconfig: String,
-    /// The offset of the servers' clocks; empty for none.
+    /// The offset applied to the servers' clocks, or empty for no offset.
     clock_offset: String,
     /// The arguments of `kybern dev create`.
     create_args: Vec<String>,
@@ -25,8 +25,8 @@ pub(super) struct ClusterConfig {
     pub(super) name: &'static str,
     /// The program under test.
     pub(super) program: PathBuf,
-    /// The offset of all clocks, as a duration such as `-5s`; empty for none. Requires a program that was built with
-    /// the feature `moved-clock`.
+    /// The offset applied to all clocks, as a duration such as `-5s`, or empty for no offset. Requires a program that
+    /// was built with the feature `moved-clock`.
     pub(super) clock_offset: String,
     pub(super) servers: u32,
     pub(super) nodes: u32,
@@ -133,7 +133,8 @@ impl Cluster {
         Ok(serde_json::from_str(&self.kubectl(&args)?)?)
     }
 
-    /// Retries until the attempt succeeds, because individual calls fail while servers are being killed.
+    /// Retries `attempt` until it succeeds or `RETRY_TIMEOUT` has passed. Individual calls can fail while servers are
+    /// being killed.
     pub(super) fn retry<T>(&self, description: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
@@ -147,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the name of the leading server, which is the holder of the kube-controller-manager Lease.
+    /// Returns the name of the leader, which is the server that holds the kube-controller-manager Lease.
     pub(super) fn leader(&self) -> Result<String> {
         let lease = self.retry("a leader", || self.get(&["lease", "-n", "kube-system", "kube-controller-manager"]))?;
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();

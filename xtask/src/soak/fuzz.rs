@@ -4,7 +4,7 @@
 use super::cargo_test;
 use anyhow::{Result, ensure};
 
-/// Each package that has fuzzers, with the cargo arguments that select the test target they are in.
+/// Each package that has fuzzers, with the cargo arguments that select the test target containing the fuzzers.
 const SUITES: [&[&str]; 3] =
     [&["kybern-apiserver", "--test", "suite"], &["kybern-etcd-snapshot", "--lib"], &["kybern-raftstore", "--lib"]];
 

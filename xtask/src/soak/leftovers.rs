@@ -40,7 +40,7 @@ impl Inventory {
 
     /// Fails if any resources exist now that were not there when `self` was taken. The error lists them.
     pub(super) fn check_no_leftovers(&self) -> Result<()> {
-        // Processes that were killed just now may still wait for init to reap them.
+        // Processes that were killed just now may still be waiting for init to reap them.
         let deadline = Instant::now() + REAP_TIMEOUT;
         loop {
             let now = Self::take()?;
@@ -69,7 +69,7 @@ pub(super) fn processes() -> Result<Vec<String>> {
         .collect())
 }
 
-/// Returns the names in a directory; empty when it does not exist.
+/// Returns the names of a directory's entries, or nothing if the directory does not exist.
 fn entries(dir: &Path) -> impl Iterator<Item = String> {
     std::fs::read_dir(dir).into_iter().flatten().filter_map(|e| e.ok()?.file_name().into_string().ok())
 }

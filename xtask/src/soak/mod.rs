@@ -19,7 +19,7 @@ mod workloads;
 
 use anyhow::{Result, bail};
 
-/// One long test.
+/// A soak test.
 struct Soak {
     name: &'static str,
     about: &'static str,
@@ -105,7 +105,7 @@ impl SoakOptions {
     }
 }
 
-/// A long test with random faults.
+/// A soak test with random faults.
 struct RandomSoak {
     name: &'static str,
     about: &'static str,

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use std::time::Duration;
 
-/// The workloads; each pod sleeps for a different time, which identifies it. The Deployment's pod needs a
-/// ConfigMap, a Secret and a token.
+/// The workloads. Each pod sleeps for a different duration, which identifies the pod in the process list. The
+/// Deployment's pod needs a ConfigMap, a Secret and a token.
 const WORKLOADS: &str = r#"
 apiVersion: v1
 kind: ConfigMap

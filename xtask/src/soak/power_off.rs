@@ -1,7 +1,7 @@
 //! Tests a cluster that was off for longer than the lifetime of its certificates. The cluster is created with its
 //! clocks set back, turned off, and turned on again with the real time. The credentials of servers, nodes, the
-//! administrator and service accounts must all be renewed automatically. The cluster is put under load before and
-//! after, and no request may fail.
+//! administrator and service accounts must all be renewed automatically. The cluster is put under load before and after
+//! the outage, and no request may fail.
 
 use super::clock::build_with_shiftable_clock;
 use super::cluster::{Cluster, ClusterConfig};
@@ -44,11 +44,11 @@ const ROUNDS: usize = 25;
 /// Repeats reads, writes and `kubectl exec`, which goes through a node. Returns a summary.
 fn run_load(cluster: &Cluster) -> Result<String> {
     let work = |worker: usize| {
-        let map = format!("w{worker}");
+        let config_map = format!("w{worker}");
         let calls: [&[&str]; 4] = [
             &["get", "pods"],
-            &["create", "configmap", &map],
-            &["delete", "configmap", &map],
+            &["create", "configmap", &config_map],
+            &["delete", "configmap", &config_map],
             &["exec", "client", "--", "true"],
         ];
         let all_calls = std::iter::repeat_n(calls, ROUNDS).flatten();

@@ -65,7 +65,7 @@ fn wait_until_converged(cluster: &Cluster, scenario: &str) -> Result<()> {
         let services = cluster.kubectl(&["get", "services", "-A", field_selector, "-o", ips])?;
         let expected: BTreeSet<&str> = services.split(' ').filter(|ip| *ip != "None").collect();
         let rules = run_nft(&["list", "map", "ip", "kybern", "service-ips"])?;
-        // For example `10.43.0.7 . tcp . 80 : goto svc-...`.
+        // An entry in the map looks like `10.43.0.7 . tcp . 80 : goto svc-...`.
         let actual: BTreeSet<&str> = rules.split_whitespace().filter(|w| w.parse::<Ipv4Addr>().is_ok()).collect();
         let (missing, stale) = (expected.difference(&actual).count(), actual.difference(&expected).count());
         ensure!(missing + stale == 0, "{missing} rules are missing, {stale} are stale");

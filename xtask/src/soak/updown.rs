@@ -48,7 +48,8 @@ fn run_script(name: &str, when: &str) -> Result<()> {
     Ok(())
 }
 
-/// Sends SIGKILL to every process of the cluster, including the containers' shims; returns their number.
+/// Sends SIGKILL to every process in the cluster, including the containers' shims. Returns the number of processes
+/// killed.
 fn kill_all() -> Result<usize> {
     let mut killed = 0;
     // Repeat, because a process may start others before it dies.

@@ -13,7 +13,7 @@ enum Source {
 }
 
 impl Source {
-    /// Returns a volume with the file `value`. `item` selects the field, and may set the file's mode.
+    /// Returns a volume with one file, named `value`. `item` selects the pod field, and may set the file's mode.
     fn volume(self, item: &Value) -> Value {
         let mut item = item.clone();
         item["path"] = "value".into();
@@ -23,7 +23,7 @@ impl Source {
         }
     }
 
-    /// Checks the file's content, in a container whose requests and limits are `resources`.
+    /// Checks that the file contains `expected`, in a container whose requests and limits are `resources`.
     fn check_content(self, item: &Value, resources: &Value, expected: &str) {
         let mut pod = pod("cat /volumes/0/value", &[self.volume(item)]);
         pod["spec"]["containers"][0]["resources"] = resources.clone();
@@ -51,8 +51,8 @@ impl Source {
         assert_eq!(run_to_completion(&namespace(), &pod), "400\np");
     }
 
-    /// Checks that the file is updated when a label or annotation changes. `verb` is the kubectl command that changes
-    /// it.
+    /// Checks that the file is updated when the label or annotation `key` changes. `verb` is the kubectl command that
+    /// makes the change.
     fn check_update(self, field: &str, verb: &str, key: &str) {
         let ns = namespace();
         start_sleeping_pod(&ns, &[self.volume(&pod_field(field))]);

@@ -32,7 +32,8 @@ impl Source {
         ns.run(&["patch", kind, name, "-p", &json!({"data": {"data-1": value}}).to_string()]);
     }
 
-    /// Returns a volume for the named object. `options` has additional fields: `items`, `defaultMode` and `optional`.
+    /// Returns a volume for the named object. `options` may hold the additional fields `items`, `defaultMode` and
+    /// `optional`.
     fn volume(self, name: &str, options: &Value) -> Value {
         let mut source = options.clone();
         source[if self == Secret { "secretName" } else { "name" }] = name.into();
@@ -44,7 +45,7 @@ impl Source {
         }
     }
 
-    /// Checks the permissions and the content of the volume's file. `security_context` is the pod's securityContext.
+    /// Checks the permissions and the content of the volume's file. `security_context` applies to the pod.
     fn check_file(self, options: &Value, security_context: &Value, mode: &str) {
         let ns = namespace();
         self.create(&ns, "keys", "value-1");
@@ -73,7 +74,7 @@ impl Source {
         wait_for_output(&ns, "cat /volumes/0/data-1", "new");
     }
 
-    /// Checks that only the metadata of an immutable object can change, and that it can be deleted.
+    /// Checks that an immutable object allows only metadata changes and deletion.
     fn check_immutable(self) {
         let ns = namespace();
         let kind = if self.is_secret() { "secret" } else { "configmap" };

@@ -55,7 +55,7 @@ fn start_sleeping_pod(ns: &Namespace, volumes: &[Value]) {
     ns.wait_until_ready("p");
 }
 
-/// Repeats a command in the running pod until its output is the expected one.
+/// Repeats a command in the running pod until it prints `expected`.
 fn wait_for_output(ns: &Namespace, command: &str, expected: &str) {
     eventually("the files have changed", || {
         let output = ns.kubectl(&["exec", "p", "--", "sh", "-c", command])?;

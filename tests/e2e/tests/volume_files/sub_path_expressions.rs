@@ -5,7 +5,8 @@ use super::{create, namespace, pod, wait_for_output};
 use kybern_e2e::{Namespace, ensure, eventually};
 use serde_json::{Value, json};
 
-/// Creates a pod whose subpath is the environment variable `PART`, and checks that its container cannot start.
+/// Creates a pod whose subpath comes from `env_var`, which must be named `PART`, and checks that its container cannot
+/// start.
 fn create_with_invalid_sub_path(ns: &Namespace, env_var: &Value) {
     let mut pod = pod("sleep 3600", &[json!({"emptyDir": {}})]);
     pod["metadata"]["annotations"]["part"] = "/absolute".into();

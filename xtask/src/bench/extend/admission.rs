@@ -35,8 +35,8 @@ async fn request_in_new_namespace(api: &ApiClient, namespace: &str, config_map: 
     RepeatedRequest::dry_run(api, &config_maps_path(namespace), config_map.clone()).await
 }
 
-/// Returns the match criteria of a webhook or policy: creation of ConfigMaps in a namespace. `rules_field` is the name
-/// of the field that holds the rules.
+/// Returns match criteria for a webhook or policy, which match the creation of ConfigMaps in `namespace`. `rules_field`
+/// is the name of the field that holds the rules.
 fn match_criteria(namespace: &str, rules_field: &str) -> Value {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
     json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}, rules_field: [rule]})
@@ -81,7 +81,8 @@ async fn create_service(api: &ApiClient, webhook: &Webhook) -> Result<()> {
     post(api, &format!("/apis/discovery.k8s.io/v1/namespaces/{NAMESPACE}/endpointslices"), slice).await
 }
 
-/// Registers the webhook for a new namespace, and waits until the server calls it. Returns a request that triggers it.
+/// Registers the webhook for a new namespace, and waits until the server calls the webhook. Returns a request that
+/// triggers such a call.
 async fn register_webhook(
     api: &ApiClient,
     namespace: &str,
@@ -104,7 +105,7 @@ async fn register_webhook(
     Ok(request)
 }
 
-/// Measures requests to which several policies apply.
+/// Measures the latency of requests that match several policies.
 async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
     let validated_request = request_in_new_namespace(api, "validated", config_map).await?;
     let mut mutated_request = request_in_new_namespace(api, "mutated", config_map).await?;
@@ -119,8 +120,8 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;
     }
-    // The last two policies are in effect once the ConfigMap below is denied and the response to `mutated_request` has
-    // the last policy's label.
+    // Wait until the last validating policy denies the ConfigMap below, and the last mutating policy adds its label to
+    // the response to `mutated_request`. Only then are those policies known to be in effect.
     let last = POLICIES - 1;
     let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});
@@ -141,14 +142,20 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// Creates a policy and its binding; `kind` is `Validating` or `Mutating`.
-async fn create_policy(api: &ApiClient, kind: &str, number: usize, spec: Value, mut binding: Value) -> Result<()> {
+/// Creates a policy and its binding. `kind_prefix` is `Validating` or `Mutating`.
+async fn create_policy(
+    api: &ApiClient,
+    kind_prefix: &str,
+    number: usize,
+    spec: Value,
+    mut binding: Value,
+) -> Result<()> {
     let name = format!("bench-{number}");
     binding["policyName"] = name.as_str().into();
-    let path = format!("{ADMISSION_API}/{}admissionpolic", kind.to_lowercase());
+    let path = format!("{ADMISSION_API}/{}admissionpolic", kind_prefix.to_lowercase());
     for (path, kind, spec) in [
-        (format!("{path}ies"), format!("{kind}AdmissionPolicy"), spec),
-        (format!("{path}ybindings"), format!("{kind}AdmissionPolicyBinding"), binding),
+        (format!("{path}ies"), format!("{kind_prefix}AdmissionPolicy"), spec),
+        (format!("{path}ybindings"), format!("{kind_prefix}AdmissionPolicyBinding"), binding),
     ] {
         let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name},
             "spec": spec});

@@ -102,7 +102,7 @@ pub(super) fn name(number: usize) -> String {
     format!("{}.{}", plural(number), group(number))
 }
 
-/// Returns the API path that lists the custom resources of a generated definition.
+/// Returns the API path that lists the custom resources for a generated definition.
 pub(super) fn objects_path(number: usize) -> String {
     format!("/apis/{}/v1/{}", group(number), plural(number))
 }

@@ -1,4 +1,4 @@
-//! Measures the latency of single requests, to compare them with each other.
+//! Measures the latency of individual requests, so that they can be compared with each other.
 
 use super::super::client::{ApiClient, Connection};
 use super::super::median;

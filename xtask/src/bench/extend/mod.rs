@@ -21,7 +21,7 @@ use objects::Objects;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The namespace of all objects, unless a measurement needs its own.
+/// The namespace for all objects, unless a measurement needs its own.
 const NAMESPACE: &str = "extend";
 /// Time limit for a change to take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,7 +39,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     admission::run(cluster, api, &config_maps).await
 }
 
-/// Parses the documents of a YAML file.
+/// Parses the `N` documents in a YAML file.
 fn parse_documents<const N: usize>(yaml: &str) -> Result<[Value; N]> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(yaml)?;
     documents.try_into().map_err(|all: Vec<Value>| anyhow!("expected {N} YAML documents, found {}", all.len()))

@@ -1,4 +1,5 @@
-//! The objects that are compared: a custom resource called Gadget, and a ConfigMap with as many fields and bytes.
+//! The objects that are compared: a custom resource called Gadget, and a ConfigMap with the same number of fields and
+//! bytes.
 
 use super::super::load::Call;
 use super::parse_documents;
@@ -63,7 +64,7 @@ impl Objects {
         }
     }
 
-    /// Returns an object in JSON.
+    /// Returns an object in JSON, with `label` as the value of its label `for`.
     pub(super) fn object(&self, name: &str, label: &str) -> Bytes {
         self.template.replacen("NAME", name, 1).replacen("LABEL", label, 1).into()
     }

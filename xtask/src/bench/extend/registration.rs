@@ -13,13 +13,13 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The namespace for the ConfigMaps that serve as a baseline. Later measurements list the ConfigMaps in the shared
-/// namespace, so these must be elsewhere.
+/// The namespace for the ConfigMaps that serve as a baseline. Later measurements list the ConfigMaps in
+/// `super::NAMESPACE`, so the baseline ConfigMaps must be elsewhere.
 const NAMESPACE: &str = "definitions";
 const DEFINITION_COUNT: usize = 300;
 /// Number of definitions in one run.
 const BATCH_SIZE: usize = DEFINITION_COUNT / RUNS;
-/// The server that is restarted, and its index in the cluster's addresses.
+/// The name of the server that is restarted, and its index in the cluster's list of addresses.
 const RESTARTED_SERVER: (&str, usize) = ("server-3", 2);
 /// Time to wait for a server to release the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -116,7 +116,7 @@ fn restarted_server_pid(cluster: &Cluster) -> Result<u32> {
         .context("the server is not running")
 }
 
-/// Returns the memory of each server in bytes.
+/// Returns each server's memory usage in bytes.
 fn server_memory(cluster: &Cluster) -> Result<Vec<f64>> {
     let servers = cluster.processes()?.into_iter().filter(|(host, _)| host.starts_with("server"));
     servers.map(|(_, pid)| process::anonymous_bytes(pid)).collect()
@@ -166,8 +166,9 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
     Ok(rates)
 }
 
-/// Prints the latency of the first OpenAPI request after a restart, which the caller passes in milliseconds. Then
-/// measures OpenAPI and discovery requests after one definition has changed.
+/// Prints the latency of the first OpenAPI request after a restart, which the caller passes in milliseconds, once
+/// without the definitions and once with them. Then measures OpenAPI and discovery requests after one definition has
+/// changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;

@@ -46,7 +46,7 @@ pub(super) async fn run(
     compare_watches(api, gadgets, config_maps).await
 }
 
-/// Measures one operation for one run.
+/// Measures a single run of `operation`.
 pub(super) async fn measure(
     cluster: &Cluster,
     api: &ApiClient,

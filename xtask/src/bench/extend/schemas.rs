@@ -14,8 +14,8 @@ const ITEMS: usize = 100;
 const RULES_PER_ITEM: usize = 2;
 const REPETITIONS: usize = 200;
 
-/// Measures creates of objects that are validated in three ways: by a schema and CEL rules (the kind `Ruled`), by the
-/// schema alone (`Typed`), and not at all (`Loose`).
+/// Measures create requests for objects that are validated in three ways: by a schema and CEL rules (the kind `Ruled`),
+/// by the schema alone (`Typed`), and not at all (`Loose`).
 pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) -> Result<()> {
     let gadget = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
     let with_rules = gadget.context("the schema of a gadget")?.clone();

@@ -32,7 +32,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    /// Starts the webhook on `run_dev_command`, one of this machine's addresses. Its certificate is also valid for the DNS name
+    /// Starts the webhook on `host`, one of this machine's addresses. Its certificate is also valid for the DNS name
     /// `service`.
     pub(super) async fn start(host: &str, service: &str) -> Result<Self> {
         let issued = rcgen::generate_simple_self_signed([host.to_owned(), service.to_owned()])?;
@@ -55,7 +55,7 @@ impl Webhook {
         STANDARD.encode(&self.certificate_pem)
     }
 
-    /// Returns the number of reviews so far.
+    /// Returns the number of AdmissionReviews received so far.
     pub(super) fn count(&self) -> usize {
         self.reviews.borrow().0
     }

@@ -1,5 +1,5 @@
 //! Benchmarks the pod network. Each result is compared with a baseline from the same run. The machine may be busy with
-//! other work, so only ratios, and CPU times that can be attributed to a process, are meaningful.
+//! other work, so only ratios and per-process CPU times are meaningful.
 
 mod services;
 mod speed;

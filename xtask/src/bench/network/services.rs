@@ -21,8 +21,8 @@ const CHANGES: usize = 100;
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 
-/// A process that connects to Services from a pod's network namespace. For each address that it is sent, it prints one
-/// line once it has connected, and a second line with the latency of further connections.
+/// A process that connects to Services from a pod's network namespace. For each address on its standard input, it
+/// prints one line once it has connected, and a second line with the latency of further connections.
 struct Client {
     _process: ChildGuard,
     input: ChildStdin,

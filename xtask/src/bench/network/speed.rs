@@ -13,7 +13,8 @@ use std::time::Duration;
 const ROUNDS: usize = 5;
 /// Number of rules in the policy that a connection is matched against.
 const RULES: usize = 1_000;
-/// Time to wait for rules to reach the node, since clients cannot observe when they do.
+/// Time to wait for new rules to take effect on the node. The wait is fixed, because clients cannot observe that
+/// moment.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
@@ -46,7 +47,8 @@ pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     compare(cluster, "pod to pod over VXLAN", (client, far), (&tunnel[0], &tunnel[1]))
 }
 
-/// Measures the throughput between two pods before and after a NetworkPolicy with many rules selects both of them.
+/// Measures the throughput between two pods, before and after applying a NetworkPolicy that has many rules and selects
+/// both pods.
 pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let measure = || -> Result<f64> {
         let results = (0..ROUNDS)

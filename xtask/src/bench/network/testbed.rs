@@ -60,8 +60,8 @@ impl Testbed {
     }
 }
 
-/// Returns the network namespace of the process `sleep <seconds>`. Each pod sleeps for a different time, which
-/// identifies it.
+/// Returns the network namespace of the process `sleep <seconds>`. Each pod sleeps for a different duration, so the
+/// duration identifies the pod.
 fn find_pod_netns(seconds: u32) -> Result<String> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();

@@ -24,7 +24,7 @@ pub(super) struct System {
 /// Builds the gRPC method and body of a request for the key with the given number.
 pub(super) type Request = fn(usize) -> (&'static str, Bytes);
 
-/// The speed of a system under a load.
+/// The speed of a system under load.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Speed {
     /// Requests per second.
@@ -35,7 +35,7 @@ pub(super) struct Speed {
 }
 
 impl System {
-    /// Opens a connection; `client` selects the member, round robin.
+    /// Opens a connection to member number `client`, modulo the number of members.
     pub(super) async fn open(&self, client: usize) -> Result<Connection> {
         let (host, port) = &self.members[client % self.members.len()];
         let stream = TcpStream::connect((host.as_str(), *port)).await?;

@@ -1,6 +1,6 @@
-//! Benchmarks the replicated store. Puts and reads through the etcd API are compared with a three-member cluster of
-//! Debian's etcd. Memory, restarts, snapshots and leader failures are measured too. Each result is the median of five
-//! runs, which alternate between the two systems.
+//! Benchmarks the replicated store. Puts and reads through the etcd API are compared with those on a three-member
+//! cluster running Debian's etcd. Memory, restarts, snapshots and leader failures are measured too. Each result is the
+//! median of five runs, which alternate between the two systems.
 
 mod client;
 
@@ -20,9 +20,9 @@ const KEYS: usize = 100_000;
 const LARGE_VALUES: usize = 1_000;
 /// Number of times that the leader is killed.
 const KILLS: usize = 10;
-/// The longest election timeout of the servers in milliseconds.
+/// The servers' longest election timeout, in milliseconds.
 const ELECTION_TIMEOUT: f64 = 750.0;
-/// Timeout of a request to a server that may not be running.
+/// Timeout for a request to a server that may not be running.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the idle servers' disk writes are measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 
 /// Measures how much the servers write to disk when there are no clients. The file system's journal is not included.
 async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
-    // A new cluster first creates its built-in objects.
+    // Give the new cluster time to create its built-in objects.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let servers = cluster.processes()?;
     let written_kb = || servers.iter().map(|(_, pid)| process::written_kb(*pid)).collect::<Vec<f64>>();
@@ -169,11 +169,11 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
     Ok(())
 }
 
-/// Returns the name of the leading server, which is the holder of the kube-controller-manager Lease. Tries each server
+/// Returns the name of the leader, which is the server that holds the kube-controller-manager Lease. Tries each server
 /// until one responds.
 async fn find_leader(api: &ApiClient) -> Result<String> {
     let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
-    // Wait for a new leader to show up in the Lease, which its controllers renew every few seconds.
+    // Wait for a new leader to show up in the Lease, which the leader's controllers renew every few seconds.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let mut last_error = None;
     for server in 0..3 {

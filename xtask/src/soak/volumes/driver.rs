@@ -42,7 +42,7 @@ impl Driver {
         Ok(Self { data })
     }
 
-    /// Delays the responses to a CSI call from now on.
+    /// Makes the driver delay its responses to the CSI method `call` from now on.
     pub(super) fn delay(&self, call: &str) -> Result<()> {
         let (file, list) = (self.fault_file(call), self.delayed_calls_file(call));
         std::fs::create_dir_all(self.data.join("faults"))?;

@@ -1,4 +1,4 @@
-//! Finds what volumes have left behind in the API, on the nodes and in the driver's directory.
+//! Finds the resources that volumes have left behind in the API, on the nodes and in the driver's directory.
 
 use super::driver::DRIVER;
 use super::{CLUSTER, LABEL, NODES};
@@ -41,7 +41,7 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// Returns the paths in a directory; empty when it does not exist.
+/// Returns the paths of a directory's entries, or nothing if the directory does not exist.
 fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.map(|entry| entry.path().display().to_string())

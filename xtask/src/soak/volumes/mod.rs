@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use volume::{Goal, LABEL, Volume, wait_for_goals};
 
 const CLUSTER: &str = "volumes";
-/// The node on which the volumes start and whose agent or power fails, and the node to which they move at the end.
+/// The volumes start on the first node, which is the one whose agent is killed or that loses power. At the end, they
+/// move to the second node.
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
 /// A step in the lifecycle of a volume.
@@ -30,7 +31,7 @@ struct Step {
     trigger: Trigger,
 }
 
-/// The change that moves a volume to its step.
+/// The change that causes a volume to enter a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trigger {
     /// The claim and its first pod are created.
@@ -43,8 +44,8 @@ enum Trigger {
     DeletedClaim,
 }
 
-/// All steps in lifecycle order. The test sets them up in reverse order, because once a step's response is delayed, it
-/// blocks the volumes that still have to pass that step.
+/// All steps in lifecycle order. The test sets them up in reverse order, because delaying a step's responses blocks
+/// every volume that still has to pass through that step.
 static STEPS: [Step; 11] = [
     Step { name: "provision", call: "CreateVolume", trigger: Trigger::FirstPod },
     Step { name: "attach", call: "ControllerPublishVolume", trigger: Trigger::FirstPod },
@@ -67,7 +68,7 @@ enum Victim {
     Driver,
     /// The node loses power, and starts again.
     Node,
-    /// The leader of the servers.
+    /// The server that is the leader.
     Leader,
 }
 
@@ -111,8 +112,8 @@ pub(super) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Brings each volume to its step and kills the victim. Then checks that the volumes recover, can be read on the second
-/// node, and can be deleted.
+/// Brings each volume to its assigned step and kills the victim. Then checks that the volumes recover, can be read on
+/// the second node, and can be deleted.
 fn run_round(
     cluster: &Cluster,
     driver: &Driver,
@@ -155,7 +156,7 @@ fn run_round(
     Ok(Round { victim: name, recovery, problems })
 }
 
-/// Brings each volume to its step, where the driver's response is delayed.
+/// Brings each volume to its assigned step, and holds it there by delaying the driver's response.
 fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -> Result<()> {
     let starts_in_use = |volume: &Volume| volume.step.trigger != Trigger::FirstPod;
     let manifests = volumes.iter().filter(|volume| starts_in_use(volume)).map(Volume::manifest);
@@ -235,7 +236,7 @@ fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
     times?.into_iter().max()
 }
 
-/// Prints how long the volumes of each step took to recover, for each victim.
+/// Prints how long the volumes in each step took to recover, for each victim.
 fn print_table(rounds: &[Round]) {
     let print_row = |name: &str, cells: Vec<String>| {
         println!("    {name:<16}{}", cells.iter().map(|cell| format!("{cell:>10}")).collect::<String>());

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(100);
 /// Interval between checks of all volumes.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A volume with its claim, which has the same name.
+/// A volume and its claim, which is called `name`.
 pub(super) struct Volume {
     pub(super) name: String,
     /// The lifecycle step that this volume is in when the victim (agent, driver, node or leader) is killed.
@@ -22,11 +22,11 @@ pub(super) struct Volume {
     is_device: bool,
     /// The name of the PersistentVolume, once it is known.
     persistent_volume: String,
-    /// True once a pod has written the volume's name to it.
+    /// True once a pod has written `name` to the volume.
     is_written: bool,
     /// The time that it took to reach the last goal.
     pub(super) time: Duration,
-    /// The reason why the volume failed to reach a goal, if it did fail.
+    /// Why the volume failed to reach a goal, or `None` if it has not failed.
     pub(super) problem: Option<String>,
 }
 
@@ -155,8 +155,8 @@ spec:
     }
 }
 
-/// Waits until every volume has reached its goal, skipping those that already have a problem. For each volume, records
-/// the time elapsed since `since`, or the problem after a timeout.
+/// Waits until every volume has reached its goal, skipping those that already have a problem. Records in each volume
+/// the time from `since` until it reached the goal or, after a timeout, its problem.
 pub(super) fn wait_for_goals<'a>(
     cluster: &Cluster,
     volumes: impl IntoIterator<Item = &'a mut Volume>,
