@@ -44,7 +44,7 @@ impl Generator {
     /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
     /// every third one has CEL rules.
     pub(super) fn definition(&self, number: usize) -> Value {
-        let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
+        let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
@@ -55,10 +55,10 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(SIZE / names.len(), number.is_multiple_of(3), &mut words)},
             })
         };
-        let versions: Vec<Value> = version_names.iter().map(version).collect();
+        let versions: Vec<Value> = names.iter().map(version).collect();
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": name(number)},
