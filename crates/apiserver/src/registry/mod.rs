@@ -17,6 +17,7 @@ pub(crate) mod kubernetes_service;
 pub(crate) mod metadata;
 mod names;
 mod parameter_access;
+mod proposals;
 pub(crate) mod quota;
 pub(crate) mod quota_cache;
 pub(crate) mod ranges;
@@ -25,6 +26,7 @@ pub(crate) mod scale;
 pub(crate) mod schemas;
 mod system_objects;
 pub(crate) mod writable_fields;
+mod write_admission;
 pub(crate) mod writer;
 
 pub use allocator::imported_allocations;

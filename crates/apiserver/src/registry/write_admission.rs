@@ -1,0 +1,87 @@
+//! The steps that may reject a write: admission, validation and the check for privilege escalation.
+
+use crate::access::external_calls::ExternalCalls;
+use crate::admission::pipeline::AdmissionPipeline;
+use crate::registry::metadata;
+use crate::registry::writer::ObjectWriter;
+use kybern_admission::Operation;
+use kybern_api::error::Status;
+use kybern_rbac::RoleWrite;
+use serde_json::Value;
+
+impl ObjectWriter<'_> {
+    /// Returns the admission pipeline, or `None` if the request has already passed admission.
+    pub(super) fn admission(&self) -> Option<AdmissionPipeline<'_>> {
+        (!self.admitted).then(|| AdmissionPipeline {
+            server: self.server,
+            auth: self.auth,
+            resource: self.resource,
+            def: self.resource.def(),
+            subresource: self.subresource,
+            namespace: self.namespace,
+            dry_run: self.options.dry_run,
+            options: self.raw_options,
+        })
+    }
+
+    /// Runs mutating admission. Returns true if a webhook or a policy has changed the object.
+    pub(super) async fn mutate(
+        &self,
+        operation: Operation,
+        obj: &mut Value,
+        old: Option<&Value>,
+    ) -> Result<bool, Status> {
+        let Some(admission) = self.admission() else { return Ok(false) };
+        let name = metadata::text(obj, "name").to_owned();
+        admission.mutate(operation, &name, Some(obj), old).await
+    }
+
+    pub(super) async fn run_validating_admission(
+        &self,
+        operation: Operation,
+        obj: &Value,
+        old: Option<&Value>,
+    ) -> Result<(), Status> {
+        let Some(admission) = self.admission() else { return Ok(()) };
+        admission.validate(operation, metadata::text(obj, "name"), Some(obj), old).await
+    }
+
+    /// Checks that users do not grant permissions that they do not have themselves.
+    pub(super) async fn check_escalation(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
+        let def = self.resource.def();
+        let name = metadata::text(obj, "name");
+        let write = RoleWrite {
+            user: &self.auth.attributes.user,
+            group: &def.group,
+            resource: &def.plural,
+            namespace: self.namespace,
+            name,
+            new: obj,
+            old,
+        };
+        let (authorizer, objects) = (&self.server.access.authorizer, self.server.storage.kinds.as_ref());
+        let check = |calls: &ExternalCalls<'_>| {
+            authorizer.check_escalation(&write, &|attributes| calls.is_allowed(attributes), objects)
+        };
+        if self.server.access.resolve_decision(check).await.is_ok() {
+            return Ok(());
+        }
+        self.server.storage.cache_barrier().await?;
+        let decision = self.server.access.resolve_decision(check).await;
+        decision.map_err(|message| Status::forbidden(&def.group, &def.plural, name, &message))
+    }
+
+    pub(super) fn validate(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
+        let def = self.resource.def();
+        let context = self.context();
+        let mut causes = Vec::new();
+        kybern_api::validate::metadata(&context, obj, old, &mut causes);
+        let warnings = def.strategy.validate_and_warn(&context, obj, old, &mut causes);
+        if !causes.is_empty() {
+            return Err(Status::invalid(&def.group, &def.kind, metadata::text(obj, "name"), causes));
+        }
+        self.auth.warn(warnings);
+        self.auth.warn(kybern_api::validate::warnings(&context, obj, old));
+        Ok(())
+    }
+}
