@@ -11,7 +11,10 @@ mod apply;
 mod directory;
 mod helm;
 mod objects;
+mod progress;
 pub mod record;
+mod record_store;
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -19,31 +22,24 @@ pub use apply::MANAGER;
 pub use helm::Helm;
 
 use anyhow::{Context, Result};
-use apply::Applier;
-use directory::{DirectoryContent, ManifestFile, matches_disable_name};
+use directory::{DirectoryContent, matches_disable_name};
 use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use helm::{ChartRelease, is_helm_chart, is_release, revisions_of};
-use k8s_openapi::api::core::v1::ObjectReference;
-use kybern_api::error::Reason;
 use kybern_api::kind::KindDef;
 use kybern_client::informer::Informer;
-use kybern_client::transport::{MERGE_PATCH, Resource, Transport};
-use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_client::transport::Transport;
 use kybern_node_support::inotify::FileEvents;
 use kybern_raftstore::MemberInfo;
 use kybern_raftstore::store::Leadership;
 use kybern_reconcile::events::EventRecorder;
-use kybern_reconcile::plan::EventRecord;
 use nix::sys::inotify::AddWatchFlags;
-use objects::{ManifestObject, ObjectId};
-use record::{ApplyResult, FileCopy, ManifestAction, ManifestRecord, NAMESPACE, TYPE, copy_patch, result_patch};
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use progress::Progress;
+use record::{FileCopy, ManifestAction, ManifestRecord, copy_patch};
+use record_store::cached_records;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use task::{DueTask, StartedTask};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -93,57 +89,6 @@ pub struct ManifestController {
     pub helm: Helm,
     /// Emits events for the Secrets that hold the manifests' records.
     pub events: EventRecorder,
-}
-
-/// The retry state of a manifest that could not be applied or pruned.
-struct Failure {
-    /// The hash of the file content that failed. Empty if pruning failed.
-    hash: String,
-    /// The number of consecutive failures.
-    count: u32,
-    retry_at: Instant,
-}
-
-/// Work that is due for one file: applying it, or pruning its objects.
-struct DueTask {
-    record: ManifestRecord,
-    /// This server's copy of the file, which is to be applied. If `None`, the file was removed and its objects are to
-    /// be pruned.
-    file: Option<ManifestFile>,
-}
-
-/// A task whose objects have been applied. Objects that are no longer in the file have not been deleted yet.
-struct StartedTask {
-    task: DueTask,
-    applied: Result<AppliedFile>,
-    /// All objects that the file may have created.
-    recorded: BTreeSet<ObjectId>,
-}
-
-/// The content of a file whose objects have been applied.
-struct AppliedFile {
-    ids: BTreeSet<ObjectId>,
-    releases: Vec<ChartRelease>,
-    /// The result of applying the objects.
-    apply_result: Result<()>,
-}
-
-/// The outcome of a task: the file's name, the hash of its content, and the revision at which the result was written to
-/// the file's record.
-type CompletedTask = (String, String, Result<u64>);
-
-/// The state that is carried over from one reconcile pass to the next.
-#[derive(Default)]
-struct Progress<'a> {
-    failures: BTreeMap<String, Failure>,
-    /// For each file that is waiting to be applied or pruned: the hash of its content, and when the wait began. The
-    /// hash is empty for a removed file.
-    waiting: BTreeMap<String, (String, Instant)>,
-    /// The running tasks that involve Helm charts. Reconcile passes do not wait for them, since `helm` can take
-    /// minutes.
-    charts: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
-    /// The Helm releases that these tasks are working on, by file.
-    releases: BTreeMap<String, BTreeSet<ObjectId>>,
 }
 
 impl ManifestController {
@@ -324,297 +269,4 @@ impl ManifestController {
         }
         (due, next)
     }
-
-    /// Runs the first half of a task: applies the file's objects, unless the file was removed.
-    async fn start(&self, task: DueTask) -> StartedTask {
-        let mut recorded = task.record.result.objects.clone();
-        let applied = match &task.file {
-            Some(file) => self.apply_file(&task.record, file, &mut recorded).await,
-            None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), apply_result: Ok(()) }),
-        };
-        StartedTask { task, applied, recorded }
-    }
-
-    /// Applies the objects in this server's copy of a file. `recorded` is the set of objects that the file may have
-    /// created; it is kept up to date even if an error occurs.
-    async fn apply_file(
-        &self,
-        record: &ManifestRecord,
-        file: &ManifestFile,
-        recorded: &mut BTreeSet<ObjectId>,
-    ) -> Result<AppliedFile> {
-        let (objects, releases) = self.read_objects(file)?;
-        let mut ids: BTreeSet<ObjectId> = objects.iter().map(|object| object.id.clone()).collect();
-        for release in &releases {
-            let id = release.id();
-            // Do not record a release that someone else installed, so that it is never uninstalled.
-            if recorded.contains(&id) || !self.is_foreign_release(&id).await.with_context(|| id.to_string())? {
-                ids.insert(id);
-            }
-        }
-        if !ids.is_subset(recorded) {
-            recorded.extend(ids.iter().cloned());
-            // Record the objects before creating them, so that none is leaked if this server stops now.
-            let planned = ApplyResult { objects: recorded.clone(), ..ApplyResult::default() };
-            self.patch_record(&record.file, &result_patch(&planned)).await?;
-        }
-        let apply_result = self.applier().apply(&record.file, objects).await;
-        Ok(AppliedFile { ids, releases, apply_result })
-    }
-
-    /// Returns true if a Helm release exists but was not installed from any manifest file.
-    async fn is_foreign_release(&self, id: &ObjectId) -> Result<bool> {
-        let secrets = Resource::new("", "v1", "secrets");
-        if self.api.list(&secrets, &revisions_of(id)).await?.items.is_empty() {
-            return Ok(false);
-        }
-        // A release from a file is always recorded before it is installed. The records of removed files count too,
-        // because such a file may be an older version of the same chart.
-        Ok(!self.load_records().await?.iter().any(|record| record.result.objects.contains(id)))
-    }
-
-    /// Returns the records of all files, read from the API server instead of the informer's cache.
-    async fn load_records(&self) -> Result<Vec<ManifestRecord>> {
-        let response = self.api.list(&ManifestRecord::resource(), &ManifestRecord::selection()).await?;
-        let records = response.items.iter().filter_map(|item| item.tree().ok());
-        Ok(records.map(|record| ManifestRecord::parse(&record)).collect())
-    }
-
-    /// Runs the second half of a task: installs its charts, prunes its old objects, and updates or deletes the file's
-    /// record.
-    async fn complete(&self, task: StartedTask) -> CompletedTask {
-        let StartedTask { task: DueTask { record, file }, applied, mut recorded } = task;
-        let outcome = self.install_charts_and_prune(&record.file, applied, &mut recorded).await;
-        let Some(file) = file else {
-            let prune_result = match outcome {
-                Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
-                Err(error) => Err(error),
-            };
-            match &prune_result {
-                Ok(_) => tracing::info!(file = record.file, "deleted the objects of a manifest that was removed"),
-                Err(error) => {
-                    tracing::warn!(file = record.file, "cannot delete the objects of a removed manifest: {error:#}");
-                }
-            }
-            return (record.file, String::new(), prune_result);
-        };
-        let error = outcome.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
-        let result = ApplyResult { hash: file.hash.clone(), objects: recorded, error };
-        let record_revision =
-            if result == record.result { Ok(0) } else { self.patch_record(&record.file, &result_patch(&result)).await };
-        let apply_result = outcome.and(record_revision);
-        self.report(&record.file, &apply_result);
-        (record.file, file.hash, apply_result)
-    }
-
-    /// Installs the charts in a file, and deletes the objects that are no longer in the file.
-    async fn install_charts_and_prune(
-        &self,
-        file: &str,
-        applied: Result<AppliedFile>,
-        recorded: &mut BTreeSet<ObjectId>,
-    ) -> Result<()> {
-        let AppliedFile { ids, releases, apply_result } = applied?;
-        for release in &releases {
-            self.helm.install(release).await.with_context(|| release.id().to_string())?;
-        }
-        apply_result?;
-        let applier = self.applier();
-        let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.canonical_id(id)).collect();
-        let removed: Vec<&ObjectId> =
-            recorded.iter().filter(|id| !desired.contains(&applier.canonical_id(id))).collect();
-        self.prune_or_transfer(file, removed).await?;
-        *recorded = ids;
-        Ok(())
-    }
-
-    /// Returns the objects and Helm releases in a file.
-    fn read_objects(&self, file: &ManifestFile) -> Result<(Vec<ManifestObject>, Vec<ChartRelease>)> {
-        if file.is_chart {
-            return Ok((Vec::new(), vec![ChartRelease::from_file(&file.path, file.values.clone())]));
-        }
-        let parsed = objects::parse(&file.read()?)?;
-        // Install HelmCharts with `helm` instead of applying them as objects. A cluster that was imported from k3s
-        // serves the HelmChart resource, but has no controller for it.
-        let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
-        let static_dir = self.data_dir.join("server/static");
-        let release = |chart: &ManifestObject| {
-            ChartRelease::from_object(chart, &static_dir).with_context(|| chart.id.to_string())
-        };
-        Ok((objects, charts.iter().map(release).collect::<Result<_>>()?))
-    }
-
-    /// Deletes the record of a file that no server has any more.
-    async fn delete_record(&self, file: &str) -> Result<()> {
-        let (resource, name) = (ManifestRecord::resource(), ManifestRecord::name(file));
-        let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
-        match self.writer().delete(path, &DeleteOptions::default()).await {
-            Err(status) if status.reason != Reason::NotFound => Err(status.into()),
-            _ => Ok(()),
-        }
-    }
-
-    /// Deletes objects and Helm releases that a file has created. Those that are now in another file are handed over to
-    /// that file instead.
-    async fn prune_or_transfer(&self, file: &str, ids: Vec<&ObjectId>) -> Result<()> {
-        if ids.is_empty() {
-            return Ok(());
-        }
-        let files_by_object = self.objects_in_other_files(file).await?;
-        let (applier, mut objects) = (self.applier(), Vec::new());
-        for id in ids {
-            let other_file = files_by_object.get(&applier.canonical_id(id));
-            match other_file {
-                // Keep the release. A new version of a chart is usually an archive with a different file name but the
-                // same release.
-                Some(_) if is_release(id) => {}
-                Some(other_file) => {
-                    applier.transfer(file, id, other_file).await.with_context(|| format!("cannot change {id}"))?;
-                }
-                None if is_release(id) => {
-                    self.helm.uninstall(id).await.with_context(|| format!("cannot delete {id}"))?;
-                }
-                None => objects.push(id),
-            }
-        }
-        applier.prune(file, objects).await
-    }
-
-    /// Returns the objects and releases in all files other than `file`, each mapped to the file that contains it. Files
-    /// that no server has any more are ignored.
-    async fn objects_in_other_files(&self, file: &str) -> Result<BTreeMap<ObjectId, String>> {
-        let records = self.load_records().await?;
-        let (applier, mut files_by_object) = (self.applier(), BTreeMap::new());
-        for record in records.iter().filter(|record| record.file != file && !record.copies.is_empty()) {
-            files_by_object
-                .extend(record.result.objects.iter().map(|id| (applier.canonical_id(id), record.file.clone())));
-        }
-        Ok(files_by_object)
-    }
-
-    fn applier(&self) -> Applier<'_> {
-        Applier { api: self.api.as_ref(), custom_kinds: self.custom_kinds.clone() }
-    }
-
-    fn writer(&self) -> Writer {
-        Writer::new(self.api.clone(), MANAGER, 0)
-    }
-
-    /// Patches a file's record, or creates it if it does not exist. Returns the record's new revision.
-    async fn patch_record(&self, file: &str, patch: &Value) -> Result<u64> {
-        let (resource, name, writer) = (ManifestRecord::resource(), ManifestRecord::name(file), self.writer());
-        let path = ObjectPath { resource: &resource, namespace: NAMESPACE, name: &name, subresource: "" };
-        let response = match writer.patch(path, MERGE_PATCH, patch).await {
-            Err(status) if status.reason == Reason::NotFound => {
-                let mut object = patch.clone();
-                object["apiVersion"] = "v1".into();
-                object["kind"] = "Secret".into();
-                object["type"] = TYPE.into();
-                object["metadata"]["name"] = name.as_str().into();
-                let create_result = writer.create(ObjectPath { name: "", ..path }, &object).await;
-                // Another server with the same file may have just created the record.
-                let exists = matches!(&create_result, Err(status) if status.reason == Reason::AlreadyExists);
-                if exists { writer.patch(path, MERGE_PATCH, patch).await } else { create_result }
-            }
-            response => response,
-        };
-        let error_context = || format!("cannot write the Secret {NAMESPACE}/{name}");
-        response.with_context(error_context)?.revision.with_context(error_context)
-    }
-
-    /// Reports the result in the log and as an event.
-    fn report(&self, file: &str, result: &Result<u64>) {
-        let (reason, message) = match result {
-            Ok(_) => ("AppliedManifest", format!("Applied manifest {file} of server {}", self.server)),
-            Err(error) => ("ApplyManifestFailed", format!("Cannot apply manifest {file}: {error:#}")),
-        };
-        match result {
-            Ok(_) => tracing::info!(file, "applied a manifest"),
-            Err(error) => tracing::warn!(file, "cannot apply a manifest: {error:#}"),
-        }
-        let involved_object = ObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Secret".into()),
-            namespace: Some(NAMESPACE.into()),
-            name: Some(ManifestRecord::name(file)),
-            ..ObjectReference::default()
-        };
-        self.events.record(EventRecord { involved_object, warning: result.is_err(), reason: reason.into(), message });
-    }
-}
-
-impl StartedTask {
-    /// Returns true if `helm` has to install or uninstall something.
-    fn has_charts(&self) -> bool {
-        !self.release_ids().is_empty()
-    }
-
-    fn release_ids(&self) -> BTreeSet<ObjectId> {
-        let mut releases: BTreeSet<ObjectId> = self.recorded.iter().filter(|id| is_release(id)).cloned().collect();
-        if let Ok(applied) = &self.applied {
-            releases.extend(applied.releases.iter().map(ChartRelease::id));
-        }
-        releases
-    }
-}
-
-impl<'a> Progress<'a> {
-    /// Returns the time since which this version of a file has been waiting to be applied or pruned.
-    fn waiting_since(&mut self, file: &str, hash: &str, now: Instant) -> Instant {
-        let waiting = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
-        if waiting.0 != hash {
-            *waiting = (hash.to_owned(), now);
-        }
-        waiting.1
-    }
-
-    /// Runs the rest of a task that involves charts in the background, concurrently with later reconcile passes. Leaves
-    /// the task for a later pass if too many such tasks are running, or if a running task works on the same release,
-    /// because `helm` cannot run two operations on one release at the same time.
-    fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
-        let releases = task.release_ids();
-        let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));
-        if has_no_conflict && self.releases.len() < MAX_CONCURRENT {
-            self.releases.insert(task.task.record.file.clone(), releases);
-            self.charts.push(Box::pin(controller.complete(task)));
-        }
-    }
-
-    /// Updates the retry state with the result of a task. Returns the revision of the file's record.
-    ///
-    /// # Errors
-    /// Returns the time of the next attempt if the task has failed.
-    fn handle_result(&mut self, (file, hash, result): CompletedTask) -> Result<u64, Instant> {
-        self.releases.remove(&file);
-        match result {
-            Ok(record_revision) => {
-                self.failures.remove(&file);
-                Ok(record_revision)
-            }
-            Err(error) => Err(self.record_failure(&file, hash, &error)),
-        }
-    }
-
-    /// Counts a failure and returns the time of the next attempt.
-    fn record_failure(&mut self, file: &str, hash: String, error: &anyhow::Error) -> Instant {
-        let count = self.failures.get(file).filter(|failure| failure.hash == hash).map_or(0, |failure| failure.count);
-        let delay = MIN_BACKOFF.saturating_mul(1 << count.min(16)).min(MAX_BACKOFF);
-        tracing::debug!(file, ?delay, "trying the manifest again later: {error:#}");
-        let retry_at = Instant::now() + delay;
-        self.failures.insert(file.to_owned(), Failure { hash, count: count + 1, retry_at });
-        retry_at
-    }
-
-    /// Makes all failed manifests due immediately. Called when the custom resources change, since a kind that was
-    /// missing may be served now.
-    fn retry_now(&mut self) {
-        self.failures.values_mut().for_each(|failure| failure.retry_at = Instant::now());
-    }
-}
-
-/// Returns the records in the informer's cache, by file.
-fn cached_records(records: &Informer) -> BTreeMap<String, ManifestRecord> {
-    let parsed = records.list().into_iter().filter_map(|item| item.object.tree().ok());
-    let parsed = parsed.map(|object| ManifestRecord::parse(&object));
-    parsed.filter(|record| !record.file.is_empty()).map(|record| (record.file.clone(), record)).collect()
 }

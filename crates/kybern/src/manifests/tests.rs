@@ -1,12 +1,14 @@
 //! Runs the manifest controllers of one or two servers against an in-memory API server.
 
+use super::record::NAMESPACE;
 use super::*;
 use kybern_api::environment::SystemIdGenerator;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
+use kybern_client::write::Writer;
 use kybern_raftstore::Member;
 use kybern_testkit::TestServer;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
