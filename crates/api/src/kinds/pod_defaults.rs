@@ -78,7 +78,25 @@ pub(crate) fn pod_only(spec: &mut Value) {
             }
         });
     }
+    set_default_pod_level_hugepage_limits(spec);
     set_default_pod_level_requests(spec);
+}
+
+/// Sets missing pod-level huge page limits to the containers' effective limits, if the pod has any pod-level resources.
+/// A page size that has a pod-level request gets no default, because its request and its limit must be equal.
+fn set_default_pod_level_hugepage_limits(spec: &mut Value) {
+    let is_empty = |path: &str| at(spec, path).and_then(Value::as_object).is_none_or(Map::is_empty);
+    if is_empty("resources.limits") && is_empty("resources.requests") {
+        return;
+    }
+    let container_limits = peak_container_resources(spec, "limits");
+    let Some(resources) = spec.get_mut("resources") else { return };
+    for (name, amount) in container_limits.iter().filter(|(name, _)| name.starts_with("hugepages-")) {
+        let has_request = at(resources, "requests").is_some_and(|requests| requests.get(name.as_str()).is_some());
+        if !has_request && let Some(limits) = object_or_insert(resources, "limits") {
+            set_if_absent(limits, name, amount.to_string());
+        }
+    }
 }
 
 /// Sets missing pod-level requests if the pod has pod-level limits. Each defaults to the containers' effective request
@@ -412,6 +430,26 @@ mod tests {
         });
         pod_only(&mut spec);
         assert_eq!(spec["resources"], json!({"limits": {"cpu": "4"}, "requests": {"cpu": "300m", "memory": "1Gi"}}));
+    }
+
+    #[test]
+    fn pod_level_hugepages_default_to_the_sum_of_container_limits() {
+        let container = json!({"resources": {"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}}});
+        let mut spec = json!({"resources": {"requests": {"cpu": "1"}}, "containers": [container, container]});
+        pod_only(&mut spec);
+        let requests = json!({"cpu": "1", "memory": "2Gi", "hugepages-2Mi": "8Mi"});
+        assert_eq!(spec["resources"], json!({"limits": {"hugepages-2Mi": "8Mi"}, "requests": requests}));
+    }
+
+    #[test]
+    fn pod_level_hugepages_get_no_default_if_they_are_set_or_the_pod_has_no_resources() {
+        let container = json!({"resources": {"limits": {"hugepages-2Mi": "4Mi"}}});
+        let amounts = json!({"hugepages-2Mi": "6Mi"});
+        for resources in [json!({}), json!({"requests": amounts}), json!({"limits": amounts, "requests": amounts})] {
+            let mut spec = json!({"resources": resources, "containers": [container]});
+            pod_only(&mut spec);
+            assert_eq!(spec["resources"], resources);
+        }
     }
 
     #[test]
