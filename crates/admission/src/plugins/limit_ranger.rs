@@ -5,6 +5,7 @@ use crate::paths::{list, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use serde_json::{Map, Value};
+use std::collections::HashSet;
 
 mod bounds;
 
@@ -20,20 +21,8 @@ impl Plugin for LimitRanger {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &[Operation::Create])) else { return Ok(()) };
-        let limits = limit_range_items(req, ctx);
-        let mut notes = Vec::new();
-        for limit in limits.iter().filter(|limit| text(limit, "/type") == "Container") {
-            for (list_name, container_type) in [("containers", "container"), ("initContainers", "init container")] {
-                let containers = pod.pointer_mut(&format!("/spec/{list_name}")).and_then(Value::as_array_mut);
-                notes.extend(containers.into_iter().flatten().flat_map(|c| apply_defaults(c, limit, container_type)));
-            }
-        }
-        if !notes.is_empty()
-            && let Some(metadata) = object_mut(pod, "metadata")
-            && let Some(annotations) =
-                metadata.entry("annotations").or_insert_with(|| Map::new().into()).as_object_mut()
-        {
-            annotations.insert(ANNOTATION.into(), format!("LimitRanger plugin set: {}", notes.join("; ")).into());
+        for range in limit_ranges(req, ctx) {
+            apply_range_defaults(pod, &range);
         }
         Ok(())
     }
@@ -49,18 +38,25 @@ impl Plugin for LimitRanger {
             return Ok(());
         }
         let check_bounds = if is_pod { bounds::pod_violations } else { bounds::claim_violations };
-        let violations: Vec<String> =
-            limit_range_items(req, ctx).iter().flat_map(|limit| check_bounds(object, limit)).collect();
-        match violations.as_slice() {
-            [] => Ok(()),
-            [violation] => Err(req.forbidden(violation)),
-            many => Err(req.forbidden(&format!("[{}]", many.join(", ")))),
+        // As in Kubernetes, only the first LimitRange that the object violates is reported.
+        for range in limit_ranges(req, ctx) {
+            let mut violations: Vec<String> =
+                list(&range, "/spec/limits").iter().flat_map(|limit| check_bounds(object, limit)).collect();
+            // The messages do not name the container, so several containers can cause the same message.
+            let mut seen = HashSet::new();
+            violations.retain(|violation| seen.insert(violation.clone()));
+            match violations.as_slice() {
+                [] => {}
+                [violation] => return Err(req.forbidden(violation)),
+                many => return Err(req.forbidden(&format!("[{}]", many.join(", ")))),
+            }
         }
+        Ok(())
     }
 }
 
-/// Returns the items in `spec.limits` of all LimitRanges in the request's namespace.
-fn limit_range_items(req: &Request<'_>, ctx: &AdmissionContext<'_>) -> Vec<Value> {
+/// Returns the LimitRanges in the request's namespace.
+fn limit_ranges(req: &Request<'_>, ctx: &AdmissionContext<'_>) -> Vec<Value> {
     let ranges = ctx.objects.list("", "limitranges", Some(req.namespace));
     let trees = ranges.iter().filter_map(|range| {
         range
@@ -68,7 +64,25 @@ fn limit_range_items(req: &Request<'_>, ctx: &AdmissionContext<'_>) -> Vec<Value
             .inspect_err(|error| tracing::error!(range = %range.metadata.key(), %error, "cannot decode a LimitRange"))
             .ok()
     });
-    trees.flat_map(|tree| list(&tree, "/spec/limits").to_vec()).collect()
+    trees.collect()
+}
+
+/// Applies the defaults of one LimitRange to a pod's containers, and lists them in an annotation. As in Kubernetes,
+/// this replaces the annotation for an earlier LimitRange.
+fn apply_range_defaults(pod: &mut Value, range: &Value) {
+    let mut notes = Vec::new();
+    for limit in list(range, "/spec/limits").iter().filter(|limit| text(limit, "/type") == "Container") {
+        for (list_name, container_type) in [("containers", "container"), ("initContainers", "init container")] {
+            let containers = pod.pointer_mut(&format!("/spec/{list_name}")).and_then(Value::as_array_mut);
+            notes.extend(containers.into_iter().flatten().flat_map(|c| apply_defaults(c, limit, container_type)));
+        }
+    }
+    if !notes.is_empty()
+        && let Some(metadata) = object_mut(pod, "metadata")
+        && let Some(annotations) = metadata.entry("annotations").or_insert_with(|| Map::new().into()).as_object_mut()
+    {
+        annotations.insert(ANNOTATION.into(), format!("LimitRanger plugin set: {}", notes.join("; ")).into());
+    }
 }
 
 /// Sets the container's missing requests and limits. Returns notes on what was set, for the pod's annotation.

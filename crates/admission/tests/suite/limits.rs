@@ -93,6 +93,35 @@ fn resources_outside_the_limit_range_are_rejected() {
     }
 }
 
+/// Returns a lister with two LimitRanges, each of which has one item.
+fn lister_with_two_ranges(first: Value, second: Value) -> FakeLister {
+    let mut lister = lister(json!([first]));
+    lister.put("", "limitranges", "ns", "more-bounds", json!({ "spec": { "limits": [second] } }));
+    lister
+}
+
+#[test]
+fn only_the_first_violated_limit_range_is_reported_and_no_message_is_repeated() {
+    let maximum = |cpu: &str| json!({ "type": "Container", "max": { "cpu": cpu } });
+    let lister = lister_with_two_ranges(maximum("1"), maximum("2"));
+    let container = |name: &str| json!({ "name": name, "resources": { "limits": { "cpu": "3" } } });
+    let status = Call::default().send(&lister, pod(json!([container("a"), container("b")]))).expect_err("rejected");
+    let expected = "forbidden: maximum cpu usage per Container is 1, but limit is 3";
+    assert!(status.message.ends_with(expected), "{}", status.message);
+}
+
+#[test]
+fn the_annotation_lists_only_the_defaults_of_the_last_limit_range() {
+    let item = |defaults: Value| json!({ "type": "Container", "default": defaults });
+    let lister = lister_with_two_ranges(item(json!({ "cpu": "1" })), item(json!({ "memory": "1Gi" })));
+    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }]))).expect("admitted");
+    assert_eq!(stored["spec"]["containers"][0]["resources"]["limits"], json!({ "cpu": "1", "memory": "1Gi" }));
+    assert_eq!(
+        stored["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
+        "LimitRanger plugin set: memory limit for container a"
+    );
+}
+
 #[test]
 fn an_init_container_counts_together_with_the_sidecars_that_start_before_it() {
     let lister = lister(json!([{ "type": "Pod", "max": { "cpu": "2" } }]));
