@@ -1,4 +1,7 @@
 //! The objects of one kind in memory: the current state, and the window of recent changes.
+//!
+//! If a stored object cannot be decoded, the cache keeps its last decodable state. Dropping the object would look like
+//! a deletion to admission and to the controllers. Clients get an error instead ([`Snapshot::check_decodable`]).
 
 use crate::cache::notifier::WatchNotifier;
 use crate::cache::objects::Objects;
@@ -6,7 +9,9 @@ use crate::cache::selector::Selector;
 use crate::cache::window::{Bounds, Change, Window};
 use crate::registry::keys::Keys;
 use bytes::Bytes;
+use kybern_api::error::Status;
 use kybern_api::object::Object;
+use kybern_raftstore::model::KeyValue;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +38,28 @@ impl Snapshot {
         let candidates = self.objects.candidates(prefix, None, selector).map(|(_, object)| object);
         candidates.filter(|object| selector.matches(&object.metadata))
     }
+
+    /// Checks that the snapshot has the current state of all objects whose key suffix starts with `prefix`. If `name`
+    /// is set, only objects with that name count.
+    ///
+    /// # Errors
+    /// 500 if one of these objects cannot be decoded.
+    pub(crate) fn check_decodable(&self, prefix: &str, name: Option<&str>) -> Result<(), Status> {
+        for suffix in self.objects.undecodable.keys() {
+            let suffix = String::from_utf8_lossy(suffix);
+            if suffix.starts_with(prefix) && (name.is_none() || suffix.rsplit('/').next() == name) {
+                return Err(Status::internal(format!("cannot decode the stored object {suffix}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The content of a key in the store.
+pub(super) enum StoredValue {
+    Decoded(Object),
+    Undecodable(KeyValue),
+    Deleted,
 }
 
 struct State {
@@ -97,7 +124,7 @@ impl KindCache {
 
     /// Replaces the contents with a complete state at `revision`. Open watches end with "too old resource
     /// version".
-    pub(super) fn reset(&self, entries: impl Iterator<Item = (Bytes, Object)>, revision: u64) {
+    pub(super) fn reset(&self, entries: impl Iterator<Item = (Bytes, StoredValue)>, revision: u64) {
         let objects = self.build_objects(entries);
         self.replace_state(&mut self.state.write(), objects, revision);
         self.notifier.notify_all();
@@ -105,36 +132,63 @@ impl KindCache {
 
     /// Fills the cache while the reflector is running. `read` is called with the cache locked, so its result includes
     /// every change that has been applied so far.
-    pub(super) fn fill(&self, read: impl FnOnce() -> (Vec<(Bytes, Object)>, u64)) {
+    pub(super) fn fill(&self, read: impl FnOnce() -> (Vec<(Bytes, StoredValue)>, u64)) {
         let mut state = self.state.write();
         let (entries, revision) = read();
         let objects = self.build_objects(entries.into_iter());
         self.replace_state(&mut state, objects, revision);
     }
 
-    fn build_objects(&self, entries: impl Iterator<Item = (Bytes, Object)>) -> Objects {
+    fn build_objects(&self, entries: impl Iterator<Item = (Bytes, StoredValue)>) -> Objects {
         let mut objects = Objects::new(self.indexed_field);
-        for (suffix, object) in entries {
-            objects.insert(suffix, object);
+        for (suffix, value) in entries {
+            match value {
+                StoredValue::Decoded(object) => drop(objects.insert(suffix, object)),
+                StoredValue::Undecodable(entry) => drop(objects.undecodable.insert(suffix, entry)),
+                StoredValue::Deleted => {}
+            }
         }
         objects
     }
 
     fn replace_state(&self, state: &mut State, objects: Objects, revision: u64) {
+        state.objects = objects;
+        state.filled_at = revision;
+        self.restart_window(state, revision);
+    }
+
+    /// Forgets the changes up to `revision`. Open watches end with "too old resource version" when they are notified.
+    fn restart_window(&self, state: &mut State, revision: u64) {
         // The new window starts beyond the position of every open watcher, so that no watcher mistakes it for the old
         // window.
         let first_index = state.window.end() + 1;
-        *state = State { objects, window: Window::new(revision, first_index, self.bounds), filled_at: revision };
+        state.window = Window::new(revision, first_index, self.bounds);
         self.changed.store(revision, Ordering::Release);
     }
 
     /// Applies the changes that were made in one revision. `now` is the current time in seconds.
-    pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, Option<Object>)>, revision: u64, now: i64) {
+    ///
+    /// A change to or from an undecodable state has no watch event, so it ends all watches, as in kube-apiserver.
+    pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, StoredValue)>, revision: u64, now: i64) {
         let mut state = self.state.write();
         if revision <= state.filled_at {
             return;
         }
-        for (suffix, current) in changes {
+        let mut has_gap = false;
+        for (suffix, value) in changes {
+            has_gap |= state.objects.undecodable.contains_key(&suffix);
+            let current = match value {
+                StoredValue::Decoded(object) => Some(object),
+                StoredValue::Deleted => None,
+                StoredValue::Undecodable(entry) => {
+                    state.objects.undecodable.insert(suffix, entry);
+                    has_gap = true;
+                    continue;
+                }
+            };
+            if has_gap {
+                state.objects.undecodable.remove(&suffix);
+            }
             let previous = match &current {
                 Some(object) => state.objects.insert(suffix.clone(), object.clone()),
                 None => state.objects.remove(&suffix),
@@ -143,7 +197,28 @@ impl KindCache {
                 state.window.push(Change::new(suffix, current, previous, revision), now);
             }
         }
+        if has_gap {
+            self.restart_window(&mut state, revision);
+        }
         self.changed.store(revision, Ordering::Release);
+    }
+
+    /// Tries again to decode the undecodable objects, since this server may have received a missing encryption key.
+    /// Ends all watches if an object is recovered. `revision` is the last revision that was applied.
+    pub(super) fn retry_undecodable(&self, decode: &dyn Fn(&KeyValue) -> Option<Object>, revision: u64) {
+        let mut state = self.state.write();
+        let entries = state.objects.undecodable.iter();
+        let recovered: Vec<_> = entries.filter_map(|(suffix, entry)| Some((suffix.clone(), decode(entry)?))).collect();
+        if recovered.is_empty() {
+            return;
+        }
+        for (suffix, object) in recovered {
+            state.objects.undecodable.remove(&suffix);
+            state.objects.insert(suffix, object);
+        }
+        self.restart_window(&mut state, revision.max(self.changed_at()));
+        drop(state);
+        self.notifier.notify_all();
     }
 
     /// Drops the oldest changes until the window is within its limits. `now` is the current time in seconds.

@@ -4,6 +4,7 @@ use crate::cache::selector::Selector;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use kybern_api::object::Object;
+use kybern_raftstore::model::KeyValue;
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -40,6 +41,8 @@ pub struct Objects {
     /// The field that `by_field` indexes, as a position in [`kybern_api::object::ObjectMeta::selectable_fields`].
     indexed_field: Option<usize>,
     by_field: OrdSet<(SmolStr, Bytes)>,
+    /// The store entries that cannot be decoded. `all` keeps the last decodable state of their objects, if any.
+    pub(super) undecodable: OrdMap<Bytes, KeyValue>,
 }
 
 impl Objects {

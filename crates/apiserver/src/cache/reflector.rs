@@ -1,6 +1,6 @@
 //! A task that watches the store and keeps all caches up to date.
 
-use crate::cache::kind::KindCache;
+use crate::cache::kind::{KindCache, StoredValue};
 use crate::cache::window::Bounds;
 use crate::registry::keys::{ROOT, resource_prefix};
 use arc_swap::ArcSwap;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Interval in seconds at which old changes are dropped from all caches. Otherwise a cache would drop them only when
-/// its kind changes.
+/// its kind changes. Undecodable objects are retried at the same interval.
 const PRUNE_INTERVAL_SECONDS: i64 = 30;
 
 /// Decodes stored values: decrypts them if the kind is encrypted at rest, and parses their metadata.
@@ -190,7 +190,10 @@ impl Caches {
             };
             let now = self.clock.now().as_second();
             if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
-                self.table.load().values().for_each(|entry| entry.cache.drop_old_changes(now));
+                for CacheEntry { cache, decoder } in self.table.load().values().map(Arc::as_ref) {
+                    cache.drop_old_changes(now);
+                    cache.retry_undecodable(&|entry| decoder.decode(entry), revision);
+                }
                 if let Some(expired) = past_revisions.add(now, revision) {
                     self.oldest_listable_revision.fetch_max(expired, Ordering::Relaxed);
                 }
@@ -215,12 +218,12 @@ impl Caches {
             let (group, others) = rest.split_at(group_len);
             rest = others;
             let Some(cache_entry) = prefix.and_then(|p| table.get(p)) else { continue };
-            let changes = group.iter().filter_map(|e| {
-                let current = match &e.current {
-                    Some(entry) => Some(cache_entry.decoder.decode(entry)?),
-                    None => None,
+            let changes = group.iter().map(|e| {
+                let value = match &e.current {
+                    Some(entry) => decode_entry(cache_entry.decoder.as_ref(), entry),
+                    None => StoredValue::Deleted,
                 };
-                Some((cache_entry.cache.keys().suffix_of(&e.key), current))
+                (cache_entry.cache.keys().suffix_of(&e.key), value)
             });
             cache_entry.cache.apply(changes, revision, now);
             cache_entry.cache.notifier.notify();
@@ -238,10 +241,14 @@ fn decoded_objects<'a>(
     cache: &'a KindCache,
     decoder: &'a dyn Decoder,
     view: &dyn View,
-) -> impl Iterator<Item = (Bytes, Object)> + 'a {
+) -> impl Iterator<Item = (Bytes, StoredValue)> + 'a {
     let prefix = cache.keys().prefix();
     let (entries, _) = view.range(prefix, &prefix_range_end(prefix), 0);
-    entries.into_iter().filter_map(|e| Some((cache.keys().suffix_of(&e.key), decoder.decode(&e)?)))
+    entries.into_iter().map(move |e| (cache.keys().suffix_of(&e.key), decode_entry(decoder, &e)))
+}
+
+fn decode_entry(decoder: &dyn Decoder, entry: &KeyValue) -> StoredValue {
+    decoder.decode(entry).map_or_else(|| StoredValue::Undecodable(entry.clone()), StoredValue::Decoded)
 }
 
 /// Returns the first key after all keys that start with `prefix`, which must end with `/`.

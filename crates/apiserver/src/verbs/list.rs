@@ -25,6 +25,11 @@ pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRe
     let options = ListOptions::parse(&auth.query, &prefix)?;
     let selector = Selector::parse(resource.def(), &attributes.label_selector, &attributes.field_selector)?;
     let snapshot = snapshot(&server.storage, resource, options.version_match, options.start.as_deref()).await?;
+    // Components of the cluster continue with the last decodable state. Otherwise one damaged object would stop them,
+    // including the component that installs a missing encryption key.
+    if !auth.in_process {
+        snapshot.check_decodable(&prefix, selector.name())?;
+    }
     if resource.kind.conversion.is_some() && !auth.in_process {
         return list_page(&server.converter, resource, &snapshot, &prefix, &selector, &options).await;
     }

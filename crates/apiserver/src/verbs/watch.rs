@@ -35,6 +35,8 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         }
         ResourceVersionMatch::Exact(revision) => WatchStart::After(revision),
     };
+    let prefix = resource.kind.cache.keys().namespace(Some(auth.namespace()));
+    let name = selector.name().map(str::to_owned);
     let stop = server.storage.quorum.stream_token()?;
     let needs_conversion = resource.kind.conversion.is_some() && !auth.in_process;
     let conversion = needs_conversion.then(|| WatchConversion {
@@ -45,7 +47,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
     });
     let options = WatcherOptions {
         selector,
-        prefix: resource.kind.cache.keys().namespace(Some(auth.namespace())),
+        prefix: prefix.clone(),
         bookmarks: options.bookmarks,
         initial_events_end: options.initial_events_end,
         immediate: auth.in_process,
@@ -54,6 +56,11 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         stop,
     };
     let watcher = Watcher::open(server.storage.caches.clone(), resource.kind.cache.clone(), start, options);
+    // This check comes after the watch is opened, so that any object that becomes undecodable later ends the watch.
+    // Components of the cluster are exempt, as for lists.
+    if !auth.in_process {
+        resource.kind.cache.snapshot(0).check_decodable(&prefix, name.as_deref())?;
+    }
     Ok(VerbOutput::Watch(Box::new(ResourceWatcher::new(watcher, conversion))))
 }
 

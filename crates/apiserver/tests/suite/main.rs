@@ -39,6 +39,7 @@ mod stored_form;
 mod test_webhook;
 mod three_servers;
 mod transports;
+mod undecodable_objects;
 mod watches;
 mod webhooks;
 mod websocket_watches;

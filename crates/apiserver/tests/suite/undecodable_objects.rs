@@ -1,0 +1,96 @@
+//! Tests lists and watches while a stored object cannot be decoded.
+
+use crate::helpers::{code_and_reason, expire_changes, no_body};
+use futures::StreamExt;
+use kybern_api::error::Reason;
+use kybern_apiserver::Encryptor;
+use kybern_client::transport::{Resource, Selection};
+use kybern_raftstore::model::{Op, Txn};
+use kybern_testkit::{Builder, TestServer, objects};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const STORAGE_KEY: &str = "/registry/core/secrets/default/a";
+
+/// Stores values without encryption, and fails to decrypt them while its key is missing.
+#[derive(Default)]
+struct TestEncryptor {
+    is_key_missing: AtomicBool,
+}
+
+impl Encryptor for TestEncryptor {
+    fn encrypt(&self, _key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
+        Ok(plain.to_vec())
+    }
+    fn decrypt(&self, _key: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, String> {
+        if self.is_key_missing.load(Ordering::SeqCst) { Err("unknown key".into()) } else { Ok(encrypted.to_vec()) }
+    }
+}
+
+/// Starts a server whose cache holds the Secrets `a` and `b`.
+async fn start() -> (TestServer, Arc<TestEncryptor>) {
+    let encryptor = Arc::new(TestEncryptor::default());
+    let server = Builder::default().encryptor(encryptor.clone()).start().await;
+    for name in ["a", "b"] {
+        assert_eq!(server.call("POST", SECRETS, &objects::secret(name, "aGVsbG8=")).await.code, 201);
+    }
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.code, 200);
+    (server, encryptor)
+}
+
+/// Writes the Secret `a` again, as another server would with a key that this server does not have.
+async fn write_with_missing_key(server: &TestServer, encryptor: &TestEncryptor) {
+    encryptor.is_key_missing.store(true, Ordering::SeqCst);
+    let value = server.store.get(STORAGE_KEY.as_bytes()).expect("it is stored").value;
+    let put = Op::Put { key: STORAGE_KEY.into(), value, revision_offset: None, lease: 0, ttl: None };
+    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+}
+
+#[tokio::test]
+async fn only_lists_and_watches_that_cover_an_undecodable_object_fail() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    for query in ["", "?fieldSelector=metadata.name%3Da", "?watch=true&timeoutSeconds=5"] {
+        let response = server.call("GET", &format!("{SECRETS}{query}"), &no_body()).await;
+        assert_eq!(code_and_reason(&response), "500 InternalError", "{query}");
+    }
+    let other_name = format!("{SECRETS}?fieldSelector=metadata.name%3Db");
+    for path in [other_name.as_str(), "/api/v1/namespaces/kube-public/secrets"] {
+        assert_eq!(server.call("GET", path, &no_body()).await.code, 200, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_undecodable_update_ends_open_watches_and_controllers_keep_the_last_state() {
+    let (server, encryptor) = start().await;
+    let (client, secrets) = (server.admin(), Resource::new("", "v1", "secrets"));
+    let selection = Selection { namespace: "default".into(), ..Selection::default() };
+    let list = client.list(&secrets, &selection).await.expect("a list");
+    let mut watch = client.watch(&secrets, &selection, list.revision).await.expect("a watch");
+    write_with_missing_key(&server, &encryptor).await;
+    assert!(matches!(watch.next().await, Some(Err(status)) if status.reason == Reason::Expired));
+    assert_eq!(client.list(&secrets, &selection).await.expect("a list").items.len(), 2);
+}
+
+#[tokio::test]
+async fn lists_recover_when_the_missing_key_arrives() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.code, 500);
+    encryptor.is_key_missing.store(false, Ordering::SeqCst);
+    expire_changes(&server, &["first", "second"]).await;
+    let revision = server.store.get(STORAGE_KEY.as_bytes()).expect("it is stored").mod_revision;
+    let list = server.call("GET", SECRETS, &no_body()).await.json();
+    assert_eq!(list["items"][0]["metadata"]["resourceVersion"], revision.to_string(), "{list}");
+}
+
+#[tokio::test]
+async fn lists_recover_when_the_undecodable_object_is_deleted() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.code, 500);
+    encryptor.is_key_missing.store(false, Ordering::SeqCst);
+    assert_eq!(server.call("DELETE", &format!("{SECRETS}/a"), &no_body()).await.code, 200);
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.json()["items"][0]["metadata"]["name"], "b");
+}
