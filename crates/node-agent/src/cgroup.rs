@@ -3,6 +3,8 @@
 //! consists of slices: `kybern.slice/kybern-n1.slice/kybern-n1-kubepods.slice`.
 
 use crate::error::{Error, Result};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -290,6 +292,16 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Removes a pod's cgroup. If that fails, kills the processes that are still in it, as the kubelet does, so that
+    /// the next attempt can succeed. A runtime that dies while it starts a container leaves such processes behind.
+    ///
+    /// # Errors
+    /// When a directory cannot be removed.
+    pub fn remove_pod(&self, qos: QosClass, uid: &str) -> Result<()> {
+        let cgroup = self.pod_cgroup(qos, uid);
+        self.remove(&cgroup).inspect_err(|_| kill_all(&self.processes_in(&cgroup)))
+    }
+
     /// Removes the whole tree, and any ancestors of its root that this leaves empty.
     ///
     /// # Errors
@@ -431,6 +443,15 @@ fn remove_tree(path: &Path) -> Result<()> {
     }
 }
 
+/// Sends SIGKILL to the processes.
+pub(crate) fn kill_all(pids: &[i32]) {
+    // cgroup v2 lists a process from another PID namespace as 0, which `kill` would take as this process group.
+    for pid in pids.iter().filter(|pid| **pid > 0) {
+        // The process may have exited already.
+        let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
+    }
+}
+
 fn collect_processes(path: &Path, found: &mut Vec<i32>) {
     let Ok(entries) = std::fs::read_dir(path) else { return };
     let procs = std::fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default();
@@ -463,6 +484,19 @@ mod tests {
             }
         });
         assert!(!can_create_cgroups(&mount.path().join("nowhere")));
+    }
+
+    #[test]
+    fn processes_that_block_the_removal_of_a_pod_cgroup_are_killed() {
+        use std::os::unix::process::ExitStatusExt;
+        let mount = tempfile::tempdir().unwrap();
+        let container = mount.path().join("pids/n1/kubepods/podu1/container");
+        std::fs::create_dir_all(&container).unwrap();
+        std::fs::write(mount.path().join("pids/cgroup.procs"), "").unwrap();
+        let mut process = std::process::Command::new("sleep").arg("600").spawn().unwrap();
+        std::fs::write(container.join("cgroup.procs"), format!("0\n{}\n", process.id())).unwrap();
+        assert!(Cgroups::with_mount(mount.path(), "n1").remove_pod(QosClass::Guaranteed, "u1").is_err());
+        assert_eq!(process.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
     }
 
     #[test]

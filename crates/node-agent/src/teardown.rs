@@ -2,14 +2,13 @@
 //!
 //! The teardown does not use the container runtime, so it also works after all processes have been killed.
 
-use crate::cgroup::{CgroupDriver, Cgroups};
+use crate::cgroup::{CgroupDriver, Cgroups, kill_all};
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::unmount_inside;
 use crate::plugins::directory;
+use crate::runtime::leaked_shims;
 use crate::volumes::{csi, kubelet_dir};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use std::time::Duration;
 
 pub use crate::mounts::{mounts_below, unmount_below};
@@ -18,7 +17,7 @@ pub use crate::mounts::{mounts_below, unmount_below};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kills a node's containers, shims and containerd, unmounts everything that the node has mounted, and removes its
-/// cgroups. Files are kept. The agent must not be running.
+/// cgroups and the run-time state of its containers. Other files are kept. The agent must not be running.
 ///
 /// # Errors
 /// Returns the first error. A failed step does not prevent the later ones from running.
@@ -37,6 +36,7 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     let unmounted = csi::unmount_recorded(paths).and(directory::unmount(paths));
     let unmounted = unmounted.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
     let removed = cgroup_trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
+    let unmounted = unmounted.and_then(|()| leaked_shims::remove_all_bundles(paths));
     let pid_file = paths.containerd_pid();
     if pid_file.exists() {
         std::fs::remove_file(&pid_file).map_err(Error::file("remove", &pid_file))?;
@@ -58,13 +58,6 @@ fn runtime_processes(paths: &Paths) -> Vec<i32> {
     };
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(belongs_to_node).collect()
-}
-
-fn kill_all(pids: &[i32]) {
-    for pid in pids {
-        // The process may have exited already.
-        let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
-    }
 }
 
 /// Waits until the processes have exited. They are not children of this process, so this function polls /proc. Zombies

@@ -167,7 +167,8 @@ fn pods_terminate_correctly_while_processes_are_killed() {
         });
         ns.run(&["delete", "pod", "--all"]);
     }
-    eventually_within("all resources are released", Duration::from_secs(60), || {
+    // The agent looks for leaked shims every 30 seconds, and needs up to five checks to remove a shim and its bundle.
+    eventually_within("all resources are released", Duration::from_secs(180), || {
         let after = node.count_resources();
         ensure(after == before, || format!("before: {before:?}\nafter: {after:?}"))
     });

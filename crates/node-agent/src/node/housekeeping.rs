@@ -15,6 +15,7 @@ use crate::pods::admitted_pods::PodRequests;
 use crate::pods::evict::{self, DiskUsage};
 use crate::pods::status::Termination;
 use crate::pods::{Command, log_rotation, resources, spec};
+use crate::runtime::leaked_shims::ShimCleanup;
 use crate::runtime::{POD_UID, Runtime, containerd};
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::environment::Clock;
@@ -31,6 +32,8 @@ use tokio_util::sync::CancellationToken;
 /// The housekeeping interval, as in the kubelet. Polling is needed because the kernel sends no notification when a disk
 /// fills up.
 const PERIOD: Duration = Duration::from_secs(10);
+/// The number of housekeeping runs per search for leaked shims, which has to read all of `/proc`.
+const RUNS_PER_SHIM_CHECK: u64 = 3;
 /// The grace period for an evicted pod, in seconds.
 const EVICTION_GRACE_PERIOD: i64 = 1;
 /// How long to wait for the runtime to free the disk space that removed containers used.
@@ -69,6 +72,8 @@ pub struct Housekeeper {
 struct HousekeepingState {
     pressure_history: PressureHistory,
     last_used: LastUsed,
+    shim_cleanup: ShimCleanup,
+    run_count: u64,
 }
 
 impl Housekeeper {
@@ -103,6 +108,10 @@ impl Housekeeper {
         log_failure("enforce ephemeral storage limits", self.enforce_disk_limits().await);
         if let Some(shortage) = shortages.first() {
             log_failure("evict a pod", self.evict_pod(shortage).await);
+        }
+        state.run_count += 1;
+        if state.run_count.is_multiple_of(RUNS_PER_SHIM_CHECK) {
+            log_failure("remove leaked shims", state.shim_cleanup.remove_stale(&*self.runtime, &self.paths).await);
         }
     }
 

@@ -6,6 +6,7 @@ pub mod cri;
 pub mod engine;
 pub mod events;
 pub mod fake;
+pub mod leaked_shims;
 pub mod pause;
 #[cfg(test)]
 pub(crate) mod stub;
