@@ -9,7 +9,6 @@ use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::request::bearer;
 use crate::response::body::Body;
 use crate::state::ServerState;
-use crate::tasks::catch_panic;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -18,6 +17,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kybern_authn::pki::validity;
+use kybern_client::panics::restart_on_panic;
 use socket2::{SockRef, TcpKeepalive};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,8 +31,6 @@ use tokio_util::sync::CancellationToken;
 const MAX_STREAMS: u32 = 250;
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
-/// Pause before the accept loop is restarted after a panic.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum size of a request's headers, in bytes.
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Size of the HTTP/2 flow-control windows, in bytes.
@@ -55,29 +53,24 @@ pub(crate) async fn accept_connections(
     shutdown: CancellationToken,
 ) {
     let tls = tls.map(|config| (config, Arc::new(HandshakeLimiter::default())));
-    while catch_panic("accept loop", accept_loop(server, &listener, tls.clone(), &shutdown)).await.is_none() {
-        tokio::time::sleep(RESTART_PAUSE).await;
-    }
+    let accept = restart_on_panic("accept-loop", || accept_loop(server, &listener, tls.clone()));
+    shutdown.run_until_cancelled(accept).await;
 }
 
 async fn accept_loop(
     server: &Arc<ServerState>,
     listener: &TcpListener,
     tls: Option<(Arc<rustls::ServerConfig>, Arc<HandshakeLimiter>)>,
-    shutdown: &CancellationToken,
 ) {
     loop {
-        let stream = tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    // Out of file descriptors: wait for other connections to close.
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            },
-            () = shutdown.cancelled() => break,
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                // Out of file descriptors: wait for other connections to close.
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
         };
         let (task_server, tls) = (Arc::clone(server), tls.clone());
         server.tasks.spawn(async move { serve_connection(&task_server, stream, tls).await });

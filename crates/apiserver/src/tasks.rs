@@ -1,7 +1,5 @@
 //! A server's tasks, and the cancellation tokens that end them.
 
-use futures::FutureExt;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -57,17 +55,5 @@ impl Tasks {
         self.cancel();
         self.tracker.close();
         tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()
-    }
-}
-
-/// Runs a future to completion. If it panics, logs the panic under the name `task` and returns `None`.
-pub(crate) async fn catch_panic<F: Future>(task: &'static str, future: F) -> Option<F::Output> {
-    match AssertUnwindSafe(future).catch_unwind().await {
-        Ok(output) => Some(output),
-        Err(panic) => {
-            let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-            tracing::error!(task, panic = text.unwrap_or("?"), "a task panicked; this is a bug in Kybern");
-            None
-        }
     }
 }

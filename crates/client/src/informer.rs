@@ -53,7 +53,7 @@ enum Message {
 /// this change.
 fn call_handler(resource: &Resource, handler: &mut Handler, delta: Option<&Delta>) -> bool {
     std::panic::catch_unwind(AssertUnwindSafe(|| handler(delta))).unwrap_or_else(|panic| {
-        log_panic("informer-handler", resource, &*panic);
+        record_panic("informer-handler", resource, &*panic);
         true
     })
 }
@@ -259,7 +259,7 @@ impl Reflector {
             let started_at = Instant::now();
             let outcome = futures::FutureExt::catch_unwind(AssertUnwindSafe(self.list_and_watch())).await;
             let Err(panic) = outcome else { return };
-            log_panic("informer", &self.informer.resource, &*panic);
+            record_panic("informer", &self.informer.resource, &*panic);
             panics = if started_at.elapsed() > MAX_BACKOFF { 1 } else { panics + 1 };
             tokio::time::sleep(backoff(panics, &self.informer.resource)).await;
         }
@@ -341,10 +341,8 @@ impl WatchEnd {
     }
 }
 
-fn log_panic(task: &str, resource: &Resource, panic: &(dyn Any + Send)) {
-    let message = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    let (plural, message) = (&resource.plural, message.unwrap_or("?"));
-    tracing::error!(task, resource = %plural, panic = message, "a task panicked; this is a bug in Kybern");
+fn record_panic(task: &'static str, resource: &Resource, panic: &(dyn Any + Send)) {
+    tracing::error_span!("informer", resource = %resource.plural).in_scope(|| crate::panics::record(task, panic));
 }
 
 /// Returns the exponential backoff with up to 25 % jitter. The jitter is derived from a hash of the resource, because
@@ -360,6 +358,7 @@ fn backoff(failures: u32, resource: &Resource) -> Duration {
 mod tests {
     use super::*;
     use crate::memory::MemoryApi;
+    use crate::panics::tests::recorded_panics;
     use crate::store::Extract;
     use crate::transport::{Target, Write};
     use crate::typed;
@@ -518,6 +517,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn informer_keeps_its_store_during_panics_and_catches_up_afterwards() {
+        let earlier_panics = recorded_panics("informer");
         let is_broken = Arc::new(AtomicBool::new(true));
         let should_panic = Arc::clone(&is_broken);
         let extract: ExtractFn = Arc::new(move |object: &Object| -> Extract {
@@ -535,6 +535,7 @@ mod tests {
         fixture.create("b").await;
         tokio::time::sleep(MAX_BACKOFF).await;
         assert_eq!(received_deltas(&mut deltas), ["->a"]);
+        assert!(recorded_panics("informer") > earlier_panics);
         is_broken.store(false, Ordering::Relaxed);
         tokio::time::timeout(MAX_BACKOFF * 2, fixture.wait_for_count(3)).await.expect("the informer restarts");
         let mut additions = received_deltas(&mut deltas);

@@ -19,6 +19,7 @@ use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
 use kybern_client::store::Delta;
 use smol_str::SmolStr;
+use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -28,13 +29,12 @@ use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
 const MAX_CONCURRENT_WRITES: usize = 128;
-/// Maximum number of consecutive decisions before new events are processed.
+/// Maximum number of decisions in a row before new events are processed.
 const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
-    /// pod.
+    /// The binding has finished. `retry` is None if it succeeded. After a failure, it says whether to retry the pod.
     Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
     Reported,
@@ -107,7 +107,7 @@ impl Scheduler {
             while let Some(join_result) = self.tasks.try_join_next() {
                 self.handle_finished_task(join_result);
             }
-            if self.schedule_burst() {
+            if self.decide_burst() {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -124,7 +124,7 @@ impl Scheduler {
     }
 
     /// Schedules up to `MAX_BURST` pods. Returns true if more may be waiting.
-    fn schedule_burst(&mut self) -> bool {
+    fn decide_burst(&mut self) -> bool {
         for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
             self.decide(pod);
@@ -230,8 +230,8 @@ impl Scheduler {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
-            // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
-            // Acquiring a permit cannot fail, because the semaphore is never closed.
+            // Binding volumes is slow, so such a task takes no permit, which would hold up other writes. Acquiring
+            // cannot fail, because the semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
@@ -241,7 +241,7 @@ impl Scheduler {
                 binder.bind(&pod, &node, &plan.volumes, bind_timeout).await
             };
             let bind_result =
-                AssertUnwindSafe(binding).catch_unwind().await.unwrap_or_else(|_| Err(report_panic(&pod)));
+                AssertUnwindSafe(binding).catch_unwind().await.unwrap_or_else(|panic| Err(report_panic(&pod, &*panic)));
             let retry = bind_result.err().map(|status| {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
@@ -271,7 +271,7 @@ impl Scheduler {
             let mut failed = false;
             for victim in victims {
                 let deletion = AssertUnwindSafe(binder.delete_victim(&victim, &pod, &node)).catch_unwind().await;
-                match deletion.unwrap_or_else(|_| Err(report_panic(&pod))) {
+                match deletion.unwrap_or_else(|panic| Err(report_panic(&pod, &*panic))) {
                     Ok(()) => deleted.push(victim.uid.clone()),
                     Err(status) => {
                         tracing::debug!(pod = %victim.name.name, error = %status, "cannot delete the preemption victim");
@@ -422,10 +422,11 @@ impl Scheduler {
     }
 }
 
-/// Logs a panic in a task that was carrying out the decision for a pod. Returns an error, so that the pod's
-/// reservations are released and the pod is retried.
-fn report_panic(pod: &PodInfo) -> Status {
-    tracing::error!(namespace = %pod.name.namespace, pod = %pod.name.name, "panic while scheduling the pod");
+/// Logs and counts a panic that occurred while a decision for a pod was carried out. Returns an error, so that the
+/// pod's reservations are released and it is retried.
+fn report_panic(pod: &PodInfo, panic: &(dyn Any + Send)) -> Status {
+    let span = tracing::error_span!("pod", namespace = %pod.name.namespace, name = %pod.name.name);
+    span.in_scope(|| kybern_client::panics::record("scheduler-decision", panic));
     Status::internal("the scheduler panicked")
 }
 

@@ -3,9 +3,9 @@
 
 use super::Sink;
 use super::event::Event;
-use crate::tasks::catch_panic;
 use futures::future::BoxFuture;
 use kybern_api::external::HttpClient;
+use kybern_client::panics::catch_panic;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
