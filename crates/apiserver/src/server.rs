@@ -34,6 +34,7 @@ use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::kind::KindDef;
 use kybern_authn::Authenticator;
 use kybern_authn::issuer::Issuer;
+use kybern_client::panics::{catch_panic, restart_on_panic};
 use kybern_client::transport::{AggregatedResources, Transport};
 use kybern_raftstore::store::Store;
 use kybern_rbac::Authorizer;
@@ -95,6 +96,17 @@ impl std::fmt::Debug for ApiServer {
     }
 }
 
+/// Returns a background task that calls `run`, and calls it again after a panic.
+fn supervised<F: Future<Output = ()> + Send + 'static>(
+    task: &'static str,
+    state: &Arc<ServerState>,
+    client: &Arc<dyn Transport>,
+    run: fn(Arc<ServerState>, Arc<dyn Transport>) -> F,
+) -> BoxFuture<'static, ()> {
+    let (state, client) = (state.clone(), client.clone());
+    Box::pin(restart_on_panic(task, move || run(state.clone(), client.clone())))
+}
+
 impl ApiServer {
     /// Starts a server, whose caches begin to watch the store. Must be called inside a tokio runtime.
     pub fn new(dependencies: Dependencies) -> Self {
@@ -139,7 +151,7 @@ impl ApiServer {
         let state = &server.0;
         state.storage.start(&state.tasks);
         if let Some(watcher) = DefinitionWatcher::start(state) {
-            state.tasks.spawn_until_stop(watcher.run(Arc::downgrade(state)));
+            state.tasks.spawn_until_stop(catch_panic("definition-watcher", watcher.run(Arc::downgrade(state))));
         }
         server
     }
@@ -170,9 +182,9 @@ impl ApiServer {
         Box::pin(async move {
             let state = &self.0;
             let client: Arc<dyn Transport> = Arc::new(self.own_transport());
-            state.tasks.spawn(kubernetes_service::run(state.clone(), client.clone()));
-            state.tasks.spawn_until_stop(repair::run(state.clone(), client.clone()));
-            state.tasks.spawn_until_stop(aggregation::tasks::run(state.clone(), client));
+            state.tasks.spawn(supervised("kubernetes-service", state, &client, kubernetes_service::run));
+            state.tasks.spawn_until_stop(supervised("service-repair", state, &client, repair::run));
+            state.tasks.spawn_until_stop(supervised("aggregation", state, &client, aggregation::tasks::run));
             accept_connections(state, listener, tls, shutdown).await;
             self.stop().await;
         })

@@ -17,6 +17,7 @@ use custom_kinds::CustomKinds;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
+use kybern_client::panics::{catch_panic, restart_on_panic};
 use kybern_extensions::definition::{GROUP, PLURAL};
 use kybern_raftstore::store::Store;
 use quorum::QuorumMonitor;
@@ -77,18 +78,22 @@ impl Storage {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
         // Fill the caches before anything is served: a reader that accepts any revision must not find them empty.
         let loaded_revision = caches.load(store.as_ref());
-        let recover = recovery::run(self.recovery.clone(), store.clone(), caches.clone());
-        let monitor_quorum = quorum::monitor(self.quorum.clone(), store.clone());
-        tasks.spawn_until_stop(async {
-            recover.await;
-            monitor_quorum.await;
-        });
-        tasks.spawn(async move {
+        let (recovery_state, quorum_monitor) = (self.recovery.clone(), self.quorum.clone());
+        let (monitored_store, monitored_caches) = (store.clone(), caches.clone());
+        tasks.spawn_until_stop(restart_on_panic("quorum-monitor", move || {
+            let recover = recovery::run(recovery_state.clone(), monitored_store.clone(), monitored_caches.clone());
+            let monitor_quorum = quorum::monitor(quorum_monitor.clone(), monitored_store.clone());
+            async move {
+                recover.await;
+                monitor_quorum.await;
+            }
+        }));
+        tasks.spawn(catch_panic("watch-cache", async move {
             tokio::select! {
                 () = caches.run(store, loaded_revision) => tracing::info!("the store has stopped; cache updates end"),
                 () = stop.cancelled() => {}
             }
-        });
+        }));
     }
 
     /// Waits until this server's copy of the store contains everything that was committed before the call.

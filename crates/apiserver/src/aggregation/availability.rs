@@ -18,6 +18,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::kinds::LOCAL_API_SERVICE;
 use kybern_api::meta::time;
 use kybern_client::informer::Informer;
+use kybern_client::panics::restart_on_panic;
 use kybern_client::store::{Delta, Item};
 use kybern_client::transport::{Resource, STRATEGIC_MERGE_PATCH, Selection, Target, Transport, Write};
 use serde::de::DeserializeOwned;
@@ -28,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Instrument;
 
 /// Interval between checks while a server is available. Also the maximum backoff after a failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -155,11 +157,19 @@ impl Check {
             term,
             changed: Arc::clone(&changed),
         };
-        server.tasks.spawn(stop.clone().run_until_cancelled_owned(check.run(stop.clone())));
+        server.tasks.spawn(stop.clone().run_until_cancelled_owned(check.supervise(stop.clone())));
         RunningCheck { spec, changed, _stop: stop.drop_guard() }
     }
 
-    async fn run(self, stop: CancellationToken) {
+    /// Runs the check, and restarts it after a panic.
+    async fn supervise(self, stop: CancellationToken) {
+        let span = tracing::error_span!("apiservice", name = %self.name);
+        restart_on_panic("apiservice-availability", || self.run(stop.child_token())).instrument(span).await;
+    }
+
+    async fn run(&self, stop: CancellationToken) {
+        // The informers must also end after a panic, because the next run starts its own.
+        let _stop_guard = stop.clone().drop_guard();
         let Some(target) = self.target.clone() else { return self.mark_local_available().await };
         let services = self.start_informer(Resource::new("", "v1", "services"), &target, true, &stop);
         let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");

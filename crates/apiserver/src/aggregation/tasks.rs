@@ -11,7 +11,9 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     while let Err(error) = server.storage.recovery.wait().await {
         tracing::debug!(%error, "cannot start the aggregated APIs yet: the server has not recovered");
     }
-    let (resource, stop) = (Resource::new(GROUP, "v1", PLURAL), server.tasks.stop.clone());
+    let (resource, stop) = (Resource::new(GROUP, "v1", PLURAL), server.tasks.stop.child_token());
+    // The informer must also end after a panic, because the next run starts its own.
+    let _stop_guard = stop.clone().drop_guard();
     let informer = Informer::start(Arc::clone(&client), resource, Selection::default(), None, stop);
     informer.wait_for_sync().await;
     tokio::join!(

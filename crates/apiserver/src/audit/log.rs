@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -160,7 +161,12 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
 }
 
 fn write(lines: &[u8], count: u64, file: &mut RotatingFile, metrics: &Metrics) {
-    match file.append(lines) {
+    // After a panic, only this batch is lost.
+    let result = std::panic::catch_unwind(AssertUnwindSafe(|| file.append(lines))).unwrap_or_else(|panic| {
+        kybern_client::panics::record("audit-log", &*panic);
+        Err(io::Error::other("the writer panicked"))
+    });
+    match result {
         Ok(()) => drop(metrics.written.inc_by(count)),
         Err(error) => {
             if metrics.failed.inc_by(count) == 0 {

@@ -14,12 +14,14 @@ use index::PolicyIndex;
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
+use kybern_client::panics;
 use kybern_client::store::Delta;
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_wire::node::PolicyUpdate;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, mpsc, watch};
 use view::NodePolicies;
@@ -54,6 +56,14 @@ impl PolicyStreams {
         let (out, updates) = mpsc::channel(QUEUE_LENGTH);
         (updates, dispatcher.stream_updates(node.into(), out))
     }
+}
+
+/// Calls `update`, which applies a change of `object` to the index. Returns `None` after a panic, so that the changes of
+/// other objects still reach the nodes.
+fn catch_index_panic<T>(object: &Object, update: impl FnOnce() -> T) -> Option<T> {
+    let outcome = std::panic::catch_unwind(AssertUnwindSafe(update));
+    let span = || tracing::error_span!("object", key = %object.metadata.key());
+    outcome.inspect_err(|panic| span().in_scope(|| panics::record("policy-index", &**panic))).ok()
 }
 
 impl PolicyDispatcher {
@@ -99,7 +109,8 @@ impl PolicyDispatcher {
 
     fn handle_namespace(&self, delta: &Delta) {
         let Some(item) = delta.latest() else { return };
-        let nodes = self.index.lock().update_namespace(&item.object, delta.new.is_none());
+        let update = || self.index.lock().update_namespace(&item.object, delta.new.is_none());
+        let Some(nodes) = catch_index_panic(&item.object, update) else { return };
         self.notify_nodes(&nodes);
     }
 
@@ -110,7 +121,8 @@ impl PolicyDispatcher {
     }
 
     fn apply_policy(&self, object: &Object, is_deleted: bool) {
-        let (nodes, result) = self.index.lock().update_policy(object, is_deleted);
+        let update = || self.index.lock().update_policy(object, is_deleted);
+        let Some((nodes, result)) = catch_index_panic(object, update) else { return };
         if let Err(e) = result {
             tracing::error!(policy = %object.metadata.key(), "cannot decode the policy; denying all traffic in its namespace: {e}");
         }
@@ -126,7 +138,8 @@ impl PolicyDispatcher {
                 self.apply_policy(&policy, false);
             }
         }
-        let (nodes, result) = self.index.lock().update_pod(&item.object, delta.new.is_none());
+        let update = || self.index.lock().update_pod(&item.object, delta.new.is_none());
+        let Some((nodes, result)) = catch_index_panic(&item.object, update) else { return };
         if let Err(e) = result {
             tracing::error!(pod = %item.object.metadata.key(), "cannot decode the pod; it has no network: {e}");
         }
