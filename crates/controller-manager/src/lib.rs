@@ -184,7 +184,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         generic_controllers.await;
         None
     });
-    while tasks.join_next().await.is_some() {}
+    // This propagates a task's panic, so that the caller's supervisor counts it and restarts the controllers.
+    tasks.join_all().await;
 }
 
 /// Runs the controllers that also process custom resources. Restarts them when custom resource kinds are added, changed
@@ -225,7 +226,7 @@ async fn run_for_all_kinds(
         };
         cancel.run_until_cancelled(any_change).await;
         stop.cancel();
-        while tasks.join_next().await.is_some() {}
+        tasks.join_all().await;
     }
 }
 

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Event, EventSource};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, Time};
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::Reason;
+use kybern_client::panics::catch_panic;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
 use kybern_client::write::{ObjectPath, Writer};
@@ -104,13 +105,19 @@ impl EventSink {
     async fn run(mut self, mut receiver: mpsc::Receiver<EventRecord>) {
         let mut batch = Vec::with_capacity(MAX_BATCH_SIZE);
         while receiver.recv_many(&mut batch, MAX_BATCH_SIZE).await > 0 {
-            let pending = self.aggregate(batch.drain(..));
-            let writes =
-                futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
-            let updated_series: Vec<(SeriesKey, Series)> = writes.collect().await;
-            for (key, series) in updated_series {
-                *self.series.get_or_insert_with(key, Series::default) = series;
-            }
+            // After a panic, only this batch is lost.
+            catch_panic("event-recorder", self.write_batch(&mut batch)).await;
+        }
+    }
+
+    /// Writes the events in `batch`, and leaves it empty.
+    async fn write_batch(&mut self, batch: &mut Vec<EventRecord>) {
+        let pending = self.aggregate(batch.drain(..));
+        let writes =
+            futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
+        let updated_series: Vec<(SeriesKey, Series)> = writes.collect().await;
+        for (key, series) in updated_series {
+            *self.series.get_or_insert_with(key, Series::default) = series;
         }
     }
 
@@ -216,10 +223,50 @@ fn event_name(object_name: &str, now: Timestamp, suffix: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use k8s_openapi::api::core::v1::ObjectReference;
+    use kybern_api::environment::FixedClock;
+    use kybern_client::memory::MemoryApi;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::time::Duration;
 
     #[test]
     fn event_names_contain_the_time_in_nanoseconds() {
         let now: Timestamp = "2026-01-01T00:00:00.000000001Z".parse().expect("time");
         assert_eq!(event_name("web", now, "-x"), "web.18867251edfa0001-x");
+    }
+
+    /// Panics when it is asked for its first name suffix.
+    #[derive(Default)]
+    struct PanicsOnce(AtomicBool);
+
+    impl IdGenerator for PanicsOnce {
+        fn uid(&self) -> String {
+            String::new()
+        }
+        fn name_suffix(&self) -> String {
+            assert!(self.0.swap(true, Ordering::Relaxed), "injected");
+            "bcdfg".into()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_events_are_written_after_a_panic() {
+        let api = Arc::new(MemoryApi::default());
+        let clock = Arc::new(FixedClock::new("2030-01-01T00:00:00Z".parse().expect("a time")));
+        let (writer, ids) = (Writer::new(api.clone(), "test", 0), Arc::new(PanicsOnce::default()));
+        let recorder = EventRecorder::start(writer, "test", clock, ids, CancellationToken::new());
+        for reason in ["First", "Second"] {
+            let involved_object = ObjectReference { name: Some("web".into()), ..ObjectReference::default() };
+            recorder.record(EventRecord {
+                involved_object,
+                warning: false,
+                reason: reason.into(),
+                message: String::new(),
+            });
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        let events = api.trees(&typed::resource::<Event>());
+        assert_eq!(events.len(), 1);
+        assert_eq!(events[0]["reason"], "Second");
     }
 }

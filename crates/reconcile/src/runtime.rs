@@ -142,7 +142,7 @@ impl Runtime {
             let span = tracing::info_span!("controller", name = controller.def.name);
             tasks.spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(&controller).work().instrument(span)));
         }
-        while tasks.join_next().await.is_some() {}
+        tasks.join_all().await;
     }
 }
 

@@ -11,6 +11,7 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::Selector;
 use kybern_api::meta::time;
 use kybern_api::object::ObjectMeta;
+use kybern_client::panics::catch_panic;
 use kybern_client::transport::{List, Resource, Selection, Transport};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -73,10 +74,15 @@ impl MetricsApi {
         tokio::spawn(async move {
             let resource = Resource::new("metrics.k8s.io", "v1beta1", "pods");
             let selection = Selection { namespace: namespace.clone(), ..Selection::default() };
-            let response = transport.list(&resource, &selection).await;
-            let pods = response
-                .map_err(|status| format!("unable to fetch metrics from resource metrics API: {}", status.message))
-                .and_then(|list| parse_pod_metrics(&list));
+            let request = async {
+                let response = transport.list(&resource, &selection).await;
+                response
+                    .map_err(|status| format!("unable to fetch metrics from resource metrics API: {}", status.message))
+                    .and_then(|list| parse_pod_metrics(&list))
+            };
+            // A panic must also store a response. Otherwise the namespace's metrics would never be requested again.
+            let pods = catch_panic("pod-metrics", request).await;
+            let pods = pods.unwrap_or_else(|| Err("the request to the resource metrics API panicked".to_owned()));
             namespaces
                 .lock()
                 .insert(namespace, CachedMetrics { response: Some((clock.now(), pods)), is_fetching: false });
