@@ -60,12 +60,11 @@ impl SecretWatches {
         };
         let resource = Resource::new("", "v1", "secrets");
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
-        let (mut changes, stop, changed) = (informer.subscribe(), cancel.clone(), self.changed.clone());
-        tokio::spawn(async move {
-            while let Some(Some(_)) = stop.run_until_cancelled(changes.recv()).await {
-                changed.notify_one();
-            }
-        });
+        let changed = self.changed.clone();
+        informer.handle(Box::new(move |_| {
+            changed.notify_one();
+            true
+        }));
         Entry { informer, decoded_revision: 0, certificate: None, _watch: cancel.drop_guard() }
     }
 

@@ -124,17 +124,14 @@ impl ReferenceManager {
             Selection { namespace: key.1.clone(), fields: format!("metadata.name={}", key.2), ..Selection::default() };
         let resource = Resource::new("", "v1", key.0);
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
-        let mut changes = informer.subscribe();
         let entries = Arc::downgrade(&self.entries);
-        let stop = cancel.clone();
-        tokio::spawn(async move {
-            while let Some(Some(_)) = stop.run_until_cancelled(changes.recv()).await {
-                let Some(entries) = entries.upgrade() else { return };
-                if let Some(entry) = entries.lock().get(&key) {
-                    entry.notifiers_by_pod.values().for_each(|notify| notify.notify_one());
-                }
+        informer.handle(Box::new(move |_| {
+            let Some(entries) = entries.upgrade() else { return false };
+            if let Some(entry) = entries.lock().get(&key) {
+                entry.notifiers_by_pod.values().for_each(|notify| notify.notify_one());
             }
-        });
+            true
+        }));
         WatchedObject { informer, notifiers_by_pod: HashMap::new(), cancel }
     }
 

@@ -4,6 +4,7 @@
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
+use kybern_node_support::supervise;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
@@ -75,6 +76,12 @@ pub(super) fn to_io(e: rtnetlink::Error) -> io::Error {
     }
 }
 
+/// Runs a netlink connection in its own task. A panic is logged and counted, and closes the connection, so that its
+/// owner gets an error and opens a new one.
+pub(super) fn spawn_connection(connection: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(supervise::catch_panic("netlink", connection));
+}
+
 impl Links {
     /// Opens a connection in the calling thread's network namespace. Must run inside a tokio runtime.
     ///
@@ -82,7 +89,7 @@ impl Links {
     /// When the socket cannot be opened.
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
+        spawn_connection(connection);
         Ok(Self { handle })
     }
 
@@ -501,5 +508,13 @@ mod tests {
         let (vxlan, peer) = result.unwrap();
         assert_eq!((vxlan.mac, vxlan.mtu), ([2, 0, 0, 0, 0, 7], 1400));
         assert_eq!(peer, None);
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_panics_is_counted() {
+        spawn_connection(async { panic!("injected") });
+        // The runtime has one thread, so the connection's task runs before this one.
+        tokio::spawn(async {}).await.unwrap();
+        assert_eq!(supervise::panics()["netlink"], 1);
     }
 }

@@ -31,7 +31,7 @@ impl RouteMonitor {
         use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Route, Link};
         let (connection, _, notifications) =
             rtnetlink::new_multicast_connection(&[Link, Ipv4Ifaddr, Ipv4Route, Ipv6Route])?;
-        tokio::spawn(connection);
+        super::link::spawn_connection(connection);
         Ok(Self(notifications))
     }
 

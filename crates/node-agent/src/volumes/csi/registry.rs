@@ -7,10 +7,12 @@ use crate::error::{Error, Result};
 use crate::plugins::{Plugin, PluginHandler};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use kybern_client::store::{NamespacedName, Store};
+use kybern_node_support::supervise::restart_on_panic;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Instrument;
 
 /// The shortest interval between `NodeGetInfo` calls. The API enforces the same minimum for
 /// `nodeAllocatableUpdatePeriodSeconds`.
@@ -50,7 +52,10 @@ impl PluginHandler for CsiDriverHandler {
         let info = DriverInfo::new(&plugin.name, driver.node_info().await?)?;
         volumes.node_info.check_topology(&info).await?;
         volumes.node_info.change(&plugin.name, Some(info.clone()));
-        let refresh = tokio::spawn(refresh_info(volumes.clone(), driver.clone(), info));
+        let (refresh_volumes, refresh_driver) = (volumes.clone(), driver.clone());
+        let start_refresh = move || refresh_info(refresh_volumes.clone(), refresh_driver.clone(), info.clone());
+        let span = tracing::error_span!("driver", name = %plugin.name);
+        let refresh = tokio::spawn(restart_on_panic("csi-node-info", start_refresh).instrument(span));
         let registered =
             RegisteredDriver { driver, socket: plugin.socket.clone(), _refresh: AbortOnDropHandle::new(refresh) };
         volumes.drivers.send_modify(|drivers| drop(drivers.insert(plugin.name.clone(), registered)));
