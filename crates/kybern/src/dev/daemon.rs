@@ -2,10 +2,11 @@
 //! server` or `kybern agent`). It also runs the load balancer for the API. A client sends one line of JSON over a Unix
 //! socket and receives one line in response.
 
-use super::cluster::{Cluster, Host};
+use super::cluster::Cluster;
 use super::{host, load_balancer, node_ports};
 use crate::clock;
 use anyhow::{Context, Result, anyhow};
+use kybern_node_support::supervise::{catch_panic, restart_on_panic, restart_until_cancelled};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,9 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::process::Child;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// Delay before a program that exited unexpectedly is restarted. Doubles with each failure.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
@@ -103,23 +106,26 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     for host in &cluster.hosts {
         let (tx, rx) = mpsc::channel::<HostCommand>(4);
         hosts.insert(host.name.clone(), tx);
-        tasks.spawn(keep_running(cluster.clone(), host.clone(), rx, failures.clone(), cancel.clone()));
+        let (host_cluster, host_spec) = (cluster.clone(), host.clone());
+        let start_program: StartProgram = Box::new(move |offset| host::spawn(&host_cluster, &host_spec, offset));
+        tasks.spawn(HostRunner::new(&host.name, start_program, rx, failures.clone(), cancel.clone()).run());
     }
     let hosts = Arc::new(hosts);
-    tokio::spawn({
-        let (cluster, cancel) = (cluster.clone(), cancel.clone());
+    let node_port_cluster = cluster.clone();
+    tokio::spawn(restart_until_cancelled(cancel.clone(), "dev-node-ports", move |cancel| {
+        let cluster = node_port_cluster.clone();
         async move {
             if let Err(e) = node_ports::watch_services(cluster, cancel).await {
                 tracing::warn!("cannot forward node ports from 127.0.0.1: {e:#}");
             }
         }
-    });
+    }));
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 let (stream, _) = accepted?;
-                tokio::spawn(serve(stream, hosts.clone(), failures.clone(), cancel.clone()));
+                tokio::spawn(catch_panic("dev-request", serve(stream, hosts.clone(), failures.clone(), cancel.clone())));
             }
             _ = terminate.recv() => cancel.cancel(),
             () = cancel.cancelled() => break,
@@ -178,47 +184,71 @@ async fn handle_request(
     response
 }
 
-/// Runs and restarts the program of one host until the daemon stops.
-async fn keep_running(
-    cluster: Arc<Cluster>,
-    host_spec: Host,
-    mut commands: mpsc::Receiver<HostCommand>,
+/// A function that starts a host's program with the given clock offset.
+type StartProgram = Box<dyn Fn(Option<&str>) -> Result<Child> + Send + Sync>;
+
+/// Runs and restarts the program of one host. Its fields survive a panic, so that the daemon neither loses a running
+/// program nor starts a stopped one.
+struct HostRunner {
+    name: String,
+    start_program: StartProgram,
+    commands: mpsc::Receiver<HostCommand>,
     failures: Arc<Failures>,
     cancel: CancellationToken,
-) {
-    let (mut should_run, mut clock_offset) = (true, None);
-    let mut delay = RESTART_DELAY;
-    loop {
-        if !should_run {
-            tokio::select! {
-                () = cancel.cancelled() => return,
-                command = commands.recv() => match command {
-                    Some((op, new_offset, reply)) => {
-                        should_run = op == Op::Start;
-                        clock_offset = new_offset.or(clock_offset);
-                        let _ = reply.send(0);
-                    }
-                    None => return,
-                },
+    /// The program, while it is running.
+    child: Option<Child>,
+    should_run: bool,
+    clock_offset: Option<String>,
+}
+
+impl HostRunner {
+    fn new(
+        name: &str,
+        start_program: StartProgram,
+        commands: mpsc::Receiver<HostCommand>,
+        failures: Arc<Failures>,
+        cancel: CancellationToken,
+    ) -> Self {
+        let name = name.to_owned();
+        Self { name, start_program, commands, failures, cancel, child: None, should_run: true, clock_offset: None }
+    }
+
+    /// Runs until the daemon stops. After a panic, it backs off and continues.
+    async fn run(self) {
+        let span = tracing::error_span!("host", name = %self.name);
+        let runner = &tokio::sync::Mutex::new(self);
+        let start = move || async move { runner.lock().await.keep_running().await };
+        restart_on_panic("dev-host", start).instrument(span).await;
+    }
+
+    async fn keep_running(&mut self) {
+        let mut delay = RESTART_DELAY;
+        while self.child.is_some() || !self.cancel.is_cancelled() {
+            if self.child.is_none() && !self.should_run {
+                let Some(Some((op, new_offset, reply))) = self.cancel.run_until_cancelled(self.commands.recv()).await
+                else {
+                    return;
+                };
+                self.should_run = op == Op::Start;
+                self.clock_offset = new_offset.or(self.clock_offset.take());
+                let _ = reply.send(0);
+                continue;
             }
-            continue;
-        }
-        let started = Instant::now();
-        match host::spawn(&cluster, &host_spec, clock_offset.as_deref()) {
-            Ok(mut child) => {
-                if !supervise(&mut child, &mut commands, &cancel, &mut should_run, || failures.record(&host_spec.name))
-                    .await
-                {
+            let started = Instant::now();
+            if self.child.is_none() {
+                let result = (self.start_program)(self.clock_offset.as_deref());
+                self.child = result.inspect_err(|e| tracing::error!("cannot start the program: {e:#}")).ok();
+            }
+            if let Some(child) = &mut self.child {
+                let on_failure = || self.failures.record(&self.name);
+                if !supervise(child, &mut self.commands, &self.cancel, &mut self.should_run, on_failure).await {
                     return;
                 }
             }
-            Err(e) => tracing::error!(host = %host_spec.name, "cannot start the program: {e:#}"),
-        }
-        delay = if started.elapsed() > HEALTHY_AFTER { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
-        if should_run {
-            tokio::select! {
-                () = cancel.cancelled() => return,
-                () = tokio::time::sleep(delay) => {}
+            self.child = None;
+            delay = if started.elapsed() > HEALTHY_AFTER { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
+            if self.should_run {
+                self.cancel.run_until_cancelled(tokio::time::sleep(delay)).await;
             }
         }
     }
@@ -227,7 +257,7 @@ async fn keep_running(
 /// Waits until a running program exits, and handles commands in the meantime. Calls `on_failure` if the exit was
 /// unexpected. Returns false if the daemon is stopping.
 async fn supervise(
-    child: &mut tokio::process::Child,
+    child: &mut Child,
     commands: &mut mpsc::Receiver<HostCommand>,
     cancel: &CancellationToken,
     should_run: &mut bool,
@@ -256,7 +286,7 @@ async fn supervise(
 }
 
 /// Sends SIGTERM, followed by SIGKILL if the program does not exit in time.
-async fn terminate_child(child: &mut tokio::process::Child) {
+async fn terminate_child(child: &mut Child) {
     if let Some(pid) = child.id().and_then(|p| i32::try_from(p).ok()) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
     }
@@ -282,4 +312,28 @@ pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Resu
     BufReader::new(read).read_line(&mut line).await?;
     let response: Response = serde_json::from_str(&line).context("the daemon exited before it responded")?;
     if response.error.is_empty() { Ok(response) } else { Err(anyhow!(response.error)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_host_is_still_started_and_controlled_after_a_panic() {
+        let has_panicked = AtomicBool::new(false);
+        let start_program: StartProgram = Box::new(move |_| {
+            assert!(has_panicked.swap(true, Ordering::Relaxed), "injected");
+            Ok(tokio::process::Command::new("sleep").arg("600").kill_on_drop(true).spawn()?)
+        });
+        let ((commands, receiver), cancel) = (mpsc::channel(1), CancellationToken::new());
+        let task =
+            tokio::spawn(HostRunner::new("node-1", start_program, receiver, Arc::default(), cancel.clone()).run());
+        let (reply, pid) = oneshot::channel();
+        commands.send((Op::Status, None, reply)).await.unwrap();
+        assert_ne!(pid.await.unwrap(), 0);
+        assert_eq!(kybern_node_support::supervise::panics()["dev-host"], 1);
+        cancel.cancel();
+        task.await.unwrap();
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::cluster::Cluster;
 use anyhow::{Context, Result};
+use kybern_node_support::supervise::{catch_panic, restart_on_panic};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -55,14 +56,15 @@ pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinH
 
 /// Forwards the connections that a listener accepts until `cancel` is cancelled, which also closes open connections.
 pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: CancellationToken) {
+    let accept = restart_on_panic("dev-load-balancer", || accept_connections(&listener, &balancer, &cancel));
+    cancel.run_until_cancelled(accept).await;
+}
+
+async fn accept_connections(listener: &TcpListener, balancer: &Arc<Balancer>, cancel: &CancellationToken) {
     loop {
-        let accepted = tokio::select! {
-            () = cancel.cancelled() => return,
-            result = listener.accept() => result,
-        };
-        let Ok((mut client, _)) = accepted else { continue };
+        let Ok((mut client, _)) = listener.accept().await else { continue };
         let (balancer, cancel) = (balancer.clone(), cancel.clone());
-        tokio::spawn(async move {
+        tokio::spawn(catch_panic("dev-connection", async move {
             let Some(mut server) = balancer.connect().await else { return };
             let _ = client.set_nodelay(true);
             let _ = server.set_nodelay(true);
@@ -70,7 +72,7 @@ pub async fn forward(listener: TcpListener, balancer: Arc<Balancer>, cancel: Can
                 () = cancel.cancelled() => {}
                 _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, 64 << 10, 64 << 10) => {}
             }
-        });
+        }));
     }
 }
 

@@ -11,7 +11,9 @@ mod node_ports;
 pub(crate) mod ready;
 
 use crate::cli::{DevCommand, DevExtraArgs, DevHostArgs};
+use crate::config::TelemetryConfig;
 use crate::runtime::AsyncRuntime;
+use crate::telemetry;
 use anyhow::{Context, Result, bail};
 use cluster::{Cluster, Role};
 use daemon::Op;
@@ -54,6 +56,7 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Heal(args) => with_host(&args, net::heal),
         DevCommand::Daemon(args) => {
             let cluster = Cluster::existing(&args.name)?;
+            let _telemetry = telemetry::start("kybern-dev", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
             runtime()?.block_on(daemon::run(cluster))
         }
     }
