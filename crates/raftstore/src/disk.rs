@@ -7,9 +7,11 @@
 
 use crate::column_families::Family;
 use crate::metrics::Metrics;
+use crate::panics::abort_after_panic;
 use bytes::Bytes;
 use rocksdb::{DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use tokio::sync::oneshot;
@@ -90,7 +92,10 @@ impl Database {
         let (mut database, mut writer) = Self::with_queue(db, metrics, send);
         let write_all = move || {
             while let Ok(first) = queue.recv() {
-                writer.write(first, || queue.try_recv().ok());
+                let write = AssertUnwindSafe(|| writer.write(first, || queue.try_recv().ok()));
+                if std::panic::catch_unwind(write).is_err() {
+                    abort_after_panic("store-writer");
+                }
             }
         };
         database.thread = Some(std::thread::Builder::new().name("store-writer".into()).spawn(write_all)?);

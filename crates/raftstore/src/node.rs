@@ -32,6 +32,7 @@ use crate::net::connect::{Connection, Connector, TlsConnections};
 use crate::net::listen::accept;
 use crate::net::peers::Peers;
 use crate::net::server;
+use crate::panics::abort_on_panic;
 use crate::pending::{Pending, new_run_id};
 use crate::propose::{self, ProposalQueue, propose, queue};
 use crate::purge;
@@ -138,22 +139,25 @@ impl RaftStore {
         let members = members_sender.subscribe();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(server::serve(context.clone(), accept(), stop.clone()));
-        tasks.spawn(propose::run(context.clone(), proposal_receiver));
-        tasks.spawn(barrier::run(context.clone(), barrier_receiver));
-        tasks.spawn(leadership::watch_leadership(context.clone(), members_sender, config.timing.election_max));
-        tasks.spawn(membership::complete_interrupted_changes(context.clone()));
-        tasks.spawn(disk_space::monitor_disks(context.clone()));
-        tasks.spawn(purge::run(context.clone(), log));
-        tasks.spawn(data_health::monitor_data(context.clone()));
+        tasks.spawn(abort_on_panic("peer-server", server::serve(context.clone(), accept(), stop.clone())));
+        tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
+        tasks.spawn(abort_on_panic("read-barrier", barrier::run(context.clone(), barrier_receiver)));
+        tasks.spawn(abort_on_panic(
+            "leadership",
+            leadership::watch_leadership(context.clone(), members_sender, config.timing.election_max),
+        ));
+        tasks.spawn(abort_on_panic("membership", membership::complete_interrupted_changes(context.clone())));
+        tasks.spawn(abort_on_panic("disk-space", disk_space::monitor_disks(context.clone())));
+        tasks.spawn(abort_on_panic("log-purge", purge::run(context.clone(), log)));
+        tasks.spawn(abort_on_panic("data-health", data_health::monitor_data(context.clone())));
         if context.is_witness {
-            tasks.spawn(witness::hand_over_leadership(context.clone()));
+            tasks.spawn(abort_on_panic("witness", witness::hand_over_leadership(context.clone())));
         }
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
         let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
         let deadlines = store.context.replica.deadlines().clone();
         let expiry = expire::run(Arc::downgrade(&store), deadlines, store.context.leadership.subscribe());
-        store.tasks.lock().spawn(expiry);
+        store.tasks.lock().spawn(abort_on_panic("expiry", expiry));
         Ok(store)
     }
 

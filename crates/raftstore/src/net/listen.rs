@@ -2,6 +2,7 @@
 //! passes the established connections to tonic.
 
 use crate::handshakes::PendingHandshakes;
+use crate::panics::abort_on_panic;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -32,7 +33,7 @@ pub(crate) fn accept(
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (sender, receiver) = mpsc::channel(16);
-    tokio::spawn(async move {
+    tokio::spawn(abort_on_panic("peer-listener", async move {
         let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
         loop {
             let accepted = tokio::select! {
@@ -53,7 +54,7 @@ pub(crate) fn accept(
                 }
             });
         }
-    });
+    }));
     ReceiverStream::new(receiver)
 }
 
