@@ -1,5 +1,9 @@
 //! Configuration defaults, and values that cannot be configured.
 
+// Defaults that a library needs too are declared there.
+pub use kybern_node_agent::defaults::*;
+pub use kybern_rbac::config::{AUTHORIZED_TTL, UNAUTHORIZED_TTL};
+
 /// The DNS domain of the cluster.
 pub const DOMAIN: &str = "cluster.local";
 
@@ -19,10 +23,6 @@ pub const CLUSTER_CIDR: &str = "10.42.0.0/16";
 pub const SERVICE_CIDR: &str = "10.43.0.0/16";
 /// The default of `--authentication-token-webhook-cache-ttl`.
 pub const TOKEN_CACHE_TTL: &str = "2m";
-/// The default of `--authorization-webhook-cache-authorized-ttl`.
-pub const AUTHORIZED_TTL: &str = "5m";
-/// The default of `--authorization-webhook-cache-unauthorized-ttl`.
-pub const UNAUTHORIZED_TTL: &str = "30s";
 /// The default of `--audit-log-path`, relative to the data directory.
 pub const AUDIT_LOG_PATH: &str = "server/audit/audit.log";
 /// The default of `--audit-log-maxage`.
@@ -37,26 +37,6 @@ pub const SNAPSHOT_SCHEDULE: &str = "@every 12h";
 pub const SNAPSHOT_RETENTION: u32 = 5;
 /// The default of `--console`.
 pub const CONSOLE: bool = true;
-/// The default of `--cgroup-root`.
-pub const CGROUP_ROOT: &str = "kybern";
-/// The default of `--private-registry`.
-pub const REGISTRIES_FILE: &str = "/etc/kybern/registries.yaml";
-/// The default of `--pod-manifest-path`, relative to the data directory.
-pub const POD_MANIFEST_PATH: &str = "pod-manifests";
-/// The default of `--cpu-manager-policy`.
-pub const CPU_MANAGER_POLICY: &str = "none";
-/// The default of `--memory-manager-policy`.
-pub const MEMORY_MANAGER_POLICY: &str = "None";
-/// The default of `--topology-manager-policy`.
-pub const TOPOLOGY_MANAGER_POLICY: &str = "none";
-/// The default of `--topology-manager-scope`.
-pub const TOPOLOGY_MANAGER_SCOPE: &str = "container";
-/// The default of `--image-pull-credentials-verification-policy`.
-pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
-/// The default of `--image-gc-high-threshold`.
-pub const IMAGE_GC_HIGH: u8 = 85;
-/// The default of `--image-gc-low-threshold`.
-pub const IMAGE_GC_LOW: u8 = 80;
 /// The default of `--ingress-http-port`.
 pub const INGRESS_HTTP_PORT: u16 = 80;
 /// The default of `--ingress-https-port`.

@@ -5,7 +5,6 @@ use crate::config::settings::split_default;
 use crate::config::{self, AgentConfig};
 use crate::kubeconfig;
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use kybern_node_agent::node::pressure::Thresholds;
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -19,9 +18,6 @@ const MARKER: &str = "<!-- Generated from the definitions of the command line. D
 const UPDATE: &str = "KYBERN_UPDATE_DOCS";
 /// The commands whose flags are also keys in the configuration file.
 const ROLES: [&str; 2] = ["server", "agent"];
-/// A copy of the default for `--eviction-hard`, which is defined in the node agent.
-const DEFAULT_EVICTION_HARD: [&str; 4] =
-    ["memory.available<100Mi", "nodefs.available<10%", "nodefs.inodesFree<5%", "imagefs.available<15%"];
 
 type Defaults = BTreeMap<&'static str, String>;
 
@@ -35,14 +31,13 @@ fn agent_defaults() -> Defaults {
         ..AgentArgs::default()
     });
     let agent = agent.expect("the defaults are valid");
-    assert_eq!(Thresholds::parse(&DEFAULT_EVICTION_HARD.map(str::to_owned)), Ok(Thresholds::default()));
     BTreeMap::from([
         ("data-dir", agent.data_dir.display().to_string()),
         ("run-dir", agent.run_dir.display().to_string()),
         ("cgroup-root", agent.cgroup_root),
         ("cluster-cidr", agent.cluster_cidr.to_string()),
         ("service-cidr", agent.service_cidr.to_string()),
-        ("eviction-hard", DEFAULT_EVICTION_HARD.join(",")),
+        ("eviction-hard", crate::defaults::EVICTION_HARD.join(",")),
     ])
 }
 

@@ -1,5 +1,6 @@
 //! The agent's configuration and the paths of its files.
 
+use crate::defaults;
 use crate::error::{Error, Result};
 use crate::images::pull_records::VerificationPolicy;
 use crate::node::pressure::Thresholds;
@@ -107,7 +108,7 @@ impl Config {
             kubelet_dir: KUBELET_DIR.into(),
             node_ip,
             node_ip6: None,
-            cgroup_root: format!("/kybern/{name}"),
+            cgroup_root: format!("/{}/{name}", defaults::CGROUP_ROOT),
             runtime_endpoint: None,
             labels: BTreeMap::new(),
             taints: Vec::new(),
@@ -115,14 +116,14 @@ impl Config {
             cluster_dns: vec![IpAddr::from([10, 43, 0, 10])],
             cluster_domain: "cluster.local".into(),
             upstream_dns: None,
-            registries_file: "/etc/kybern/registries.yaml".into(),
+            registries_file: defaults::REGISTRIES_FILE.into(),
             unsafe_sysctls: Vec::new(),
-            static_pod_path: data_dir.join("pod-manifests"),
+            static_pod_path: data_dir.join(defaults::POD_MANIFEST_PATH),
             image_archive_dir: data_dir.join("images"),
             system_reserved: BTreeMap::new(),
             resource_managers: ResourceManagerSettings::default(),
             eviction_thresholds: Thresholds::default(),
-            image_gc_thresholds: (85, 80),
+            image_gc_thresholds: (defaults::IMAGE_GC_HIGH, defaults::IMAGE_GC_LOW),
             image_verification: VerificationPolicy::default(),
             offline_restart: false,
             share_images: true,

@@ -10,6 +10,10 @@ use std::time::Duration;
 const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
 /// Maximum number of webhooks. There is a limit because a request may have to wait for each webhook in turn.
 pub const MAX_WEBHOOKS: usize = 8;
+/// How long a webhook's response that allows a request is cached by default.
+pub const AUTHORIZED_TTL: SignedDuration = SignedDuration::from_mins(5);
+/// How long a webhook's response that does not allow a request is cached by default.
+pub const UNAUTHORIZED_TTL: SignedDuration = SignedDuration::from_secs(30);
 /// Maximum timeout for a webhook call.
 const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -52,8 +56,8 @@ impl WebhookSettings {
             name: name.to_owned(),
             kubeconfig,
             timeout: Duration::from_secs(5),
-            authorized_ttl: Duration::from_secs(300),
-            unauthorized_ttl: Duration::from_secs(30),
+            authorized_ttl: AUTHORIZED_TTL.unsigned_abs(),
+            unauthorized_ttl: UNAUTHORIZED_TTL.unsigned_abs(),
             fails_closed: false,
             match_conditions: Vec::new(),
         }

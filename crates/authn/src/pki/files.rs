@@ -7,6 +7,9 @@ use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+/// The mode of the files that [`write_private`] creates.
+pub const PRIVATE_FILE_MODE: u32 = 0o600;
+
 /// Writes a file that only its owner may read. A missing directory is created with mode 700. If `restrict_dir` is true,
 /// the mode of an existing directory is set to 700 too.
 ///
@@ -38,7 +41,7 @@ fn write(path: &Path, content: &[u8], restrict_dir: bool) -> std::io::Result<()>
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(PRIVATE_FILE_MODE).open(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temp_path, path)?;

@@ -19,7 +19,7 @@ mod usage;
 pub use authority::{Authority, IssuedCertificate, Subject, new_key_pem};
 pub use certificate::BACKDATE;
 pub use envelope::{EncryptedKeys, Envelope, StoredKeys, WrappedKey};
-pub use files::{read_private, write_private};
+pub use files::{PRIVATE_FILE_MODE, read_private, write_private};
 pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use keys::ClusterKeys;
 pub use kubeconfig::Kubeconfig;

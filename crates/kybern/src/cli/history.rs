@@ -1,9 +1,9 @@
 //! `kybern history`: the past states of an object.
 
 use super::SnapshotSecretArgs;
-use crate::kubeconfig;
+use crate::{defaults, kubeconfig};
 use clap::{Args, ValueEnum};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Flags of `kybern history`.
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ pub struct HistoryArgs {
     #[command(flatten)]
     pub secret: SnapshotSecretArgs,
     /// Audit log of this server, used to find the user and request ID of each change
-    #[arg(long, value_name = "FILE", default_value = "/var/lib/kybern/server/audit/audit.log")]
+    #[arg(long, value_name = "FILE", default_value_os_t = Path::new(defaults::DATA_DIR).join(defaults::AUDIT_LOG_PATH))]
     pub audit_log: PathBuf,
     /// Kubeconfig of a user who may read the object
     #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]

@@ -1,7 +1,7 @@
 //! `kybern import` and `kybern export`: migration to and from Kubernetes clusters.
 
 use super::SnapshotSecretArgs;
-use crate::kubeconfig;
+use crate::{defaults, kubeconfig};
 use clap::Args;
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub struct ImportArgs {
     #[arg(long, value_name = "FILE")]
     pub certificate_authority: Option<PathBuf>,
     /// Data directory of this server, which must not hold a cluster
-    #[arg(long, short = 'd', default_value = "/var/lib/kybern")]
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Only print what would be imported
     #[arg(long)]

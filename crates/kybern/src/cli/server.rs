@@ -3,6 +3,7 @@
 use crate::snapshot::directory;
 use crate::{defaults, kubeconfig};
 use clap::{Args, Subcommand};
+use kybern_authn::pki::PRIVATE_FILE_MODE;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -113,8 +114,11 @@ pub struct ServerArgs {
     #[arg(long, short = 'o', value_name = "FILE")]
     #[arg(help = defaults::help("File for the administrator's kubeconfig", kubeconfig::DEFAULT_PATH))]
     pub write_kubeconfig: Option<PathBuf>,
-    /// Mode of the kubeconfig file, for example 640 to let its group read it [default: 600]
     #[arg(long, value_name = "MODE")]
+    #[arg(help = defaults::help(
+        "Mode of the kubeconfig file, for example 640 to let its group read it",
+        format!("{PRIVATE_FILE_MODE:o}")
+    ))]
     pub write_kubeconfig_mode: Option<String>,
     /// KubeSchedulerConfiguration file: profiles, plugins and their arguments
     #[arg(long, value_name = "FILE")]
@@ -137,13 +141,13 @@ pub struct ServerArgs {
     #[arg(long, value_name = "DURATION")]
     #[arg(help = defaults::help(
         "How long \"allowed\" responses of the authorization webhook are cached",
-        defaults::AUTHORIZED_TTL
+        format!("{:#}", defaults::AUTHORIZED_TTL)
     ))]
     pub authorization_webhook_cache_authorized_ttl: Option<String>,
     #[arg(long, value_name = "DURATION")]
     #[arg(help = defaults::help(
         "How long denials of the authorization webhook are cached",
-        defaults::UNAUTHORIZED_TTL
+        format!("{:#}", defaults::UNAUTHORIZED_TTL)
     ))]
     pub authorization_webhook_cache_unauthorized_ttl: Option<String>,
     /// EncryptionConfiguration file: the key management service (KMS v2) that encrypts the cluster's keys on this

@@ -1,9 +1,9 @@
 //! `kybern snapshot`: backup and restore.
 
-use crate::kubeconfig;
 use crate::snapshot::directory;
+use crate::{defaults, kubeconfig};
 use clap::{Args, Subcommand};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// `kybern snapshot`
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         secret: SnapshotSecretArgs,
         /// Data directory of this server, which must not hold a cluster
-        #[arg(long, short = 'd', default_value = "/var/lib/kybern")]
+        #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
         data_dir: PathBuf,
     },
     /// Delete all but the newest snapshots of each cluster in a directory or bucket
@@ -96,7 +96,7 @@ pub struct SnapshotSaveArgs {
     #[arg(long)]
     pub local: bool,
     /// Data directory of this server, for --local
-    #[arg(long, short = 'd', default_value = "/var/lib/kybern")]
+    #[arg(long, short = 'd', default_value = defaults::DATA_DIR)]
     pub data_dir: PathBuf,
     /// Kubeconfig of an administrator
     #[arg(long, env = "KUBECONFIG", default_value = kubeconfig::DEFAULT_PATH)]
@@ -131,7 +131,7 @@ pub struct SnapshotDiffArgs {
 #[derive(Debug, Args)]
 pub struct SnapshotDirArgs {
     /// Directory of the snapshots
-    #[arg(long, default_value = directory::DEFAULT_PATH)]
+    #[arg(long, default_value_os_t = Path::new(defaults::DATA_DIR).join(directory::NAME))]
     pub dir: PathBuf,
 }
 

@@ -4,6 +4,7 @@
 
 use super::identity::{anonymous_status, is_allowed, list, load_keys, parse_lifetime};
 use crate::cli::DoctorArgs;
+use crate::defaults;
 use anyhow::Result;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::transport::Resource;
@@ -80,7 +81,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     let bindings = list(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
         modes: key_file_permissions(&args.data_dir, kubeconfig.current())?,
-        has_audit_log: args.data_dir.join("server/audit/audit.log").exists(),
+        has_audit_log: args.data_dir.join(defaults::AUDIT_LOG_PATH).exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
         expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
         anonymous_status: anonymous_status(kubeconfig, &keys)?,

@@ -4,6 +4,7 @@
 
 use super::identity::{list, with_client};
 use crate::cli::NetCommand;
+use crate::defaults;
 use crate::kubeconfig::KubeconfigPaths;
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
@@ -114,7 +115,7 @@ fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) ->
 fn describe_api_endpoints(slices: &[Value]) -> String {
     let is_api = |s: &&Value| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes";
     let slice = slices.iter().find(is_api);
-    let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()).unwrap_or(6443);
+    let port = slice.and_then(|s| s["ports"][0]["port"].as_u64()).unwrap_or(defaults::API_PORT.into());
     let endpoints = slice.and_then(|s| s["endpoints"].as_array()).into_iter().flatten();
     let descriptions: Vec<String> =
         endpoints.filter_map(|e| Some(format!("TCP {}:{port}", e["addresses"][0].as_str()?))).collect();

@@ -38,7 +38,7 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
             "nri",
             "offline",
             "pki",
-            "pod-manifests",
+            crate::defaults::POD_MANIFEST_PATH,
             "pods",
             "resource-claims.json",
             "servers",

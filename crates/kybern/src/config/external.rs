@@ -1,7 +1,7 @@
 //! External services: OpenID Connect issuers, and webhooks for authentication, authorization and auditing.
 
 use crate::cli::ServerArgs;
-use crate::defaults::{AUTHORIZED_TTL, DOMAIN, TOKEN_CACHE_TTL, UNAUTHORIZED_TTL};
+use crate::defaults::{DOMAIN, TOKEN_CACHE_TTL};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_authn::TokenConfig;
 use kybern_authn::oidc::AuthenticationConfiguration;
@@ -65,13 +65,14 @@ fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>
             chain = config.authorizers().map_err(|reason| anyhow!("{}: {reason}", context()))?;
         }
         (None, Some(path)) => {
-            let authorized = args.authorization_webhook_cache_authorized_ttl.as_deref().unwrap_or(AUTHORIZED_TTL);
-            let unauthorized = args.authorization_webhook_cache_unauthorized_ttl.as_deref().unwrap_or(UNAUTHORIZED_TTL);
-            chain.push(AuthorizerKind::Webhook(WebhookSettings {
-                authorized_ttl: parse_duration("authorization-webhook-cache-authorized-ttl", authorized)?,
-                unauthorized_ttl: parse_duration("authorization-webhook-cache-unauthorized-ttl", unauthorized)?,
-                ..WebhookSettings::new("webhook", path)
-            }));
+            let mut settings = WebhookSettings::new("webhook", path);
+            if let Some(ttl) = &args.authorization_webhook_cache_authorized_ttl {
+                settings.authorized_ttl = parse_duration("authorization-webhook-cache-authorized-ttl", ttl)?;
+            }
+            if let Some(ttl) = &args.authorization_webhook_cache_unauthorized_ttl {
+                settings.unauthorized_ttl = parse_duration("authorization-webhook-cache-unauthorized-ttl", ttl)?;
+            }
+            chain.push(AuthorizerKind::Webhook(settings));
         }
     }
     Ok(chain)

@@ -2,6 +2,7 @@
 //! `cluster.json`.
 
 use crate::cli::DevExtraArgs;
+use crate::defaults;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Directory for the clusters' data.
 pub const STATE_DIR: &str = "/var/lib/kybern/dev";
 /// Directory for the clusters' sockets, pid files and mounts.
-pub const RUN_DIR: &str = crate::defaults::RUN_DIR;
+pub const RUN_DIR: &str = defaults::RUN_DIR;
 
 /// The role of a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +75,7 @@ impl Cluster {
         let subnet = (0..=255)
             .find(|s| other_clusters.iter().all(|o| o.subnet != *s))
             .context("no free network is left for another dev cluster; delete one with `kybern dev delete`")?;
-        let api_port = 6443 + u16::from(subnet);
+        let api_port = defaults::API_PORT + u16::from(subnet);
         let host = |role, name_prefix: &str, i: usize, first_host_number: usize| Host {
             name: format!("{name_prefix}-{}", i + 1),
             role,

@@ -3,6 +3,7 @@
 
 use super::cluster::{Cluster, Host, Role};
 use crate::clock;
+use crate::defaults;
 use crate::upgrade::PROGRAM_VARIABLE;
 use anyhow::{Context, Result};
 use kybern_node_network::net::netns;
@@ -20,12 +21,12 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
     flag("node-ip", format!("{}{ipv6}", host.address));
     if cluster.extra.dual_stack {
-        flag("cluster-cidr", "10.42.0.0/16,fd42::/56".into());
-        flag("service-cidr", "10.43.0.0/16,fd43::/112".into());
+        flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
+        flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
     }
     let is_first_server = cluster.servers().next() == Some(host);
     if !is_first_server {
-        flag("server", format!("https://{first_server_address}:6443"));
+        flag("server", format!("https://{first_server_address}:{}", defaults::API_PORT));
     }
     match host.role {
         Role::Server => {

@@ -2,6 +2,7 @@
 //! TLS themselves.
 
 use super::cluster::Cluster;
+use crate::defaults;
 use anyhow::{Context, Result};
 use kybern_node_support::supervise::{catch_panic, restart_on_panic};
 use std::net::SocketAddr;
@@ -50,7 +51,7 @@ pub async fn start(cluster: &Cluster, cancel: CancellationToken) -> Result<JoinH
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on {address}; another program uses it: find it with `ss -ltnp`"))?;
-    let targets = cluster.servers().map(|h| SocketAddr::from((h.address, 6443))).collect();
+    let targets = cluster.servers().map(|h| SocketAddr::from((h.address, defaults::API_PORT))).collect();
     Ok(tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), cancel)))
 }
 

@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, Host};
 use super::daemon::{self, Op};
+use crate::defaults;
 use anyhow::{Context, Result, bail};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::informer_factory::SharedInformerFactory;
@@ -94,7 +95,8 @@ pub(crate) fn last_error(cluster: &Cluster, host: &str) -> Option<String> {
 
 /// Polls one server's /readyz directly until it succeeds.
 async fn wait_for_server(host: &Host, connection: &HttpConfig) {
-    let config = HttpConfig { servers: vec![format!("https://{}:6443", host.address)], ..connection.clone() };
+    let config =
+        HttpConfig { servers: vec![format!("https://{}:{}", host.address, defaults::API_PORT)], ..connection.clone() };
     loop {
         let response =
             async { HttpTransport::new(config.clone()).context("address")?.get_raw("/readyz").await.context("readyz") };

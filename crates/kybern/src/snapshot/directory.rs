@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 /// The name of the snapshot directory in a server's data directory. It is deliberately outside the `server`
 /// subdirectory, which is removed when a server rejoins.
 pub const NAME: &str = "snapshots";
-/// The default path of that directory.
-pub const DEFAULT_PATH: &str = "/var/lib/kybern/snapshots";
 /// File name prefix of scheduled snapshots.
 pub const SCHEDULED_PREFIX: &str = "scheduled-";
 /// The file extension for snapshots.

@@ -4,6 +4,7 @@
 
 use super::credentials::PullSecret;
 use super::reference;
+use crate::defaults;
 use crate::error::{Error, Result};
 use crate::private_file;
 use jiff::Timestamp;
@@ -22,12 +23,11 @@ const MAX_ADDED_SECRETS: usize = 100;
 
 /// The kubelet's `imagePullCredentialsVerificationPolicy`. It determines when a pod's credentials must be verified
 /// before the pod may use an image that is already on the node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VerificationPolicy {
     /// Never verifies credentials.
     NeverVerify,
     /// Verifies credentials for images that the agent has pulled.
-    #[default]
     NeverVerifyPreloadedImages,
     /// Verifies credentials for all images except the preloaded images in this list.
     NeverVerifyAllowlistedImages(Vec<AllowedImages>),
@@ -62,6 +62,12 @@ impl AllowedImages {
             Self::Repository(allowed) => allowed == repository,
             Self::Prefix(prefix) => repository.starts_with(prefix.as_str()),
         }
+    }
+}
+
+impl Default for VerificationPolicy {
+    fn default() -> Self {
+        Self::parse(defaults::IMAGE_VERIFICATION_POLICY, &[]).expect("the default policy is valid")
     }
 }
 

@@ -1,6 +1,7 @@
 //! Node-pressure eviction as pure functions: determines which resources are low, and which pod to evict.
 
 use crate::cgroup::QosClass;
+use crate::defaults;
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
@@ -87,12 +88,7 @@ pub struct Thresholds(BTreeMap<Signal, ThresholdValue>);
 impl Default for Thresholds {
     /// Returns the kubelet's defaults.
     fn default() -> Self {
-        Self(BTreeMap::from([
-            (Signal::Memory, ThresholdValue::Amount(Quantity::from_bytes(100 << 20))),
-            (Signal::NodeFs, ThresholdValue::Percent(10.0)),
-            (Signal::NodeFsInodes, ThresholdValue::Percent(5.0)),
-            (Signal::ImageFs, ThresholdValue::Percent(15.0)),
-        ]))
+        Self::parse(&defaults::EVICTION_HARD.map(str::to_owned)).expect("the default thresholds are valid")
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::cpu_set::CpuSet;
 use super::topology::TopologyPolicy;
+use crate::defaults;
 use kybern_api::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 
@@ -84,16 +85,28 @@ impl ResourceManagerSettings {
     pub fn parse(flags: &ResourceManagerFlags) -> Result<Self, String> {
         const POLICIES: [(&str, bool); 2] = [("none", false), ("static", true)];
         let mut settings = Self {
-            static_cpus: parse_choice("cpu-manager-policy", flags.cpu_manager_policy.as_deref(), &POLICIES)?,
-            static_memory: parse_choice("memory-manager-policy", flags.memory_manager_policy.as_deref(), &POLICIES)?,
+            static_cpus: parse_choice(
+                "cpu-manager-policy",
+                flags.cpu_manager_policy.as_deref(),
+                defaults::CPU_MANAGER_POLICY,
+                &POLICIES,
+            )?,
+            static_memory: parse_choice(
+                "memory-manager-policy",
+                flags.memory_manager_policy.as_deref(),
+                defaults::MEMORY_MANAGER_POLICY,
+                &POLICIES,
+            )?,
             topology: parse_choice(
                 "topology-manager-policy",
                 flags.topology_manager_policy.as_deref(),
+                defaults::TOPOLOGY_MANAGER_POLICY,
                 &TopologyPolicy::NAMES,
             )?,
             align_pods: parse_choice(
                 "topology-manager-scope",
                 flags.topology_manager_scope.as_deref(),
+                defaults::TOPOLOGY_MANAGER_SCOPE,
                 &[("container", false), ("pod", true)],
             )?,
             ..Self::default()
@@ -140,8 +153,8 @@ impl ResourceManagerSettings {
 }
 
 /// Returns the choice whose name matches `input` case-insensitively, or the first choice if `input` is not set.
-fn parse_choice<T: Copy>(flag: &str, input: Option<&str>, choices: &[(&str, T)]) -> Result<T, String> {
-    let input = input.filter(|input| !input.is_empty()).unwrap_or(choices[0].0);
+fn parse_choice<T: Copy>(flag: &str, input: Option<&str>, default: &str, choices: &[(&str, T)]) -> Result<T, String> {
+    let input = input.filter(|input| !input.is_empty()).unwrap_or(default);
     let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(input)).map(|(_, value)| *value);
     found.ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();

@@ -1,0 +1,25 @@
+//! The defaults of the agent's flags that this crate needs too. The command line uses the same constants.
+
+/// The default of `--cgroup-root`.
+pub const CGROUP_ROOT: &str = "kybern";
+/// The default of `--private-registry`.
+pub const REGISTRIES_FILE: &str = "/etc/kybern/registries.yaml";
+/// The default of `--pod-manifest-path`, relative to the data directory.
+pub const POD_MANIFEST_PATH: &str = "pod-manifests";
+/// The default of `--cpu-manager-policy`.
+pub const CPU_MANAGER_POLICY: &str = "none";
+/// The default of `--memory-manager-policy`.
+pub const MEMORY_MANAGER_POLICY: &str = "None";
+/// The default of `--topology-manager-policy`.
+pub const TOPOLOGY_MANAGER_POLICY: &str = "none";
+/// The default of `--topology-manager-scope`.
+pub const TOPOLOGY_MANAGER_SCOPE: &str = "container";
+/// The default of `--image-pull-credentials-verification-policy`.
+pub const IMAGE_VERIFICATION_POLICY: &str = "NeverVerifyPreloadedImages";
+/// The default of `--image-gc-high-threshold`.
+pub const IMAGE_GC_HIGH: u8 = 85;
+/// The default of `--image-gc-low-threshold`.
+pub const IMAGE_GC_LOW: u8 = 80;
+/// The default of `--eviction-hard`, as in the kubelet.
+pub const EVICTION_HARD: [&str; 4] =
+    ["memory.available<100Mi", "nodefs.available<10%", "nodefs.inodesFree<5%", "imagefs.available<15%"];
