@@ -125,7 +125,8 @@ pub async fn run(cluster: Cluster) -> Result<()> {
         tokio::select! {
             accepted = listener.accept() => {
                 let (stream, _) = accepted?;
-                tokio::spawn(catch_panic("dev-request", serve(stream, hosts.clone(), failures.clone(), cancel.clone())));
+                let request = serve(stream, hosts.clone(), failures.clone(), cancel.clone());
+                tokio::spawn(catch_panic("dev-request", request));
             }
             _ = terminate.recv() => cancel.cancel(),
             () = cancel.cancelled() => break,

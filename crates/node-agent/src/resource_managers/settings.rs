@@ -152,7 +152,7 @@ impl ResourceManagerSettings {
     }
 }
 
-/// Returns the choice whose name matches `input` case-insensitively, or the first choice if `input` is not set.
+/// Returns the choice whose name matches `input` case-insensitively, or the choice `default` if `input` is not set.
 fn parse_choice<T: Copy>(flag: &str, input: Option<&str>, default: &str, choices: &[(&str, T)]) -> Result<T, String> {
     let input = input.filter(|input| !input.is_empty()).unwrap_or(default);
     let found = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(input)).map(|(_, value)| *value);
