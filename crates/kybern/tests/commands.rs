@@ -1,7 +1,7 @@
 //! Tests that run the `kybern` binary the way users and scripts do.
 
+use kybern_node_support::testing::write_program;
 use std::io::PipeWriter;
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
 fn kybern(arguments: &[&str]) -> Command {
@@ -39,8 +39,7 @@ fn commands_end_quietly_on_a_closed_pipe() {
 fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
     let dir = tempfile::tempdir().unwrap();
     let kubectl = dir.path().join("kubectl");
-    std::fs::write(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();
-    std::fs::set_permissions(&kubectl, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();
     let arguments = ["kubectl", "get", "pods", "-n", "shop", "--help", "--", "-x"];
     for (variable, expected_kubeconfig) in [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")] {
         let output = kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", variable).output().unwrap();

@@ -284,7 +284,7 @@ impl Drop for TemporaryFiles {
 mod tests {
     use super::super::objects::parse;
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
+    use kybern_node_support::testing::write_program;
 
     #[test]
     fn releases_are_named_after_their_charts() {
@@ -338,8 +338,7 @@ mod tests {
         let script = "#!/bin/sh\nlog=$(dirname \"$0\")/log\necho \"$KUBECONFIG $*\" > \"$log\"\n\
             cat \"$HOME\"/*.yaml >> \"$log\"\n\
             [ \"$1\" = upgrade ] || { echo 'Error: no\u{7}' >&2; exit 1; }\n";
-        std::fs::write(&program, script).unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_program(&program, script).unwrap();
         helm.install(&release).await.unwrap();
         let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
         let expected =

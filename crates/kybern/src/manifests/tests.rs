@@ -6,11 +6,11 @@ use kybern_api::environment::SystemIdGenerator;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::Writer;
+use kybern_node_support::testing::write_program;
 use kybern_raftstore::Member;
 use kybern_testkit::TestServer;
 use serde_json::{Value, json};
 use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
 struct Fixture {
@@ -240,8 +240,7 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     // The fake helm exits once it has read a line from the pipe. The test keeps the pipe open for both reading and
     // writing, so that opening it never blocks.
     let mut pipe = std::fs::File::options().read(true).write(true).open(pipe).unwrap();
-    std::fs::write(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
     std::fs::write(directory(a.path()).join("slow-1.0.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.0.0.tgz").await;
     write(&a, "web.yaml", "web", "1");
@@ -260,8 +259,7 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     let a = fixture.run(0, "a");
     let program = helm_program(&a);
     std::fs::create_dir(program.parent().unwrap()).unwrap();
-    std::fs::write(&program, "#!/bin/sh\n[ \"$1\" = upgrade ] || echo \"$*\" >> \"$0.log\"\n").unwrap();
-    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    write_program(&program, "#!/bin/sh\n[ \"$1\" = upgrade ] || echo \"$*\" >> \"$0.log\"\n").unwrap();
     let create_release = async |name: &str| {
         let metadata = json!({"name": name, "labels": {"owner": "helm", "name": name}});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});

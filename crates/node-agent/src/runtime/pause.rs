@@ -87,6 +87,7 @@ pub fn image() -> ImageArchive {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_node_support::testing::write_program;
 
     #[test]
     fn headers_and_addresses_agree() {
@@ -117,10 +118,8 @@ mod tests {
 
     #[test]
     fn runs_until_killed() {
-        use std::os::unix::fs::PermissionsExt;
         let path = std::env::temp_dir().join(format!("kybern-pause-{}", std::process::id()));
-        std::fs::write(&path, build_elf(std::env::consts::ARCH)).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_program(&path, build_elf(std::env::consts::ARCH)).unwrap();
         let mut child = std::process::Command::new(&path).spawn().unwrap();
         assert!(child.try_wait().unwrap().is_none(), "the program must not exit by itself");
         child.kill().unwrap();

@@ -109,7 +109,7 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
+    use kybern_node_support::testing::write_program;
 
     fn export(server: &str, read_only: bool, options: &[&str]) -> NfsMount {
         let volume = NFSVolumeSource { server: server.into(), path: "/exports/a b".into(), read_only: Some(read_only) };
@@ -120,8 +120,7 @@ mod tests {
     fn fake_mount(dir: &Path, last_command: &str) -> String {
         let program = dir.join("mount");
         let script = format!("#!/bin/sh\nprintf '%s\\n' \"$@\" > {}/args\n{last_command}\n", dir.display());
-        std::fs::write(&program, script).unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_program(&program, script).unwrap();
         program.display().to_string()
     }
 

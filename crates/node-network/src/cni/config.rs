@@ -178,6 +178,7 @@ pub fn read_installed(dirs: &PluginDirs) -> io::Result<NetConf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_node_support::testing::write_program;
     use std::process::Command;
 
     #[test]
@@ -192,8 +193,12 @@ mod tests {
         for _ in 0..2 {
             install(&paths, Path::new("/bin/true"), &conf).unwrap();
         }
+        let (installed, copy) = (paths.bin_dir.join("loopback"), dir.path().join("copy"));
+        assert_eq!(installed.metadata().unwrap().permissions().mode() & 0o777, 0o755);
+        // Run a copy, because another test's child process may still have the installed file open for writing.
+        write_program(&copy, std::fs::read(&installed).unwrap()).unwrap();
         let call = |command: &str| {
-            let mut plugin = Command::new(paths.bin_dir.join("loopback"));
+            let mut plugin = Command::new(&copy);
             let output = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
             assert!(output.status.success());
             String::from_utf8(output.stdout).unwrap()

@@ -5,6 +5,7 @@ use super::*;
 use crate::cni::Backend;
 use crate::net::netns;
 use crate::net::test_network::TestNetwork;
+use kybern_node_support::testing::write_program;
 use std::str::FromStr;
 
 const UFW: &str = include_str!("testdata/ufw.rules");
@@ -275,10 +276,7 @@ esac
 async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     let dir = tempfile::tempdir().unwrap();
     let iptables = dir.path().join("iptables");
-    // A separate process writes the script, because a file that is open for writing cannot be executed.
-    let write = r#"printf %s "$1" > "$0" && chmod +x "$0""#;
-    let written = Command::new("sh").arg("-c").arg(write).arg(&iptables).arg(FAKE_IPTABLES).status().await.unwrap();
-    assert!(written.success());
+    write_program(&iptables, FAKE_IPTABLES).unwrap();
     let (policy, rules) = (iptables.with_extension("policy"), iptables.with_extension("rules"));
     let pods: IpNet = "10.42.0.0/16".parse().unwrap();
 
