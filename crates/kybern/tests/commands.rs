@@ -1,7 +1,7 @@
 //! Tests that run the `kybern` binary the way users and scripts do.
 
 use kybern_node_support::testing::write_program;
-use std::io::PipeWriter;
+use std::io::{PipeWriter, Write};
 use std::process::{Command, Output};
 
 fn kybern(arguments: &[&str]) -> Command {
@@ -17,7 +17,10 @@ fn stdout_and_stderr(output: &Output) -> (String, String) {
 
 /// Returns a pipe whose reader is closed.
 fn closed_pipe() -> PipeWriter {
-    let (_, writer) = std::io::pipe().unwrap();
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    drop(reader);
+    // Another test's child process may hold a copy of the reader until it calls `exec`. Writes fail only after that.
+    while writer.write_all(b"x").is_ok() {}
     writer
 }
 

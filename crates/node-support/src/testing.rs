@@ -3,7 +3,9 @@
 //! Until it calls `exec`, a child process holds a copy of every file descriptor of its parent. A file or socket that
 //! one test has closed may therefore still be open in the child process of another test.
 
+use nix::sys::socket::{Shutdown, shutdown};
 use std::io::{self, Write};
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -22,4 +24,12 @@ pub fn write_program(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
         return Err(io::Error::other(format!("cannot write {}: {status}", path.display())));
     }
     write_result
+}
+
+/// Closes a TCP listener, and stops all copies of its socket from accepting connections.
+///
+/// # Errors
+/// If the socket is not listening.
+pub fn stop_listening(listener: impl AsRawFd) -> io::Result<()> {
+    shutdown(listener.as_raw_fd(), Shutdown::Both).map_err(io::Error::from)
 }

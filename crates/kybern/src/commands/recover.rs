@@ -151,6 +151,7 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
 mod tests {
     use super::*;
     use crate::snapshot::testing::put_json;
+    use kybern_node_support::testing::stop_listening;
     use kybern_raftstore::Retention;
     use kybern_raftstore::backup::StoreBuilder;
     use kybern_raftstore::memory::MemoryStore;
@@ -180,7 +181,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = listener.local_addr().unwrap();
         assert!(is_running(&server) && is_running(&server.to_string()));
-        drop(listener);
+        stop_listening(listener).unwrap();
         assert!(!is_running(&server));
         assert!(!is_running(&String::new()), "a server that was restored has no address yet");
     }

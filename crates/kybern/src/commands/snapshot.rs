@@ -252,6 +252,7 @@ fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
 mod tests {
     use super::*;
     use crate::snapshot::testing::{Sample, passphrase};
+    use kybern_node_support::testing::stop_listening;
     use std::net::TcpListener;
 
     #[test]
@@ -259,7 +260,7 @@ mod tests {
         let listeners = [0; 2].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let servers = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let [stopped, _running] = listeners;
-        drop(stopped);
+        stop_listening(stopped).unwrap();
         let warning = old_cluster_warning(&servers).unwrap();
         assert!(warning.contains(&servers[1].to_string()) && !warning.contains(&servers[0].to_string()), "{warning}");
         assert_eq!(old_cluster_warning(&servers[..1]), None);

@@ -456,6 +456,7 @@ fn server_problem(server: &ServerEntry) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_node_support::testing::stop_listening;
 
     fn status(package: &str) -> HostStatus {
         let sha256 = FileHash::of(b"new").as_str().to_owned();
@@ -518,7 +519,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let member = ServerEntry { name: "w".into(), address, ..ServerEntry::default() };
         assert_eq!(check_old_witness(&member).await.problem, "");
-        drop(listener);
+        stop_listening(listener).unwrap();
         assert!(check_old_witness(&member).await.problem.contains("start it first"));
 
         let error = |reason| anyhow::Error::from(Status::new(reason, "no"));

@@ -105,6 +105,7 @@ fn parse_date(response: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_node_support::testing::stop_listening;
 
     #[test]
     fn date_header_is_parsed() {
@@ -147,7 +148,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         assert_eq!(check_server(&url, None, false).await.outcome, Outcome::Passed);
-        drop(listener);
+        stop_listening(listener).unwrap();
         let finding = check_server(&url, None, false).await;
         assert!(finding.outcome == Outcome::Failed && finding.text.contains("open its port"), "{finding}");
     }
