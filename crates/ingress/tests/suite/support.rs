@@ -20,9 +20,9 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -158,7 +158,10 @@ async fn echo(
 
 /// Returns an address on which nothing listens.
 pub async fn unused_address() -> SocketAddr {
-    TcpListener::bind(LOOPBACK).await.and_then(|l| l.local_addr()).expect("address")
+    // Each call uses its own loopback address, so that no other test can bind the address after it is released.
+    static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
+    let ip = Ipv4Addr::new(127, 0, 2, NEXT_HOST.fetch_add(1, Ordering::Relaxed));
+    TcpListener::bind((ip, 0)).await.and_then(|listener| listener.local_addr()).expect("address")
 }
 
 /// Starts a backend that runs a function for each connection.
