@@ -1,6 +1,6 @@
 //! A namespace for one test.
 
-use crate::{BackgroundKubectl, Kubectl, run};
+use crate::{BackgroundKubectl, Kubectl, ensure, eventually, run};
 use anyhow::Result;
 use serde_json::Value;
 
@@ -112,6 +112,19 @@ impl Namespace {
     /// If the pod is not ready within a minute.
     pub fn wait_until_ready(&self, pod: &str) {
         self.run(&["wait", &format!("pod/{pod}"), "--for=condition=Ready", "--timeout=60s"]);
+    }
+
+    /// Waits until a pod is ready and its log equals `expected`, ignoring trailing whitespace. A pod can be ready
+    /// before its program has printed anything.
+    ///
+    /// # Panics
+    /// If either takes longer than a minute.
+    pub fn wait_for_log(&self, pod: &str, expected: &str) {
+        self.wait_until_ready(pod);
+        eventually(&format!("pod {pod} logs {expected:?}"), || {
+            let log = self.kubectl(&["logs", pod])?;
+            ensure(log.trim_end() == expected, || log.clone())
+        });
     }
 
     /// Starts kubectl in the background, for example for a watch or a port-forward. It is killed when the

@@ -240,7 +240,7 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
 fn cluster_info_dump_and_cordon_work() {
     let ns = Namespace::new("dump");
     ns.apply(&shell_pod("logger", "echo hello; sleep 600"));
-    ns.wait_until_ready("logger");
+    ns.wait_for_log("logger", "hello");
     let dir = TempDir::new("dump");
     let dump_dir = dir.path("all");
     run(&["cluster-info", "dump", "--namespaces", ns.name(), "--output-directory", &dump_dir], None).expect("a dump");

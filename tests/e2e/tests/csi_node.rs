@@ -103,13 +103,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
         ("unpublish", "NodeUnpublishVolume"),
         ("unstage", "NodeUnstageVolume"),
     ] {
-        let wait_for_file = || {
-            ns.wait_until_ready(name);
-            eventually("the pod reads its volume", || {
-                let text = ns.kubectl(&["logs", name])?;
-                ensure(text.trim() == "kept", || text.clone())
-            });
-        };
+        let wait_for_file = || ns.wait_for_log(name, "kept");
         let is_mounting = matches!(name, "stage" | "publish");
         driver.set_fault(method, "late");
         ns.apply(&pod(name, "cat /data/file; sleep 3600", source));
@@ -156,8 +150,7 @@ fn volumes_survive_driver_and_agent_crashes() {
     });
     driver.set_fault("NodePublishVolume", "crash");
     ns.apply(&pod("reader", "cat /data/file; sleep 3600", source));
-    ns.wait_until_ready("reader");
-    assert_eq!(ns.run(&["logs", "reader"]), "kept");
+    ns.wait_for_log("reader", "kept");
     let restarts = ns.jsonpath(&["pod", &driver.name], "{.status.containerStatuses[0].restartCount}").unwrap();
     assert_eq!(restarts, "1", "the driver crashed once, after mounting the volume");
     driver.wait_for_mounts(&handle, 3);

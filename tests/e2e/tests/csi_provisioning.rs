@@ -28,14 +28,6 @@ fn pod(name: &str, claim: &str, command: &str) -> String {
     shell_pod(name, command) + mount + &volume
 }
 
-fn wait_for_log(ns: &Namespace, pod: &str, expected: &str) {
-    ns.wait_until_ready(pod);
-    eventually("the pod reads its volume", || {
-        let text = ns.kubectl(&["logs", pod])?;
-        ensure(text.trim_end() == expected, || text.clone())
-    });
-}
-
 fn wait_for_event(ns: &Namespace, pod: &str, reason: &str, text: &str) {
     let selector = format!("--field-selector=involvedObject.name={pod},reason={reason}");
     eventually(&format!("the pod has a {reason} event"), || {
@@ -95,7 +87,7 @@ fn copy(ns: &Namespace) {
     for (name, source, content) in [("restored", snapshot, "old"), ("cloned", volume, "new")] {
         ns.apply(&claim(name, "2Mi", source));
         ns.apply(&pod(name, name, "cat /data/file; sleep 3600"));
-        wait_for_log(ns, name, content);
+        ns.wait_for_log(name, content);
     }
 }
 
@@ -106,7 +98,7 @@ fn move_to_other_node(ns: &Namespace, volume: &str) {
     let message = format!("Multi-Attach error for volume {volume:?} Volume is already used by pod(s) writer");
     wait_for_event(ns, "reader", "FailedAttachVolume", &message);
     ns.run(&["delete", "pod", "writer"]);
-    wait_for_log(ns, "reader", "new");
+    ns.wait_for_log("reader", "new");
     assert_eq!(attachments(volume).unwrap(), "node-2=true");
 }
 

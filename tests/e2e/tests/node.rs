@@ -73,8 +73,9 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
 #[test]
 fn sidecars_start_before_and_stop_after_the_main_container() {
     let ns = Namespace::new("sidecars");
-    let script =
-        |name: &str| format!("trap 'echo $(date +%s%N) {name} >> /log/ends; exit 0' TERM; while :; do sleep 0.1; done");
+    let script = |name: &str| {
+        format!("trap 'echo $(date +%s%N) {name} >> /log/ends; exit 0' TERM; echo up; while :; do sleep 0.1; done")
+    };
     let container = |name: &str, extra: &str| {
         format!(
             "- name: {name}\n  image: kybern.local/web:1\n  volumeMounts: [{{ name: log, mountPath: /log }}]\n{extra}  \
@@ -98,6 +99,9 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
         .jsonpath(&["pod", "p"], "{range .status.initContainerStatuses[*]}{.name} {.ready} {.started},{end}")
         .unwrap();
     assert_eq!(states, "first true true,second true true,");
+    for name in ["first", "second", "main"] {
+        eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p", "-c", name])?.contains("up"), String::new));
+    }
     ns.run(&["delete", "pod", "p"]);
     // Only dev clusters share this machine's file system, so the file is missing on other clusters.
     let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());

@@ -50,7 +50,7 @@ fn the_old_client_supports_logs_exec_and_cp() {
     let Some(program) = old_kubectl() else { return };
     let ns = Namespace::new("oldstream");
     ns.apply(&shell_pod("p", "echo up; sleep 3600"));
-    ns.wait_until_ready("p");
+    ns.wait_for_log("p", "up");
     let client = ns.client().with_program(&program);
     assert_eq!(client.run(&["logs", "p"], None).unwrap(), "up\n");
     assert_eq!(client.run(&["exec", "-i", "p", "--", "cat"], Some("there and back")).unwrap(), "there and back");

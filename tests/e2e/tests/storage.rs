@@ -47,8 +47,7 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
     let volume = ns.jsonpath(&["pvc", "data"], "{.spec.volumeName}").unwrap();
     ns.run(&["delete", "pod", "writer"]);
     ns.apply(&pod_with_claim("reader", "cat /data/file; sleep 600"));
-    ns.wait_until_ready("reader");
-    assert_eq!(ns.run(&["logs", "reader"]), "kept");
+    ns.wait_for_log("reader", "kept");
     let node_path = "{.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]}";
     let volume_node = run(&["get", "pv", &volume, "-o", &format!("jsonpath={node_path}")], None).unwrap();
     assert_eq!(
@@ -115,8 +114,7 @@ fn a_generic_ephemeral_volume_gets_a_claim_that_the_pod_owns() {
     let volume = format!("  volumes: [{{ name: data, {template} }}]\n");
     let mount = "    volumeMounts: [{ name: data, mountPath: /data }]\n";
     ns.apply(&(shell_pod("p", "echo own > /data/file; cat /data/file; sleep 600") + mount + &volume));
-    ns.wait_until_ready("p");
-    assert_eq!(ns.run(&["logs", "p"]), "own");
+    ns.wait_for_log("p", "own");
     let owner_path = "{.metadata.labels.of} {.metadata.ownerReferences[0].name} {.status.phase}";
     assert_eq!(ns.jsonpath(&["pvc", "p-data"], owner_path).unwrap(), "p p Bound");
     let volume = ns.jsonpath(&["pvc", "p-data"], "{.spec.volumeName}").unwrap();
