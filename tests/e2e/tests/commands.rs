@@ -131,8 +131,10 @@ fn a_pod_is_run_from_the_command_line() {
     assert_eq!(ns.jsonpath(&["service", "stays"], "{.spec.ports[0].port}").expect("a port"), "8080");
     let dry_run_phase = ns.run(&["run", "dry", image, "--dry-run=server", "-o", "jsonpath={.status.phase}"]);
     assert_eq!(dry_run_phase, "Pending");
-    let events = ns.run(&["events", "--for", "pod/stays", "--types=Normal"]);
-    assert!(events.contains("Scheduled") && events.contains("Started"), "{events}");
+    eventually("the pod's events are recorded", || {
+        let events = ns.kubectl(&["events", "--for", "pod/stays", "--types=Normal"])?;
+        ensure(events.contains("Scheduled") && events.contains("Started"), || events.clone())
+    });
 }
 
 #[test]

@@ -92,6 +92,11 @@ fn a_job_is_suspended_resumed_and_deleted_after_its_ttl() {
     assert_eq!(ns.jsonpath(&["job", "rest"], "{.status.startTime}").unwrap(), "");
     ns.run(&["patch", "job", "rest", "-p", r#"{"spec": {"suspend": false}}"#]);
     wait_for_suspended("False");
+    // The status can be written before the pod is created, and `kubectl wait` fails if its selector matches nothing.
+    eventually("its pod is created", || {
+        let pod_names = ns.jsonpath(&["pods", "-l", "job-name=rest"], "{.items[*].metadata.name}")?;
+        ensure(!pod_names.is_empty(), || "the job has no pods".into())
+    });
     ns.run(&["wait", "pod", "-l", "job-name=rest", "--for=condition=Ready", "--timeout=60s"]);
     ns.run(&["patch", "job", "rest", "-p", r#"{"spec": {"suspend": true}}"#]);
     wait_for_suspended("True");

@@ -94,8 +94,11 @@ fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
     ns.wait_until_ready("p");
     // The command multiplies numbers, so that `42-54` appears only in the shell's output, not in the terminal's echo of
     // the input.
-    let typed = "stty size; echo $((6*7))-$((6*9)); tty; exit 5\n";
-    let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], typed).unwrap();
+    let checks = "stty size; echo $((6*7))-$((6*9)); tty; exit 5";
+    // The window size is sent on its own stream, so it may be applied after the input has arrived.
+    let wait_for_size = "for i in $(seq 300); do stty size 2>/dev/null | grep -q ^45 && break; sleep 0.1; done";
+    let typed = format!("{wait_for_size}; {checks}\n");
+    let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], &typed).unwrap();
     assert_eq!(code, 5, "{output}");
     assert!(output.contains("42-54") && output.contains("45 123") && output.contains("/dev/pts/"), "{output}");
 }
