@@ -228,14 +228,18 @@ fn wait_supports_conditions_jsonpath_creation_and_deletion() {
     );
     let error = ns.run_expecting_error(&["wait", "--for=condition=Ready", "pod/short", "--timeout=1s"]);
     assert!(error.contains("timed out waiting for the condition"), "{error}");
-    let deletion_waiter = ns.background(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]);
-    std::thread::sleep(Duration::from_millis(300));
-    ns.run(&["delete", "configmap", "c"]);
-    eventually("kubectl wait sees the deletion", || {
-        ensure(deletion_waiter.output_so_far().contains("configmap/c condition met"), || {
-            deletion_waiter.output_so_far()
-        })
+    // kubectl succeeds without output if the object is gone before its first request. Only that case is retried.
+    let output = eventually("kubectl wait starts before the deletion", || {
+        ns.apply(&config_map("1"));
+        let output = std::thread::scope(|threads| {
+            let deletion_waiter = threads.spawn(|| ns.run(&["wait", "--for=delete", "configmap/c", "--timeout=30s"]));
+            std::thread::sleep(Duration::from_millis(300));
+            ns.run(&["delete", "configmap", "c"]);
+            deletion_waiter.join().expect("kubectl wait sees the deletion")
+        });
+        ensure(!output.is_empty(), || "kubectl printed nothing".into()).map(|()| output)
     });
+    assert_eq!(output, "configmap/c condition met");
 }
 
 #[test]

@@ -90,6 +90,9 @@ fn table_columns_match_kubernetes() {
 fn a_watch_shows_each_change_as_it_happens() {
     let ns = Namespace::new("watch");
     let watch = ns.background(&["get", "pods", "-w", "--output-watch-events"]);
+    // Once the watch shows this pod, which is never scheduled, it misses no later change.
+    ns.apply(&shell_pod("marker", "true").replace("spec:\n", "spec:\n  schedulerName: none\n"));
+    eventually("the watch has started", || ensure(watch.output_so_far().contains("marker"), || watch.output_so_far()));
     ns.apply(&shell_pod("p", "sleep 3600"));
     ns.wait_until_ready("p");
     ns.apply(&shell_pod("p", "sleep 3600").replace("labels: { app: p }", "labels: { app: p, more: z }"));
@@ -98,7 +101,7 @@ fn a_watch_shows_each_change_as_it_happens() {
         eventually("the watch reports the change", || {
             let text = watch.output_so_far();
             let is_reported =
-                text.lines().any(|l| table_cells(l).first() == Some(&event) && table_cells(l).get(3) == Some(&status));
+                text.lines().map(table_cells).any(|row| row.starts_with(&[event, "p"]) && row.get(3) == Some(&status));
             ensure(is_reported, || format!("no {event} with {status} in\n{text}"))
         });
     };

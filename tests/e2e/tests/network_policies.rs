@@ -292,7 +292,8 @@ fn policies_apply_from_a_new_pods_first_connection() {
         "for i in 1 2 3 4 5 6; do timeout 0.3 wget -q -O /dev/null http://{}:8080/ && echo reached; done 2>/dev/null; echo end",
         subject.address
     );
-    let probes = isolated.probe("").script();
+    // A single attempt may time out on a busy machine.
+    let probes = format!("for attempt in $(seq 8); do {}; done", isolated.probe("").script());
     for (name, label, command, host_network) in [
         ("blocked", "isolated", &connect_script, false),
         ("free", "free", &connect_script, false),
