@@ -158,10 +158,16 @@ fn wait_with_input(mut command: Command, input: Option<&str>) -> Result<Output> 
         command.stdin(Stdio::piped());
     }
     let mut child = command.spawn().with_context(|| format!("cannot start {:?}", command.get_program()))?;
-    if let (Some(text), Some(mut pipe)) = (input, child.stdin.take()) {
-        pipe.write_all(text.as_bytes())?;
-    }
-    Ok(child.wait_with_output()?)
+    let stdin = child.stdin.take();
+    // Write and read at the same time, because the program may stop reading until its output is consumed.
+    std::thread::scope(|threads| -> Result<Output> {
+        let writer = input.zip(stdin).map(|(text, mut pipe)| threads.spawn(move || pipe.write_all(text.as_bytes())));
+        let output = child.wait_with_output()?;
+        if let Some(writer) = writer {
+            writer.join().expect("the thread that writes the input")?;
+        }
+        Ok(output)
+    })
 }
 
 /// A kubectl process in the background.
