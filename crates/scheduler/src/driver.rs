@@ -29,12 +29,13 @@ use tokio::time::Instant;
 
 /// Maximum number of bindings and status updates in progress.
 const MAX_CONCURRENT_WRITES: usize = 128;
-/// Maximum number of decisions in a row before new events are processed.
+/// Maximum number of consecutive decisions before new events are processed.
 const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has finished. `retry` is None if it succeeded. After a failure, it says whether to retry the pod.
+    /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
+    /// pod.
     Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
     Reported,
@@ -107,7 +108,7 @@ impl Scheduler {
             while let Some(join_result) = self.tasks.try_join_next() {
                 self.handle_finished_task(join_result);
             }
-            if self.decide_burst() {
+            if self.schedule_burst() {
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -124,7 +125,7 @@ impl Scheduler {
     }
 
     /// Schedules up to `MAX_BURST` pods. Returns true if more may be waiting.
-    fn decide_burst(&mut self) -> bool {
+    fn schedule_burst(&mut self) -> bool {
         for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
             self.decide(pod);
@@ -230,8 +231,8 @@ impl Scheduler {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
-            // Binding volumes is slow, so such a task takes no permit, which would hold up other writes. Acquiring
-            // cannot fail, because the semaphore is never closed.
+            // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
+            // Acquiring a permit cannot fail, because the semaphore is never closed.
             let _permit = if plan.volumes.is_empty() { write_permits.acquire_owned().await.ok() } else { None };
             let mut claim_revisions = Vec::new();
             let binding = async {
