@@ -342,7 +342,7 @@ impl WatchEnd {
 }
 
 fn record_panic(task: &'static str, resource: &Resource, panic: &(dyn Any + Send)) {
-    tracing::error_span!("informer", resource = %resource.plural).in_scope(|| crate::panics::record(task, panic));
+    tracing::error_span!("informer", resource = %resource.plural).in_scope(|| kybern_supervise::record(task, panic));
 }
 
 /// Returns the exponential backoff with up to 25 % jitter. The jitter is derived from a hash of the resource, because
@@ -358,7 +358,6 @@ fn backoff(failures: u32, resource: &Resource) -> Duration {
 mod tests {
     use super::*;
     use crate::memory::MemoryApi;
-    use crate::panics::tests::recorded_panics;
     use crate::store::Extract;
     use crate::transport::{Target, Write};
     use crate::typed;
@@ -517,7 +516,6 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn informer_keeps_its_store_during_panics_and_catches_up_afterwards() {
-        let earlier_panics = recorded_panics("informer");
         let is_broken = Arc::new(AtomicBool::new(true));
         let should_panic = Arc::clone(&is_broken);
         let extract: ExtractFn = Arc::new(move |object: &Object| -> Extract {
@@ -535,7 +533,7 @@ mod tests {
         fixture.create("b").await;
         tokio::time::sleep(MAX_BACKOFF).await;
         assert_eq!(received_deltas(&mut deltas), ["->a"]);
-        assert!(recorded_panics("informer") > earlier_panics);
+        assert!(kybern_supervise::panics().contains_key("informer"));
         is_broken.store(false, Ordering::Relaxed);
         tokio::time::timeout(MAX_BACKOFF * 2, fixture.wait_for_count(3)).await.expect("the informer restarts");
         let mut additions = received_deltas(&mut deltas);

@@ -26,7 +26,6 @@ pub mod informer_factory;
 pub mod kubeconfig;
 #[cfg(any(test, feature = "memory"))]
 pub mod memory;
-pub mod panics;
 pub mod store;
 pub mod transport;
 pub mod typed;

@@ -42,7 +42,6 @@ fn main() -> ExitCode {
     if let Some(code) = commands::cni::run_if_requested() {
         return code;
     }
-    kybern_client::panics::set_recorder(kybern_node_support::supervise::record);
     let cli = cli::Cli::parse();
     let failure_code = cli.command.failure_code();
     match commands::run(cli) {

@@ -4,7 +4,7 @@
 //! Startup touches most of this program's code, so afterwards two thirds of the resident memory is code that will not
 //! run again. Once these pages are released, the kernel maps only the code that is still used, from the page cache.
 
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use nix::sys::mman::{MmapAdvise, madvise};
 use std::ffi::c_void;
 use std::ptr::NonNull;

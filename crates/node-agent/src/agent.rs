@@ -33,7 +33,7 @@ use kybern_client::write::Writer;
 use kybern_node_network::cni::Backend;
 use kybern_node_network::kernel;
 use kybern_node_network::netcheck::{NetCheck, NetCheckConfig};
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use kybern_wire::cri::VersionResponse;
 use std::path::PathBuf;
 use std::sync::Arc;

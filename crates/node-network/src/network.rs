@@ -21,7 +21,7 @@ use kybern_client::informer::Informer;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::store::{Delta, NamespacedName};
 use kybern_client::transport::{Resource, Selection};
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

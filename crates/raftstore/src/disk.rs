@@ -7,8 +7,8 @@
 
 use crate::column_families::Family;
 use crate::metrics::Metrics;
-use crate::panics::abort_after_panic;
 use bytes::Bytes;
+use kybern_supervise::abort_after_panic;
 use rocksdb::{DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -93,8 +93,8 @@ impl Database {
         let write_all = move || {
             while let Ok(first) = queue.recv() {
                 let write = AssertUnwindSafe(|| writer.write(first, || queue.try_recv().ok()));
-                if std::panic::catch_unwind(write).is_err() {
-                    abort_after_panic("store-writer");
+                if let Err(panic) = std::panic::catch_unwind(write) {
+                    abort_after_panic("store-writer", &*panic);
                 }
             }
         };

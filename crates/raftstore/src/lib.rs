@@ -41,7 +41,6 @@ mod metrics;
 pub mod model;
 mod net;
 pub mod node;
-mod panics;
 mod pending;
 mod propose;
 mod purge;

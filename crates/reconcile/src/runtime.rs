@@ -198,14 +198,8 @@ impl Controller {
 
     /// Reports a panic, which is a bug in this program. The controller continues with its other objects.
     fn report_panic(&self, object: &str, panic: &(dyn Any + Send)) {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        tracing::error!(
-            controller = self.def.name,
-            object,
-            panic = text.unwrap_or_default(),
-            "panic during reconciliation"
-        );
+        let message = kybern_supervise::message(panic);
+        tracing::error!(controller = self.def.name, object, panic = message, "panic during reconciliation");
         self.metrics.add_panic(self.def.name);
     }
 

@@ -163,7 +163,7 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
 fn write(lines: &[u8], count: u64, file: &mut RotatingFile, metrics: &Metrics) {
     // After a panic, only this batch is lost.
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| file.append(lines))).unwrap_or_else(|panic| {
-        kybern_client::panics::record("audit-log", &*panic);
+        kybern_supervise::record("audit-log", &*panic);
         Err(io::Error::other("the writer panicked"))
     });
     match result {

@@ -5,7 +5,7 @@ use super::Sink;
 use super::event::Event;
 use futures::future::BoxFuture;
 use kybern_api::external::HttpClient;
-use kybern_client::panics::catch_panic;
+use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;

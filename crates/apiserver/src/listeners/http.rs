@@ -12,7 +12,7 @@ use crate::state::ServerState;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use futures::FutureExt;
 use kybern_api::error::Status;
-use kybern_client::panics;
+use kybern_supervise as supervise;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
     let pipeline = pin!(build_response(server, request, id.clone()));
     let result = AssertUnwindSafe(pipeline).catch_unwind().await;
     let (mut response, observation) = result.unwrap_or_else(|panic| {
-        tracing::error_span!("request", %method, audit_id = %id).in_scope(|| panics::record("request", &*panic));
+        tracing::error_span!("request", %method, audit_id = %id).in_scope(|| supervise::record("request", &*panic));
         let failure = Status::internal("the request could not be served");
         (respond::error_response(&failure, &Negotiated::default()), None)
     });

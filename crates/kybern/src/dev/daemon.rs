@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::{host, load_balancer, node_ports};
 use crate::clock;
 use anyhow::{Context, Result, anyhow};
-use kybern_node_support::supervise::{catch_panic, restart_on_panic, restart_until_cancelled};
+use kybern_supervise::{catch_panic, restart_on_panic, restart_until_cancelled};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -333,7 +333,7 @@ mod tests {
         let (reply, pid) = oneshot::channel();
         commands.send((Op::Status, None, reply)).await.unwrap();
         assert_ne!(pid.await.unwrap(), 0);
-        assert_eq!(kybern_node_support::supervise::panics()["dev-host"], 1);
+        assert_eq!(kybern_supervise::panics()["dev-host"], 1);
         cancel.cancel();
         task.await.unwrap();
     }

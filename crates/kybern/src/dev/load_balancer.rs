@@ -4,7 +4,7 @@
 use super::cluster::Cluster;
 use crate::defaults;
 use anyhow::{Context, Result};
-use kybern_node_support::supervise::{catch_panic, restart_on_panic};
+use kybern_supervise::{catch_panic, restart_on_panic};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

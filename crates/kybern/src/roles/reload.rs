@@ -3,7 +3,7 @@
 use crate::config::data_dir::record_own_entries;
 use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, compare};
 use anyhow::Result;
-use kybern_node_support::supervise::catch_unwind;
+use kybern_supervise::catch_unwind;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives reload requests, and tracks the settings in use.
@@ -70,7 +70,7 @@ impl Reloader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kybern_node_support::supervise::panics;
+    use kybern_supervise::panics;
 
     #[tokio::test]
     async fn a_panic_during_a_reload_is_counted_and_contained() {

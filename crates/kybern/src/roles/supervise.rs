@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kybern_node_support::supervise::{catch_panic, panics, restart_until_cancelled};
+use kybern_supervise::{catch_panic, panics, restart_until_cancelled};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::Status;
 use kybern_node_agent::stream::HostHandler;
-use kybern_node_support::supervise::restart_on_panic;
+use kybern_supervise::restart_on_panic;
 use nix::sys::signal::{Signal, raise};
 use parking_lot::Mutex;
 use std::ffi::OsString;

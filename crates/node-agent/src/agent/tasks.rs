@@ -2,7 +2,7 @@
 //! or the agent stops.
 
 use crate::error::{Error, Result};
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use std::sync::{Arc, OnceLock};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

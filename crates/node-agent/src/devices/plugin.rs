@@ -4,7 +4,7 @@ use super::manager::DeviceManager;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, call};
 use crate::runtime::cri::channel;
-use kybern_node_support::supervise::restart_on_panic;
+use kybern_supervise::restart_on_panic;
 use kybern_wire::device_plugin as pb;
 use pb::device_plugin_client::DevicePluginClient;
 use std::path::{Path, PathBuf};

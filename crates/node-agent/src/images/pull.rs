@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::runtime::Runtime;
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::environment::Clock;
-use kybern_node_support::supervise::catch_panic;
+use kybern_supervise::catch_panic;
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -25,7 +25,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kybern_api::environment::IdGenerator;
 use kybern_authn::tls::{self, Identity};
 use kybern_client::transport::Transport;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use request::RequestHandler;
 use std::convert::Infallible;
 use std::net::SocketAddr;

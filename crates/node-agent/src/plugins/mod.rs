@@ -13,7 +13,7 @@ use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::pods::Command;
 use kybern_node_support::inotify::FileEvents;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use nix::sys::inotify::{AddWatchFlags, InotifyEvent, WatchDescriptor};
 use registration::Registrar;
 use std::collections::HashMap;

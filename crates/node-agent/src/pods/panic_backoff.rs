@@ -1,7 +1,7 @@
 //! Logs and counts panics in a pod's tasks, and computes the backoff before a task is restarted.
 
 use crate::events::InvolvedObject;
-use kybern_node_support::supervise::record;
+use kybern_supervise::record;
 use std::time::Duration;
 use tokio::task::JoinError;
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use super::{http_action, lifecycle};
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{Container, Probe};
-use kybern_node_support::supervise::catch_panic;
+use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;

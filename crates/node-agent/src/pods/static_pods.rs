@@ -9,7 +9,7 @@ use kybern_api::kind::Context;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_node_support::inotify::FileEvents;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use nix::sys::inotify::AddWatchFlags;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{LifecycleHandler, Pod};
-use kybern_node_support::supervise::catch_panic;
+use kybern_supervise::catch_panic;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

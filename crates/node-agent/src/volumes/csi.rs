@@ -45,7 +45,7 @@ use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::Writer;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use node_info::NodeInfoWriter;
 use parking_lot::Mutex;
 use record::{RecordStore, VolumeId, VolumeRecord, WriteMode};

@@ -14,7 +14,7 @@ use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use kybern_api::net::IpFamily;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use parking_lot::RwLock;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;

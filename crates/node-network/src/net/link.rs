@@ -4,7 +4,7 @@
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};

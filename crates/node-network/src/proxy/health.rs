@@ -4,7 +4,7 @@ use super::health_server::{self, Reply};
 use super::model::HealthCheck;
 use super::proxy_health::ProxyHealth;
 use http::header::{HeaderName, HeaderValue};
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

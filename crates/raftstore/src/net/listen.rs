@@ -2,7 +2,7 @@
 //! passes the established connections to tonic.
 
 use crate::handshakes::PendingHandshakes;
-use crate::panics::abort_on_panic;
+use kybern_supervise::abort_on_panic;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

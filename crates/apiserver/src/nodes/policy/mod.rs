@@ -14,9 +14,9 @@ use index::PolicyIndex;
 use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::panics;
 use kybern_client::store::Delta;
 use kybern_client::transport::{Resource, Selection, Transport};
+use kybern_supervise as supervise;
 use kybern_wire::node::PolicyUpdate;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
@@ -63,7 +63,7 @@ impl PolicyStreams {
 fn catch_index_panic<T>(object: &Object, update: impl FnOnce() -> T) -> Option<T> {
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(update));
     let span = || tracing::error_span!("object", key = %object.metadata.key());
-    outcome.inspect_err(|panic| span().in_scope(|| panics::record("policy-index", &**panic))).ok()
+    outcome.inspect_err(|panic| span().in_scope(|| supervise::record("policy-index", &**panic))).ok()
 }
 
 impl PolicyDispatcher {

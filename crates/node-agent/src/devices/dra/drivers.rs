@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kybern_api::meta::names;
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_client::write::DeleteOptions;
-use kybern_node_support::supervise::restart_on_panic;
+use kybern_supervise::restart_on_panic;
 use kybern_wire::dra_health as pb;
 use parking_lot::Mutex;
 use pb::dra_resource_health_client::DraResourceHealthClient;

@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kybern_api::meta::time;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::ObjectPath;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use kybern_wire::csi as pb;
 use pb::node_service_capability::rpc::Type as Capability;
 use serde::de::DeserializeOwned;

@@ -6,7 +6,7 @@ use super::record::{VolumeRecord, WriteMode};
 use super::state::VolumeState;
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::mounts::is_mount_point;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use crate::volumes::ownership::change_group;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::storage::v1::{CSIDriverSpec, VolumeAttachment};
 use kybern_client::transport::Resource;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use kybern_wire::csi as pb;
 use pb::node_service_capability::rpc::Type as Capability;
 use std::collections::HashMap;

@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::plugins::{Plugin, PluginHandler};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use kybern_client::store::{NamespacedName, Store};
-use kybern_node_support::supervise::restart_on_panic;
+use kybern_supervise::restart_on_panic;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

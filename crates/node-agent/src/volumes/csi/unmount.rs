@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::volumes::files::run_blocking;
 use crate::volumes::sub_path;
 use futures::future::join_all;
-use kybern_node_support::supervise;
+use kybern_supervise as supervise;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Restarts background tasks that panic. These tasks are detached, so a panic would otherwise end them silently, and
-//! their work would stop until the process restarts.
+//! Contains, logs and counts panics, and restarts the tasks that they end. Background tasks are detached, so a panic
+//! would otherwise end them silently, and their work would stop until the process restarts.
 
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -95,11 +95,31 @@ where
     })
 }
 
-/// Logs a panic and counts it for `task`.
+/// Runs a task that owns writes in progress, and aborts the process if it panics. See [`abort_after_panic`].
+pub fn abort_on_panic(task: &'static str, future: impl Future<Output = ()>) -> impl Future<Output = ()> {
+    AssertUnwindSafe(future).catch_unwind().map(move |outcome| {
+        if let Err(panic) = outcome {
+            abort_after_panic(task, &*panic);
+        }
+    })
+}
+
+/// Logs a panic and aborts the process. Use this only for a task that owns writes in progress: a new run of the task
+/// could not tell which of them have happened.
+pub fn abort_after_panic(task: &'static str, panic: &(dyn Any + Send)) -> ! {
+    tracing::error!(task, panic = message(panic), "a task panicked: aborting the process; this is a bug in Kybern");
+    std::process::abort()
+}
+
+/// Logs a panic and counts it for `task`. To name the affected object in the log, call this function inside a span.
 pub fn record(task: &'static str, panic: &(dyn Any + Send)) {
     *PANICS.lock().entry(task).or_default() += 1;
-    let message = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    tracing::error!(task, panic = message.unwrap_or("?"), "a task panicked; this is a bug in Kybern");
+    tracing::error!(task, panic = message(panic), "a task panicked; this is a bug in Kybern");
+}
+
+/// Returns the message of a panic, or `?` if its payload is not text.
+pub fn message(panic: &(dyn Any + Send)) -> &str {
+    panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("?")
 }
 
 /// Returns the number of panics since the process started, by task.
