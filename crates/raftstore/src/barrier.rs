@@ -13,6 +13,7 @@ use crate::net::request_stream::RequestStream;
 use crate::reports::{MemberReports, WitnessLog};
 use crate::store::Error;
 use crate::types::MemberId;
+use kybern_supervise::catch_panic;
 use kybern_wire::raft as wire;
 use openraft::ReadPolicy;
 use std::sync::Arc;
@@ -54,7 +55,8 @@ impl ReadBarrier {
     }
 }
 
-/// Runs one round at a time until every [`ReadBarrier`] is dropped or the member stops.
+/// Runs one round at a time until every [`ReadBarrier`] is dropped or the member stops. A panic fails only the current
+/// round.
 pub(crate) async fn run(context: Arc<MemberContext>, mut callers: mpsc::UnboundedReceiver<ResultSender>) {
     let mut stream = LeaderStream::default();
     while let Some(first) = callers.recv().await {
@@ -63,7 +65,8 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut callers: mpsc::Unbounde
             waiting.push(caller);
         }
         context.metrics.record_read_barrier();
-        let result = run_round(&context, &mut stream).await;
+        let result = catch_panic("read-barrier", run_round(&context, &mut stream)).await;
+        let result = result.unwrap_or_else(|| Err(Error::NoLeader("the read barrier panicked".into())));
         while is_on(KnownBug::ReadIndexReused)
             && let Ok(late_caller) = callers.try_recv()
         {

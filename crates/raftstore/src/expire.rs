@@ -7,6 +7,7 @@
 use crate::model::{Guard, KeyValue, Op, Revision, Txn};
 use crate::store::{Error, Leadership, Store, View};
 use bytes::Bytes;
+use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -141,7 +142,11 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
             let guards = vec![Guard::Revision(key.clone(), *revision)];
             store.txn(Txn { guards, ops: vec![Op::Delete(key.clone())], term })
         });
-        let first_error = futures::future::join_all(proposals).await.into_iter().find_map(Result::err);
+        // The keys must also be put back after a panic. Otherwise they would never expire.
+        let first_error = match catch_panic("expiry", futures::future::join_all(proposals)).await {
+            Some(results) => results.into_iter().find_map(Result::err),
+            None => Some(Error::Unknown("a deletion panicked".into())),
+        };
         if let Some(error) = first_error {
             // Keys whose deletion succeeded are no longer in the view, and are skipped at the next attempt.
             tracing::debug!(%error, keys = due.len(), "cannot delete expired keys");

@@ -16,6 +16,18 @@ use tokio::time::Instant;
 /// A member that has acknowledged nothing for this long counts as dead.
 pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
 
+/// Resets the leadership if its task panics. Otherwise a deposed leader would still count as the leader until the task
+/// is restarted.
+struct ResetOnPanic<'a>(&'a watch::Sender<Leadership>);
+
+impl Drop for ResetOnPanic<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.send_replace(Leadership::default());
+        }
+    }
+}
+
 /// Keeps the leadership and the list of members up to date from Raft's metrics, until the member stops. `lease` is how
 /// long a quorum's acknowledgement of the leader stays valid.
 pub(crate) async fn watch_leadership(
@@ -23,6 +35,7 @@ pub(crate) async fn watch_leadership(
     members_sender: watch::Sender<Arc<Vec<MemberInfo>>>,
     lease: Duration,
 ) {
+    let _reset_guard = ResetOnPanic(&context.leadership);
     // `roles` changes whenever the vote, this member's role or the membership changes. `progress` changes with every
     // log entry, and is never older than `roles`.
     let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.data_metrics());
@@ -139,4 +152,23 @@ fn leadership_from_metrics(
     let lease_expiry =
         remaining_lease.filter(|_| leading && !is_only_voter).map(|remaining_time| Instant::now() + remaining_time);
     (Leadership { term, leading, leader }, lease_expiry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_member_stops_leading_if_the_leadership_task_panics() {
+        for should_panic in [false, true] {
+            let leadership = watch::Sender::new(Leadership { term: 2, leading: true, leader: Some(1) });
+            let task = async {
+                let _reset_guard = ResetOnPanic(&leadership);
+                tokio::task::yield_now().await;
+                assert!(!should_panic, "injected");
+            };
+            kybern_supervise::catch_panic("test-leadership", task).await;
+            assert_eq!(leadership.borrow().leading, !should_panic);
+        }
+    }
 }

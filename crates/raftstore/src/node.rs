@@ -4,7 +4,8 @@
 //! The [`RaftStore`] owns the member's tasks and stops them when it is dropped. There are tasks for the peer port
 //! (`net::server`), proposals (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter
 //! changes (`membership`), free disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and
-//! expiry (`expire`). openraft has its own tasks.
+//! expiry (`expire`). openraft has its own tasks. A panic in the task for proposals aborts the process, because that
+//! task owns writes in progress. The read barrier fails only the current round, and all other tasks are restarted.
 //!
 //! The public functions that call into Raft or the peer protocol return boxed futures instead of being `async fn`s. The
 //! body of an `async fn` would be compiled again in each crate that awaits it, with that crate's optimisation level.
@@ -45,7 +46,7 @@ use crate::witness;
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
-use kybern_supervise::abort_on_panic;
+use kybern_supervise::{abort_on_panic, restart_on_panic};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
@@ -139,25 +140,27 @@ impl RaftStore {
         let members = members_sender.subscribe();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(abort_on_panic("peer-server", server::serve(context.clone(), accept(), stop.clone())));
+        tasks.spawn(supervised_peer_server(&context, accept(), stop.clone()));
         tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
-        tasks.spawn(abort_on_panic("read-barrier", barrier::run(context.clone(), barrier_receiver)));
-        tasks.spawn(abort_on_panic(
-            "leadership",
-            leadership::watch_leadership(context.clone(), members_sender, config.timing.election_max),
-        ));
-        tasks.spawn(abort_on_panic("membership", membership::complete_interrupted_changes(context.clone())));
-        tasks.spawn(abort_on_panic("disk-space", disk_space::monitor_disks(context.clone())));
-        tasks.spawn(abort_on_panic("log-purge", purge::run(context.clone(), log)));
-        tasks.spawn(abort_on_panic("data-health", data_health::monitor_data(context.clone())));
+        tasks.spawn(barrier::run(context.clone(), barrier_receiver));
+        let lease = config.timing.election_max;
+        tasks.spawn(supervised("leadership", &context, move |context| {
+            leadership::watch_leadership(context, members_sender.clone(), lease)
+        }));
+        tasks.spawn(supervised("membership", &context, membership::complete_interrupted_changes));
+        tasks.spawn(supervised("disk-space", &context, disk_space::monitor_disks));
+        tasks.spawn(supervised("log-purge", &context, move |context| purge::run(context, log.clone())));
+        tasks.spawn(supervised("data-health", &context, data_health::monitor_data));
         if context.is_witness {
-            tasks.spawn(abort_on_panic("witness", witness::hand_over_leadership(context.clone())));
+            tasks.spawn(supervised("witness", &context, witness::hand_over_leadership));
         }
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
         let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
-        let deadlines = store.context.replica.deadlines().clone();
-        let expiry = expire::run(Arc::downgrade(&store), deadlines, store.context.leadership.subscribe());
-        store.tasks.lock().spawn(abort_on_panic("expiry", expiry));
+        let weak_store = Arc::downgrade(&store);
+        let expiry = supervised("expiry", &store.context, move |context| {
+            expire::run(weak_store.clone(), context.replica.deadlines().clone(), context.leadership.subscribe())
+        });
+        store.tasks.lock().spawn(expiry);
         Ok(store)
     }
 
@@ -376,6 +379,30 @@ impl RaftStore {
             self.context.pending.stop();
         })
     }
+}
+
+/// Returns a task that calls `run`, and calls it again with backoff after a panic.
+fn supervised<F: Future<Output = ()> + Send + 'static>(
+    task: &'static str,
+    context: &Arc<MemberContext>,
+    mut run: impl FnMut(Arc<MemberContext>) -> F + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    let context = context.clone();
+    Box::pin(restart_on_panic(task, move || run(context.clone())))
+}
+
+/// Returns the task that serves the peer port. The stream of `connections` survives a restart of the task.
+fn supervised_peer_server<C: Connection + Connected + 'static>(
+    context: &Arc<MemberContext>,
+    connections: impl Stream<Item = std::io::Result<C>> + Send + 'static,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let shared = Arc::new(Mutex::new(Box::pin(connections)));
+    supervised("peer-server", context, move |context| {
+        let shared = shared.clone();
+        let connections = futures::stream::poll_fn(move |cx| shared.lock().as_mut().poll_next(cx));
+        server::serve(context, connections, stop.clone())
+    })
 }
 
 impl Drop for RaftStore {

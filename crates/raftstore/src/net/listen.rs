@@ -2,7 +2,7 @@
 //! passes the established connections to tonic.
 
 use crate::handshakes::PendingHandshakes;
-use kybern_supervise::abort_on_panic;
+use kybern_supervise::restart_on_panic;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -33,29 +33,37 @@ pub(crate) fn accept(
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (sender, receiver) = mpsc::channel(16);
-    tokio::spawn(abort_on_panic("peer-listener", async move {
-        let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = sender.closed() => return,
-            };
-            let Ok((stream, from)) = accepted else {
-                // The usual cause is running out of file descriptors. Some may be freed during the pause.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                continue;
-            };
-            let (acceptor, sender) = (acceptor.clone(), sender.clone());
-            handshakes.spawn(async move {
-                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)).await {
-                    Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::warn!(%from, %error, "the TLS handshake on the peer port failed"),
-                    Err(_) => tracing::warn!(%from, "the TLS handshake on the peer port timed out"),
-                }
-            });
-        }
-    }));
+    tokio::spawn(async move {
+        restart_on_panic("peer-listener", || accept_loop(&listener, &acceptor, &sender)).await;
+    });
     ReceiverStream::new(receiver)
+}
+
+async fn accept_loop(
+    listener: &TcpListener,
+    acceptor: &TlsAcceptor,
+    sender: &mpsc::Sender<std::io::Result<TlsConnection>>,
+) {
+    let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = sender.closed() => return,
+        };
+        let Ok((stream, from)) = accepted else {
+            // The usual cause is running out of file descriptors. Some may be freed during the pause.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            continue;
+        };
+        let (acceptor, sender) = (acceptor.clone(), sender.clone());
+        handshakes.spawn(async move {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream)).await {
+                Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
+                Ok(Err(error)) => tracing::warn!(%from, %error, "the TLS handshake on the peer port failed"),
+                Err(_) => tracing::warn!(%from, "the TLS handshake on the peer port timed out"),
+            }
+        });
+    }
 }
 
 async fn handshake(acceptor: &TlsAcceptor, stream: TcpStream) -> std::io::Result<TlsConnection> {

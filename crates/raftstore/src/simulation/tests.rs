@@ -38,7 +38,11 @@ const INCONCLUSIVE: &str = "inconclusive: ";
 fn one_seed() {
     let seed = super::seed().expect("a seed");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    match runtime.block_on(faults::run(seed)) {
+    let outcome = runtime.block_on(faults::run(seed));
+    // A task that panics is restarted, so the history alone may not reveal the bug.
+    let panics = kybern_supervise::panics();
+    assert!(panics.is_empty(), "{REPORT_PREFIX}tasks panicked: {panics:?}");
+    match outcome {
         Ok(report) => println!("{REPORT_PREFIX}{:?}, trace {:08x}", report.summary, report.trace),
         Err(violations) => panic!("{REPORT_PREFIX}{violations}"),
     }
