@@ -3,6 +3,7 @@
 
 use crate::access::ClientCertificates;
 use kybern_raftstore::PendingHandshakes;
+use kybern_supervise::restart_on_panic;
 use rustls::ServerConfig;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -41,29 +42,39 @@ pub struct TlsConnection {
 pub fn accept(listener: TcpListener, tls: Arc<ServerConfig>) -> ReceiverStream<std::io::Result<TlsConnection>> {
     let acceptor = TlsAcceptor::from(tls);
     let (sender, receiver) = mpsc::channel(16);
+    // Open connections keep their permits when the accept loop is restarted.
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     tokio::spawn(async move {
-        let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = sender.closed() => return,
-            };
-            let Ok((stream, from)) = accepted else {
-                tokio::time::sleep(ACCEPT_DELAY).await;
-                continue;
-            };
-            let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
-            handshakes.spawn(async move {
-                match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
-                    Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept a connection from an etcd client"),
-                    Err(_) => tracing::debug!(%from, "the TLS handshake with an etcd client timed out"),
-                }
-            });
-        }
+        restart_on_panic("etcd-accept-loop", || accept_loop(&listener, &acceptor, &sender, &permits)).await;
     });
     ReceiverStream::new(receiver)
+}
+
+async fn accept_loop(
+    listener: &TcpListener,
+    acceptor: &TlsAcceptor,
+    sender: &mpsc::Sender<std::io::Result<TlsConnection>>,
+    permits: &Arc<Semaphore>,
+) {
+    let mut handshakes = PendingHandshakes::new(MAX_HANDSHAKES);
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            () = sender.closed() => return,
+        };
+        let Ok((stream, from)) = accepted else {
+            tokio::time::sleep(ACCEPT_DELAY).await;
+            continue;
+        };
+        let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
+        handshakes.spawn(async move {
+            match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
+                Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
+                Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept a connection from an etcd client"),
+                Err(_) => tracing::debug!(%from, "the TLS handshake with an etcd client timed out"),
+            }
+        });
+    }
 }
 
 async fn handshake(

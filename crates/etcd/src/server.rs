@@ -11,11 +11,9 @@ use kybern_wire::etcd::cluster_server::ClusterServer;
 use kybern_wire::etcd::lease_server::LeaseServer;
 use kybern_wire::etcd::maintenance_server::MaintenanceServer;
 use kybern_wire::etcd::watch_server::WatchServer;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use tonic::{Response, Status};
@@ -60,7 +58,10 @@ where
     let _stop_guard = stop.clone().drop_guard();
     let api = Arc::new(Api::new(dependencies, stop.clone()));
     let handler = Handler(api.clone());
-    let expiry_task = tokio::spawn(async move { expiry::run(&api).await });
+    kybern_supervise::spawn(&stop, "etcd-lease-expiry", move || {
+        let api = api.clone();
+        async move { expiry::run(&api).await }
+    });
     let limits = CallLimits::default();
     let server = tonic::transport::Server::builder()
         .max_concurrent_streams(MAX_STREAMS)
@@ -84,25 +85,5 @@ where
     tokio::select! {
         result = server => result,
         () = drain_timeout => Ok(()),
-        never = propagate_panic(expiry_task) => match never {},
-    }
-}
-
-/// Resumes a task's panic in the caller, so that the caller's supervisor sees it. Never returns.
-async fn propagate_panic(task: JoinHandle<()>) -> Infallible {
-    if let Some(panic) = task.await.err().and_then(|error| error.try_into_panic().ok()) {
-        std::panic::resume_unwind(panic);
-    }
-    std::future::pending().await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    #[should_panic(expected = "injected")]
-    async fn a_panic_in_a_background_task_reaches_the_server() {
-        propagate_panic(tokio::spawn(async { panic!("injected") })).await;
     }
 }
