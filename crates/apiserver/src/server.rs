@@ -37,7 +37,7 @@ use kybern_authn::issuer::Issuer;
 use kybern_client::transport::{AggregatedResources, Transport};
 use kybern_raftstore::store::Store;
 use kybern_rbac::Authorizer;
-use kybern_supervise::{catch_panic, restart_on_panic};
+use kybern_supervise::restart_on_panic;
 use kybern_wire::node::Server;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
@@ -151,7 +151,7 @@ impl ApiServer {
         let state = &server.0;
         state.storage.start(&state.tasks);
         if let Some(watcher) = DefinitionWatcher::start(state) {
-            state.tasks.spawn_until_stop(catch_panic("definition-watcher", watcher.run(Arc::downgrade(state))));
+            state.tasks.spawn_until_stop(watcher.run(Arc::downgrade(state)));
         }
         server
     }

@@ -19,7 +19,7 @@ use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use kybern_extensions::definition::{GROUP, PLURAL};
 use kybern_raftstore::store::Store;
-use kybern_supervise::{catch_panic, restart_on_panic};
+use kybern_supervise::restart_on_panic;
 use quorum::QuorumMonitor;
 use recovery::Recovery;
 use shared_barrier::SharedBarrier;
@@ -88,12 +88,12 @@ impl Storage {
                 monitor_quorum.await;
             }
         }));
-        tasks.spawn(catch_panic("watch-cache", async move {
+        tasks.spawn(async move {
             tokio::select! {
                 () = caches.run(store, loaded_revision) => tracing::info!("the store has stopped; cache updates end"),
                 () = stop.cancelled() => {}
             }
-        }));
+        });
     }
 
     /// Waits until this server's copy of the store contains everything that was committed before the call.

@@ -9,6 +9,7 @@ use kybern_api::environment::Clock;
 use kybern_api::object::Object;
 use kybern_raftstore::model::{Event, KeyValue, WatchItem};
 use kybern_raftstore::store::{Error, Store, View};
+use kybern_supervise::{catch_unwind, restart_on_panic};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -131,11 +132,19 @@ impl Caches {
     }
 
     /// Applies all changes after the revision `loaded_revision` until the store stops. Reloads the caches if the watch
-    /// falls behind.
+    /// falls behind, and after a panic, which may have left a revision partly applied.
     pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
-        let mut start_revision = loaded_revision;
+        let (store, mut loaded_revision) = (store.as_ref(), Some(loaded_revision));
+        let start = move || {
+            let start_revision = loaded_revision.take().unwrap_or_else(|| self.fill(store.view().as_ref()));
+            self.follow_until_stopped(store, start_revision)
+        };
+        restart_on_panic("watch-cache", start).await;
+    }
+
+    async fn follow_until_stopped(&self, store: &dyn Store, mut start_revision: u64) {
         loop {
-            match self.follow(store.as_ref(), start_revision).await {
+            match self.follow(store, start_revision).await {
                 Error::Stopped => return,
                 error => tracing::debug!(%error, "the watch of the store fell behind; reloading the caches"),
             }
@@ -192,7 +201,7 @@ impl Caches {
             if now - last_pruned >= PRUNE_INTERVAL_SECONDS {
                 for CacheEntry { cache, decoder } in self.table.load().values().map(Arc::as_ref) {
                     cache.drop_old_changes(now);
-                    cache.retry_undecodable(&|entry| decoder.decode(entry), revision);
+                    cache.retry_undecodable(&|entry| try_decode(decoder.as_ref(), entry), revision);
                 }
                 if let Some(expired) = past_revisions.add(now, revision) {
                     self.oldest_listable_revision.fetch_max(expired, Ordering::Relaxed);
@@ -247,8 +256,14 @@ fn decoded_objects<'a>(
     entries.into_iter().map(move |e| (cache.keys().suffix_of(&e.key), decode_entry(decoder, &e)))
 }
 
+/// Decodes a value. If the decoder panics, the value counts as undecodable. Otherwise every reload would panic on the
+/// same value, and one object would stop the caches of all kinds.
+fn try_decode(decoder: &dyn Decoder, entry: &KeyValue) -> Option<Object> {
+    catch_unwind("watch-cache-decoder", || decoder.decode(entry)).flatten()
+}
+
 fn decode_entry(decoder: &dyn Decoder, entry: &KeyValue) -> StoredValue {
-    decoder.decode(entry).map_or_else(|| StoredValue::Undecodable(entry.clone()), StoredValue::Decoded)
+    try_decode(decoder, entry).map_or_else(|| StoredValue::Undecodable(entry.clone()), StoredValue::Decoded)
 }
 
 /// Returns the first key after all keys that start with `prefix`, which must end with `/`.
@@ -268,6 +283,7 @@ mod tests {
     use kybern_raftstore::Retention;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_raftstore::model::{Op, Txn};
+    use std::sync::atomic::AtomicBool;
 
     struct NoopDecoder;
 
@@ -299,5 +315,70 @@ mod tests {
             changed = applied.changed() => changed.expect("the caches still exist"),
         }
         assert_eq!((pods.oldest(), caches.applied()), (newest, newest));
+    }
+
+    /// Panics on the value `bad`.
+    struct PanickingDecoder;
+
+    impl Decoder for PanickingDecoder {
+        fn decode(&self, entry: &KeyValue) -> Option<Object> {
+            assert!(entry.value != "bad", "injected");
+            Some(Object { metadata: Arc::default(), revision: entry.mod_revision, bytes: entry.value.clone() })
+        }
+    }
+
+    /// Panics once after `should_panic` is set.
+    #[derive(Default)]
+    struct PanickingClock {
+        should_panic: AtomicBool,
+    }
+
+    impl Clock for PanickingClock {
+        fn now(&self) -> jiff::Timestamp {
+            assert!(!self.should_panic.swap(false, Ordering::Relaxed), "injected");
+            jiff::Timestamp::UNIX_EPOCH
+        }
+        fn monotonic(&self) -> std::time::Instant {
+            SystemClock::default().monotonic()
+        }
+    }
+
+    /// Runs a reflector while the pods `a` and `b` are written with the given values, and returns their cache. If
+    /// `should_panic` is true, the reflector panics before it applies the first write.
+    async fn reflect_pods(values: [&'static str; 2], should_panic: bool) -> Arc<KindCache> {
+        let (store, clock) = (MemoryStore::with_retention(Retention::default()), Arc::new(PanickingClock::default()));
+        let caches = Caches::new(clock.clone());
+        let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
+        caches.add(pods.clone(), Arc::new(PanickingDecoder));
+        let loaded_revision = caches.load(store.as_ref());
+        let write_pods = async {
+            clock.should_panic.store(should_panic, Ordering::Relaxed);
+            for (name, value) in ["a", "b"].into_iter().zip(values) {
+                let key = pods.keys().object("default", name);
+                let put = Op::Put { key, value: value.into(), revision_offset: None, lease: 0, ttl: None };
+                store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+                caches.wait_until_applied(store.view().revision()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = caches.run(store.clone(), loaded_revision) => panic!("the store has not stopped"),
+            () = write_pods => {}
+        }
+        pods
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_panic_the_caches_are_reloaded_and_follow_the_store_again() {
+        let pods = reflect_pods(["good", "good"], true).await;
+        assert!(pods.get(b"default/a").is_some() && pods.get(b"default/b").is_some());
+        assert_eq!(kybern_supervise::panics()["watch-cache"], 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_in_the_decoder_affects_only_its_object() {
+        let pods = reflect_pods(["bad", "good"], false).await;
+        assert!(pods.snapshot(0).check_decodable("default/", Some("a")).is_err());
+        assert!(pods.get(b"default/b").is_some());
     }
 }

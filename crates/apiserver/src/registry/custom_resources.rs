@@ -11,6 +11,7 @@ use kybern_api::object::{EventType, Object};
 use kybern_extensions::definition::{GROUP, PLURAL};
 use kybern_extensions::kind::custom_kind;
 use kybern_raftstore::store::Store;
+use kybern_supervise::{catch_unwind, restart_on_panic};
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -69,10 +70,23 @@ impl DefinitionWatcher {
         self.publish(server, snapshot.revision);
     }
 
-    /// Watches the definitions until the server is dropped.
-    pub(crate) async fn run(mut self, server: Weak<ServerState>) {
+    /// Watches the definitions until the server stops or is dropped. After a panic, it backs off and continues.
+    pub(crate) async fn run(self, server: Weak<ServerState>) {
+        let (watcher, server) = (&tokio::sync::Mutex::new(self), &server);
+        let start = move || async move { watcher.lock().await.sync_and_watch(server).await };
+        restart_on_panic("definition-watcher", start).await;
+    }
+
+    async fn sync_and_watch(&mut self, server: &Weak<ServerState>) {
         loop {
-            let Some(mut watcher) = server.upgrade().map(|server| self.watch(&server)) else { return };
+            let mut watcher = match server.upgrade() {
+                Some(server) if !server.tasks.stop.is_cancelled() => {
+                    // The previous watch, which has ended or panicked, may have missed changes.
+                    self.sync_all(&server);
+                    self.watch(&server)
+                }
+                _ => return,
+            };
             let mut items = Vec::new();
             while let Ok(true) = watcher.next(&mut items).await {
                 let Some(server) = server.upgrade() else { return };
@@ -82,12 +96,6 @@ impl DefinitionWatcher {
                 }
                 self.publish(&server, revision);
             }
-            // The watch has ended and may have missed changes.
-            let Some(server) = server.upgrade() else { return };
-            if server.tasks.stop.is_cancelled() {
-                return;
-            }
-            self.sync_all(&server);
         }
     }
 
@@ -134,7 +142,12 @@ impl DefinitionWatcher {
         if previous.is_some_and(|served| served.revision == object.revision) {
             return;
         }
-        let kind = match custom_kind(&object.bytes) {
+        // A definition that causes a panic is skipped. Otherwise every restart would fail on it again.
+        let Some(result) = catch_unwind("definition-watcher", || custom_kind(&object.bytes)) else {
+            tracing::error!(name = %metadata.name, "skipping a CustomResourceDefinition that caused a panic");
+            return;
+        };
+        let kind = match result {
             Ok(kind) => kind,
             Err(error) => {
                 tracing::error!(name = %metadata.name, %error, "cannot decode the stored CustomResourceDefinition");
