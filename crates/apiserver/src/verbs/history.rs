@@ -43,6 +43,11 @@ pub(crate) async fn run(
     auth: AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
     let current_revision = server.storage.cache_barrier().await?;
+    if !auth.in_process {
+        let cache = &resource.kind.cache;
+        let prefix = cache.keys().namespace(Some(auth.namespace()));
+        cache.snapshot(current_revision).check_decodable(&prefix, Some(auth.name()))?;
+    }
     let mut states = past_states(server, resource, &auth)?;
     if states.is_empty() {
         let def = resource.def();

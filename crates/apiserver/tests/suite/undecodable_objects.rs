@@ -62,6 +62,16 @@ async fn only_lists_and_watches_that_cover_an_undecodable_object_fail() {
 }
 
 #[tokio::test]
+async fn only_the_history_of_an_undecodable_object_fails() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    for (name, code) in [("a", 500), ("b", 200)] {
+        let response = server.call("GET", &format!("{SECRETS}/{name}?history=true"), &no_body()).await;
+        assert_eq!(response.code, code, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn an_undecodable_update_ends_open_watches_and_controllers_keep_the_last_state() {
     let (server, encryptor) = start().await;
     let (client, secrets) = (server.admin(), Resource::new("", "v1", "secrets"));
