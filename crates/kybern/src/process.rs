@@ -3,12 +3,14 @@
 use anyhow::{Context, Result, bail};
 use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
 
 /// Maximum number of characters from a program's standard error that are quoted in an error message.
 const MAX_ERROR_LENGTH: usize = 500;
+/// The delay between attempts to run a program that is open for writing.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Runs a program to completion and returns its standard output.
 ///
@@ -19,7 +21,7 @@ pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
     let name = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let output = match tokio::time::timeout(timeout, command.output()).await {
+    let output = match tokio::time::timeout(timeout, output_once_executable(&mut command)).await {
         Err(_) => bail!("{name} did not finish within {} minutes", timeout.as_secs().div_ceil(60)),
         Ok(Err(error)) if error.kind() == ErrorKind::NotFound => {
             bail!("{name} is not installed on this machine; install it")
@@ -32,6 +34,19 @@ pub async fn run(mut command: Command, timeout: Duration) -> Result<Vec<u8>> {
     bail!("{name}: {}", last_line(&String::from_utf8_lossy(&output.stderr)))
 }
 
+/// Runs a command and collects its output. Waits while the program is open for writing, which prevents its execution.
+///
+/// This can happen just after Kybern has installed the program: a child process that another thread started during the
+/// installation holds a copy of the file descriptor until it calls `exec`.
+async fn output_once_executable(command: &mut Command) -> std::io::Result<Output> {
+    loop {
+        match command.output().await {
+            Err(error) if error.kind() == ErrorKind::ExecutableFileBusy => tokio::time::sleep(BUSY_RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+}
+
 /// Returns the last line of a program's standard error, without control characters.
 fn last_line(output: &str) -> String {
     let line = output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("failed with no error message");
@@ -42,6 +57,17 @@ fn last_line(output: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_program_runs_once_it_is_no_longer_open_for_writing() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("true");
+        std::fs::copy("/bin/true", &program).unwrap();
+        let writer = std::fs::OpenOptions::new().append(true).open(&program).unwrap();
+        // `join!` polls the first future first, so the first attempt happens while the file is open.
+        let (result, ()) = tokio::join!(run(Command::new(&program), Duration::from_secs(600)), async { drop(writer) });
+        result.unwrap();
+    }
 
     #[tokio::test]
     async fn failures_are_reported_in_one_line() {
