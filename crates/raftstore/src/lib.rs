@@ -54,6 +54,7 @@ mod state_machine;
 #[cfg(test)]
 mod storage_suite;
 pub mod store;
+mod timer;
 mod types;
 mod watch_hub;
 mod witness;

@@ -41,6 +41,7 @@ use crate::reports::{self, MemberReports, Reports};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::load::load;
 use crate::store::{Error, Leadership, Store, View, Watch};
+use crate::timer;
 use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Raft};
 use crate::witness;
 use bytes::Bytes;
@@ -143,9 +144,10 @@ impl RaftStore {
         tasks.spawn(supervised_peer_server(&context, accept(), stop.clone()));
         tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
         tasks.spawn(barrier::run(context.clone(), barrier_receiver));
-        let lease = config.timing.election_max;
+        let timing = config.timing;
+        tasks.spawn(supervised("raft-timer", &context, move |context| timer::run(context, timing)));
         tasks.spawn(supervised("leadership", &context, move |context| {
-            leadership::watch_leadership(context, members_sender.clone(), lease)
+            leadership::watch_leadership(context, members_sender.clone(), timing.election_max)
         }));
         tasks.spawn(supervised("membership", &context, membership::complete_interrupted_changes));
         tasks.spawn(supervised("disk-space", &context, disk_space::monitor_disks));

@@ -1,0 +1,79 @@
+//! Runs openraft's timer only while an election may be needed.
+//!
+//! That timer ticks five times per heartbeat interval, which would be most of an idle server's CPU usage. A leader needs
+//! it only to send heartbeats, so this module sends them instead. A follower needs it only after the leader has gone
+//! silent.
+
+use crate::config::ElectionTiming;
+use crate::context::MemberContext;
+use crate::types::{Raft, Types};
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The member's situation, as far as timers are concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Situation {
+    /// This member is the leader, and there are no other members.
+    Alone,
+    /// This member is the leader of other members.
+    Leading,
+    /// This member follows a leader. It cannot start an election before the leader's lease has ended.
+    Following { remaining_lease: Duration },
+    /// No leader is known, or the leader's lease has ended.
+    Leaderless,
+}
+
+/// Starts openraft's timer again when dropped, so that Raft keeps working if this task panics.
+struct StartTimerOnDrop<'a>(&'a Raft);
+
+impl Drop for StartTimerOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.runtime_config().tick(true);
+    }
+}
+
+/// Starts and stops openraft's timer, and sends the leader's heartbeats, until Raft stops.
+pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
+    let raft = &context.raft;
+    let _timer_guard = StartTimerOnDrop(raft);
+    let mut roles = raft.server_metrics();
+    loop {
+        let (is_leader, has_leader, member_count, voter_count) = {
+            let roles = roles.borrow_and_update();
+            let members = &roles.membership_config;
+            let has_leader = roles.current_leader.is_some_and(|leader| leader != roles.id);
+            (roles.state.is_leader(), has_leader, members.nodes().count(), members.voter_ids().count())
+        };
+        let situation = if is_leader {
+            if member_count == 1 { Situation::Alone } else { Situation::Leading }
+        } else if has_leader && voter_count > 1 {
+            let Ok(situation) = follower_situation(raft, timing.election_max).await else { return };
+            situation
+        } else {
+            // This includes a cluster's only voter, which elects itself at the next tick without waiting for a lease.
+            Situation::Leaderless
+        };
+        raft.runtime_config().tick(situation == Situation::Leaderless);
+        if situation == Situation::Leading && raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        let next_check = match situation {
+            Situation::Alone => Duration::MAX,
+            Situation::Following { remaining_lease } => remaining_lease,
+            Situation::Leading | Situation::Leaderless => timing.heartbeat,
+        };
+        if let Ok(Err(_)) = tokio::time::timeout(next_check, roles.changed()).await {
+            return;
+        }
+    }
+}
+
+/// Returns the situation of a follower, which depends on when it last heard from the leader.
+async fn follower_situation(raft: &Raft, lease: Duration) -> Result<Situation, Fatal<Types>> {
+    let last_contact = raft.with_raft_state(|state| state.vote_last_modified()).await?;
+    let remaining_lease = last_contact.and_then(|at| lease.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
+    Ok(remaining_lease.map_or(Situation::Leaderless, |remaining_lease| Situation::Following { remaining_lease }))
+}
