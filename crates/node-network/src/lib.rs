@@ -26,6 +26,7 @@ mod nft;
 mod policy;
 pub mod preflight;
 mod proxy;
+mod slice_index;
 mod teardown;
 
 pub use connection::ClusterConnection;

@@ -3,10 +3,12 @@
 
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
 use super::view::{Pod, PodSpec, Port, Service, addresses, protocol};
+use crate::slice_index::SliceIndex;
 use ipnet::IpNet;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -69,6 +71,9 @@ pub struct HealthCheck {
 }
 
 /// All Services and EndpointSlices, and this node's pods.
+///
+/// Services and EndpointSlices are kept in encoded form, which shares its memory with the informers. They are decoded
+/// only when a Service's rules are computed.
 #[derive(Debug, Default)]
 pub struct Model {
     topology: NodeTopology,
@@ -76,11 +81,8 @@ pub struct Model {
     dual_stack: bool,
     /// The DNS addresses that the node serves itself.
     dns: Vec<IpAddr>,
-    services: BTreeMap<String, Service>,
-    /// EndpointSlices by Service, then by name.
-    slices: BTreeMap<String, BTreeMap<String, EndpointSlice>>,
-    /// The key of the Service that each EndpointSlice belongs to.
-    service_by_slice: BTreeMap<String, String>,
+    services: BTreeMap<String, Object>,
+    slices: SliceIndex<Object>,
     /// Pods with host ports.
     pods: BTreeMap<String, Pod>,
     changed: BTreeSet<String>,
@@ -118,9 +120,14 @@ impl Model {
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
         let new = (event != EventType::Deleted).then(|| object.deserialize::<Service>()).transpose()?;
-        if replace_entry(&mut self.services, &key, new) {
-            self.changed.insert(key);
+        if self.decode_service(&key) != new {
+            self.changed.insert(key.clone());
         }
+        // An equivalent object is replaced too, so that the memory of the old one is released.
+        match new {
+            Some(_) => self.services.insert(key, object.clone()),
+            None => self.services.remove(&key),
+        };
         Ok(())
     }
 
@@ -130,22 +137,14 @@ impl Model {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(service_key) = self.service_by_slice.remove(&key) {
-            if let Some(slices) = self.slices.get_mut(&service_key) {
-                slices.remove(&key);
-                if slices.is_empty() {
-                    self.slices.remove(&service_key);
-                }
-            }
-            self.changed.insert(service_key);
-        }
+        self.changed.extend(self.slices.remove(&key));
         let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
             return Ok(());
         };
         let service_key = format!("{}/{service}", object.metadata.namespace);
-        let slice: EndpointSlice = object.deserialize()?;
-        self.slices.entry(service_key.clone()).or_default().insert(key.clone(), slice);
-        self.service_by_slice.insert(key, service_key.clone());
+        // Decode the slice once now, so that a malformed one is reported to the caller.
+        object.deserialize::<EndpointSlice>()?;
+        self.slices.insert(&service_key, &key, object.clone());
         self.changed.insert(service_key);
         Ok(())
     }
@@ -202,17 +201,20 @@ impl Model {
         if let Some(pod) = self.pods.get(key) {
             return self.families().iter().flat_map(|family| host_ports(key, pod, *family)).collect();
         }
-        let Some(service) = self.services.get(key) else { return BTreeMap::new() };
+        let Some(service) = self.decode_service(key) else { return BTreeMap::new() };
+        // The slices of a headless Service are not needed.
+        let slices = LazyCell::new(|| self.decode_slices(key));
         let mut ports = BTreeMap::new();
         for family in self.families() {
-            let cluster_ips = cluster_addresses(service, *family);
+            let cluster_ips = cluster_addresses(&service, *family);
             if cluster_ips.is_empty() {
                 continue;
             }
             let is_served_by_node = |p: &&Port| p.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
             for p in service.spec.ports.iter().filter(|p| !is_served_by_node(p)) {
                 let Some(protocol) = protocol(&p.protocol) else { continue };
-                let port = self.service_port(key, service, p, (protocol, *family), &cluster_ips);
+                let candidates = Candidates::for_port(&self.topology, slices.iter(), p, *family);
+                let port = self.service_port(key, &service, p, (protocol, *family), &cluster_ips, &candidates);
                 ports.insert(port_key(key, &p.port.to_string(), protocol, *family), port);
             }
         }
@@ -221,7 +223,7 @@ impl Model {
 
     /// Returns the health check for a Service. Only load balancers with `externalTrafficPolicy: Local` have one.
     pub fn health_check(&self, key: &str) -> Option<HealthCheck> {
-        let service = self.services.get(key)?;
+        let service = self.decode_service(key)?;
         let spec = &service.spec;
         let is_local_balancer = spec.kind == "LoadBalancer" && spec.external_traffic_policy == "Local";
         if !is_local_balancer || spec.health_check_node_port == 0 {
@@ -229,13 +231,23 @@ impl Model {
         }
         // A dual-stack pod has two addresses but must count only once, so only the Service's primary family is used.
         let family = spec.cluster_ips.first().and_then(|a| a.parse().ok()).map_or(IpFamily::V4, IpFamily::of);
-        let ready: BTreeSet<IpAddr> =
-            spec.ports.iter().flat_map(|p| self.candidates(key, p, family).ready_local().collect::<Vec<_>>()).collect();
+        let slices = self.decode_slices(key);
+        let mut ready: BTreeSet<IpAddr> = BTreeSet::new();
+        for port in &spec.ports {
+            let candidates = Candidates::for_port(&self.topology, slices.iter(), port, family);
+            ready.extend(candidates.ready_local());
+        }
         Some(HealthCheck { port: spec.health_check_node_port, local_endpoints: ready.len() })
     }
 
-    fn candidates<'a>(&'a self, key: &str, port: &Port, family: IpFamily) -> Candidates<'a> {
-        Candidates::for_port(&self.topology, self.slices.get(key).into_iter().flat_map(BTreeMap::values), port, family)
+    /// Returns the Service `key`. Decoding cannot fail, because malformed Services are never stored.
+    fn decode_service(&self, key: &str) -> Option<Service> {
+        self.services.get(key)?.deserialize().ok()
+    }
+
+    /// Returns the slices of the Service `key`. Decoding cannot fail, because malformed slices are never stored.
+    fn decode_slices(&self, key: &str) -> Vec<EndpointSlice> {
+        self.slices.for_service(key).filter_map(|slice| slice.deserialize().ok()).collect()
     }
 
     fn service_port(
@@ -245,9 +257,9 @@ impl Model {
         port: &Port,
         (protocol, family): (&'static str, IpFamily),
         cluster_ips: &[IpAddr],
+        candidates: &Candidates<'_>,
     ) -> ServicePort {
         let spec = &service.spec;
-        let candidates = self.candidates(key, port, family);
         let (internal_local, external_local) =
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
         let ranges = &spec.load_balancer_source_ranges;
@@ -426,6 +438,18 @@ pub(super) mod tests {
         assert!(model.take_changed().is_empty(), "an identical Service is not a change");
         model.apply_slice(EventType::Deleted, &slice("d", &[])).unwrap();
         assert!(model.take_changed().is_empty(), "an unknown slice is not a change");
+    }
+
+    #[test]
+    fn the_model_shares_only_the_latest_objects() {
+        let mut model = Model::new("n1", false, &[]);
+        let versions = [(); 2].map(|()| [web("d", "10.43.0.7", 0), slice("d", &[])]);
+        for [service, endpoint_slice] in &versions {
+            model.apply_service(EventType::Modified, service).unwrap();
+            model.apply_slice(EventType::Modified, endpoint_slice).unwrap();
+        }
+        let references: Vec<usize> = versions.iter().flatten().map(|o| Arc::strong_count(&o.metadata)).collect();
+        assert_eq!(references, [1, 1, 2, 2]);
     }
 
     #[test]
