@@ -1,11 +1,12 @@
 //! The cluster's DNS zone. Implements the Kubernetes DNS specification (schema version 1.1.0) by looking names up in an
 //! in-memory copy of the Services and EndpointSlices.
 
-use kybern_api::endpoints::{EndpointSlice, Port, SERVICE_NAME_LABEL};
+use crate::slice_index::SliceIndex;
+use kybern_api::endpoints::{self, EndpointSlice, Port, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The result of a lookup, before it is converted to records.
@@ -58,13 +59,57 @@ struct ServiceSpec {
     ports: Vec<Port>,
 }
 
-impl ServiceSpec {
-    /// Returns the cluster IPs. A headless Service has none.
-    fn addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        self.cluster_ips.iter().filter_map(|ip| ip.parse().ok())
+/// The compact form in which the zone keeps a Service.
+#[derive(Debug)]
+struct Service {
+    /// The cluster IPs. A headless Service has none.
+    cluster_ips: Box<[IpAddr]>,
+    /// The target of an ExternalName Service, without a trailing dot.
+    external_name: Option<Box<str>>,
+    ports: Box<[Port]>,
+    is_headless: bool,
+    publish_not_ready_addresses: bool,
+}
+
+impl From<ServiceSpec> for Service {
+    fn from(spec: ServiceSpec) -> Self {
+        Self {
+            cluster_ips: spec.cluster_ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok()).collect(),
+            external_name: (spec.kind == "ExternalName").then(|| spec.external_name.trim_end_matches('.').into()),
+            ports: spec.ports.into_boxed_slice(),
+            is_headless: spec.cluster_ips.iter().any(|ip| ip == "None"),
+            publish_not_ready_addresses: spec.publish_not_ready_addresses,
+        }
     }
-    fn is_headless(&self) -> bool {
-        self.cluster_ips.iter().any(|ip| ip == "None")
+}
+
+/// The compact form in which the zone keeps an EndpointSlice.
+#[derive(Debug)]
+struct Slice {
+    endpoints: Box<[Endpoint]>,
+    ports: Box<[Port]>,
+}
+
+impl From<EndpointSlice> for Slice {
+    fn from(slice: EndpointSlice) -> Self {
+        let endpoints = slice.endpoints.iter().filter_map(Endpoint::parse).collect();
+        Self { endpoints, ports: slice.ports.into_boxed_slice() }
+    }
+}
+
+#[derive(Debug)]
+struct Endpoint {
+    ip: IpAddr,
+    /// The host name. Empty if the endpoint has none.
+    hostname: Box<str>,
+    is_ready: bool,
+}
+
+impl Endpoint {
+    /// Returns None if the endpoint has no IP address.
+    fn parse(endpoint: &endpoints::Endpoint) -> Option<Self> {
+        let ip = endpoint.addresses.first()?.parse().ok()?;
+        Some(Self { ip, hostname: endpoint.hostname.as_str().into(), is_ready: endpoint.is_ready() })
     }
 }
 
@@ -72,24 +117,17 @@ impl ServiceSpec {
 #[derive(Debug)]
 pub struct Zone {
     domain: String,
-    services: HashMap<String, ServiceSpec>,
-    slices: HashMap<String, BTreeMap<String, EndpointSlice>>,
-    service_by_slice: HashMap<String, String>,
+    services: HashMap<Box<str>, Service>,
+    slices: SliceIndex<Slice>,
     /// Service keys (`name.namespace`) by cluster IP, for reverse lookups.
-    service_by_ip: HashMap<IpAddr, String>,
+    service_by_ip: HashMap<IpAddr, Box<str>>,
 }
 
 impl Zone {
     /// Creates an empty zone for `domain`, for example `cluster.local`.
     pub fn new(domain: &str) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
-        Self {
-            domain,
-            services: HashMap::new(),
-            slices: HashMap::new(),
-            service_by_slice: HashMap::new(),
-            service_by_ip: HashMap::new(),
-        }
+        Self { domain, services: HashMap::new(), slices: SliceIndex::default(), service_by_ip: HashMap::new() }
     }
 
     /// Returns the domain without leading and trailing dots.
@@ -103,13 +141,14 @@ impl Zone {
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
-        for ip in self.services.remove(&key).iter().flat_map(ServiceSpec::addresses) {
-            self.service_by_ip.remove(&ip);
+        for ip in self.services.remove(key.as_str()).iter().flat_map(|service| service.cluster_ips.iter()) {
+            self.service_by_ip.remove(ip);
         }
         if event != EventType::Deleted {
-            let spec = object.deserialize::<ServiceView>()?.spec;
-            self.service_by_ip.extend(spec.addresses().map(|ip| (ip, key.clone())));
-            self.services.insert(key, spec);
+            let service = Service::from(object.deserialize::<ServiceView>()?.spec);
+            let key = key.into_boxed_str();
+            self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, key.clone())));
+            self.services.insert(key, service);
         }
         Ok(())
     }
@@ -120,22 +159,14 @@ impl Zone {
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        if let Some(service_key) = self.service_by_slice.remove(&key)
-            && let Some(slices) = self.slices.get_mut(&service_key)
-        {
-            slices.remove(&key);
-            if slices.is_empty() {
-                self.slices.remove(&service_key);
-            }
-        }
+        self.slices.remove(&key);
         let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
             return Ok(());
         };
         let service_key = format!("{service}.{}", object.metadata.namespace);
         let view: EndpointSlice = object.deserialize()?;
         if IpFamily::from_name(&view.address_type).is_some() {
-            self.slices.entry(service_key.clone()).or_default().insert(key.clone(), view);
-            self.service_by_slice.insert(key, service_key);
+            self.slices.insert(&service_key, &key, Slice::from(view));
         }
         Ok(())
     }
@@ -180,38 +211,40 @@ impl Zone {
     }
 
     fn lookup_service(&self, key: &str, query_type: QueryType) -> Answer {
-        let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
-        if spec.kind == "ExternalName" {
-            return Answer::Cname(spec.external_name.trim_end_matches('.').to_owned());
+        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
+        if let Some(target) = service.external_name.as_deref() {
+            return Answer::Cname(target.to_owned());
         }
         // Section 2.4.1 of the specification: a headless Service without ready endpoints is answered with NXDOMAIN.
-        if spec.is_headless() && self.endpoints(key, spec).next().is_none() {
+        if service.is_headless && self.endpoints(key, service).next().is_none() {
             return Answer::NxDomain;
         }
         match query_type {
-            QueryType::Address(family) if spec.addresses().next().is_some() => address_answer(family, spec.addresses()),
-            QueryType::Address(family) => address_answer(family, self.endpoints(key, spec).map(|(ip, _, _)| ip)),
-            QueryType::Srv => self.srv_records(key, spec, |_| true),
+            QueryType::Address(family) if !service.cluster_ips.is_empty() => {
+                address_answer(family, service.cluster_ips.iter().copied())
+            }
+            QueryType::Address(family) => address_answer(family, self.endpoints(key, service).map(|(ip, _, _)| ip)),
+            QueryType::Srv => self.srv_records(key, service, |_| true),
             _ => Answer::NoData,
         }
     }
 
     fn lookup_port(&self, key: &str, port: &str, protocol: &str, query_type: QueryType) -> Answer {
-        let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
+        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
         let port_matches = |p: &Port| p.name == port && p.protocol().eq_ignore_ascii_case(protocol);
-        match (self.srv_records(key, spec, port_matches), query_type) {
+        match (self.srv_records(key, service, port_matches), query_type) {
             (Answer::NoData, _) => Answer::NxDomain,
             (found, QueryType::Srv) => found,
             _ => Answer::NoData,
         }
     }
 
-    fn srv_records(&self, key: &str, spec: &ServiceSpec, port_matches: impl Fn(&Port) -> bool) -> Answer {
+    fn srv_records(&self, key: &str, service: &Service, port_matches: impl Fn(&Port) -> bool) -> Answer {
         let base = format!("{key}.svc.{}", self.domain);
-        let found: BTreeSet<(u16, String)> = if spec.addresses().next().is_some() {
-            spec.ports.iter().filter(|p| port_matches(p)).map(|p| (p.port, base.clone())).collect()
+        let found: BTreeSet<(u16, String)> = if !service.cluster_ips.is_empty() {
+            service.ports.iter().filter(|p| port_matches(p)).map(|p| (p.port, base.clone())).collect()
         } else {
-            self.endpoints(key, spec)
+            self.endpoints(key, service)
                 .flat_map(|(ip, host, ports)| ports.iter().map(move |p| (ip, host, p)))
                 .filter(|(_, _, p)| port_matches(p))
                 .map(|(ip, host, p)| (p.port, format!("{}.{base}", host_label(ip, host))))
@@ -222,8 +255,8 @@ impl Zone {
 
     /// Looks up an endpoint of a Service by its host name.
     fn lookup_endpoint(&self, host: &str, key: &str, query_type: QueryType) -> Answer {
-        let Some(spec) = self.services.get(key) else { return Answer::NxDomain };
-        let found = self.endpoints(key, spec).filter(|(ip, h, _)| host_label(*ip, h) == host);
+        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
+        let found = self.endpoints(key, service).filter(|(ip, h, _)| host_label(*ip, h) == host);
         let found: Vec<IpAddr> = found.map(|(ip, _, _)| ip).collect();
         match query_type {
             _ if found.is_empty() => Answer::NxDomain,
@@ -235,12 +268,11 @@ impl Zone {
     fn endpoints<'a>(
         &'a self,
         key: &str,
-        spec: &'a ServiceSpec,
+        service: &'a Service,
     ) -> impl Iterator<Item = (IpAddr, &'a str, &'a [Port])> + 'a {
-        self.slices.get(key).into_iter().flat_map(BTreeMap::values).flat_map(move |s| {
-            let listed = s.endpoints.iter();
-            let ready = listed.filter(|e| spec.publish_not_ready_addresses || e.is_ready());
-            ready.filter_map(|e| Some((e.addresses.first()?.parse().ok()?, e.hostname.as_str(), s.ports.as_slice())))
+        self.slices.for_service(key).flat_map(move |slice| {
+            let published = slice.endpoints.iter().filter(move |e| service.publish_not_ready_addresses || e.is_ready);
+            published.map(move |e| (e.ip, &*e.hostname, &*slice.ports))
         })
     }
 
@@ -249,8 +281,8 @@ impl Zone {
         if let Some(key) = self.service_by_ip.get(&address) {
             names.insert(format!("{key}.svc.{}", self.domain));
         }
-        for (key, spec) in self.services.iter().filter(|(_, s)| s.is_headless()) {
-            let hosts = self.endpoints(key, spec).filter(|(ip, _, _)| *ip == address);
+        for (key, service) in self.services.iter().filter(|(_, s)| s.is_headless) {
+            let hosts = self.endpoints(key, service).filter(|(ip, _, _)| *ip == address);
             names.extend(hosts.map(|(ip, h, _)| format!("{}.{key}.svc.{}", host_label(ip, h), self.domain)));
         }
         match (names.is_empty(), query_type) {
@@ -379,6 +411,16 @@ pub(super) mod tests {
         for (name, query_type, expected) in cases {
             assert_eq!(zone.lookup(&name, query_type), expected, "{name} {query_type:?}");
         }
+    }
+
+    #[test]
+    fn unready_endpoints_resolve_once_the_service_publishes_them() {
+        let mut zone = zone();
+        let lookup = |zone: &Zone| zone.lookup("10-42-1-6.db.d.svc.cluster.local", QueryType::Address(IpFamily::V4));
+        assert_eq!(lookup(&zone), Answer::NxDomain);
+        let service = json!({ "spec": { "clusterIPs": ["None"], "publishNotReadyAddresses": true } });
+        zone.apply_service(EventType::Modified, &object("db", &[], &service)).unwrap();
+        assert_eq!(lookup(&zone), Answer::Addresses(vec![IpAddr::from([10, 42, 1, 6])]));
     }
 
     #[test]
