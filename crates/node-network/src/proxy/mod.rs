@@ -91,7 +91,10 @@ impl Proxy {
         conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.network.dns).await;
         for change in changes {
             match change.new {
-                Some(port) => self.committed.insert(change.key, port),
+                Some(mut port) => {
+                    port.shrink_to_fit();
+                    self.committed.insert(change.key, port)
+                }
                 None => self.committed.remove(&change.key),
             };
         }

@@ -61,6 +61,15 @@ pub struct ServicePort {
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
+impl ServicePort {
+    /// Releases the spare capacity of the port's lists.
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.frontends.shrink_to_fit();
+        self.cluster_endpoints.shrink_to_fit();
+        self.local_endpoints.shrink_to_fit();
+    }
+}
+
 /// The health check that this node serves for a Service's load balancer (`healthCheckNodePort`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
