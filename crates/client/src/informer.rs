@@ -103,6 +103,10 @@ impl Informer {
     pub fn resource(&self) -> &Resource {
         &self.resource
     }
+    /// Makes the store keep an index by owner, which speeds up [`Store::owned`] and [`Store::orphans`].
+    pub fn index_owners(&self) {
+        self.shared.lock().store.index_owners();
+    }
     /// Returns a snapshot of all objects.
     pub fn store(&self) -> Store {
         self.shared.lock().store.clone()

@@ -70,14 +70,51 @@ impl Delta {
     }
 }
 
-/// Objects of one resource at one revision, with an index by owner.
+/// Objects of one resource at one revision, with an optional index by owner.
 #[derive(Clone, Default)]
 pub struct Store {
     items: OrdMap<NamespacedName, Item>,
-    /// The owner index: (owner UID, name of the owned object). An object without a controller reference also has an
-    /// entry with an empty UID.
-    owners: OrdSet<(SmolStr, NamespacedName)>,
+    /// `None` until [`Store::index_owners`] is called. Only controllers look up objects by owner, so other stores save
+    /// the memory.
+    owners: Option<OwnerIndex>,
     revision: u64,
+}
+
+/// The names of a store's objects, by owner.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct OwnerIndex {
+    /// Pairs the UID in each owner reference with the name of the owned object.
+    owned: OrdSet<(SmolStr, NamespacedName)>,
+    /// For each namespace, the names of the objects that have no controller reference.
+    orphans: OrdMap<SmolStr, OrdSet<SmolStr>>,
+}
+
+impl OwnerIndex {
+    fn insert(&mut self, metadata: &ObjectMeta) {
+        for owner in &metadata.owner_references {
+            self.owned.insert(owned_entry(&owner.uid, metadata));
+        }
+        if metadata.controller().is_none() {
+            self.orphans.entry(metadata.namespace.clone()).or_default().insert(metadata.name.clone());
+        }
+    }
+    fn remove(&mut self, metadata: &ObjectMeta) {
+        for owner in &metadata.owner_references {
+            self.owned.remove(&owned_entry(&owner.uid, metadata));
+        }
+        if metadata.controller().is_none()
+            && let Some(names) = self.orphans.get_mut(&metadata.namespace)
+        {
+            names.remove(&metadata.name);
+            if names.is_empty() {
+                self.orphans.remove(&metadata.namespace);
+            }
+        }
+    }
+}
+
+fn owned_entry(owner_uid: &SmolStr, metadata: &ObjectMeta) -> (SmolStr, NamespacedName) {
+    (owner_uid.clone(), NamespacedName::new(metadata.namespace.clone(), metadata.name.clone()))
 }
 
 impl Store {
@@ -106,68 +143,79 @@ impl Store {
         let start = NamespacedName::new(namespace, "");
         self.items.range(start..).take_while(move |(n, _)| n.namespace == namespace).map(|(_, i)| i)
     }
-    /// Returns the objects with this UID in their ownerReferences, ordered by namespace and name.
-    pub fn owned<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Item> {
-        let start = (SmolStr::new(uid), NamespacedName::default());
-        self.owners.range(start..).take_while(move |(u, _)| u == uid).filter_map(|(_, n)| self.items.get(n))
+    /// Returns the objects with this UID in their ownerReferences, ordered by namespace and name. Without the owner
+    /// index, this visits all objects.
+    pub fn owned<'a>(&'a self, uid: &str) -> Box<dyn Iterator<Item = &'a Item> + 'a> {
+        let uid = SmolStr::new(uid);
+        let Some(index) = &self.owners else {
+            let is_owned = move |item: &&Item| item.object.metadata.owner_references.iter().any(|o| o.uid == uid);
+            return Box::new(self.iter().filter(is_owned));
+        };
+        let start = (uid.clone(), NamespacedName::default());
+        let entries = index.owned.range(start..).take_while(move |(owner_uid, _)| *owner_uid == uid);
+        Box::new(entries.filter_map(move |(_, name)| self.items.get(name)))
     }
-    /// Returns the objects in a namespace that have no controller reference.
-    pub fn orphans<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Item> {
-        let start = (SmolStr::default(), NamespacedName::new(namespace, ""));
-        self.owners
-            .range(start..)
-            .take_while(move |(u, n)| u.is_empty() && n.namespace == namespace)
-            .filter_map(|(_, n)| self.items.get(n))
+    /// Returns the objects in a namespace that have no controller reference, ordered by name. Without the owner index,
+    /// this visits all objects in the namespace.
+    pub fn orphans<'a>(&'a self, namespace: &'a str) -> Box<dyn Iterator<Item = &'a Item> + 'a> {
+        let Some(index) = &self.owners else {
+            return Box::new(self.in_namespace(namespace).filter(|item| item.object.metadata.controller().is_none()));
+        };
+        let namespace = SmolStr::new(namespace);
+        let names = index.orphans.get(&namespace).into_iter().flatten();
+        Box::new(names.filter_map(move |name| self.get(&NamespacedName::new(namespace.clone(), name.clone()))))
     }
 
+    /// Builds the owner index if it does not exist yet. From then on, every change updates it.
+    pub fn index_owners(&mut self) {
+        if self.owners.is_none() {
+            let mut index = OwnerIndex::default();
+            for item in self.items.values() {
+                index.insert(&item.object.metadata);
+            }
+            self.owners = Some(index);
+        }
+    }
     /// Adds an object and returns the one that it replaced.
     pub fn insert(&mut self, item: Item) -> Option<Item> {
         let name = NamespacedName::of(&item.object);
         self.revision = self.revision.max(item.object.revision);
+        let Some(index) = &mut self.owners else { return self.items.insert(name, item) };
         let metadata = Arc::clone(&item.object.metadata);
-        let old = self.items.insert(name.clone(), item);
+        let old = self.items.insert(name, item);
         if let Some(replaced) = &old {
             if replaced.object.metadata.owner_references == metadata.owner_references {
                 return old;
             }
-            self.remove_owner_entries(&name, replaced);
+            index.remove(&replaced.object.metadata);
         }
-        for uid in owner_index_uids(&metadata) {
-            self.owners.insert((uid, name.clone()));
-        }
+        index.insert(&metadata);
         old
     }
     /// Removes an object.
     pub fn remove(&mut self, name: &NamespacedName) -> Option<Item> {
         let old = self.items.remove(name)?;
-        self.remove_owner_entries(name, &old);
+        if let Some(index) = &mut self.owners {
+            index.remove(&old.object.metadata);
+        }
         Some(old)
     }
     /// Records that the store is complete up to `revision`.
     pub fn advance(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
     }
-
-    fn remove_owner_entries(&mut self, name: &NamespacedName, item: &Item) {
-        for uid in owner_index_uids(&item.object.metadata) {
-            self.owners.remove(&(uid, name.clone()));
-        }
-    }
 }
 
 impl FromIterator<Item> for Store {
+    /// Creates a store with an owner index.
     fn from_iter<I: IntoIterator<Item = Item>>(items: I) -> Self {
         let mut store = Self::default();
+        store.index_owners();
         for item in items {
             store.insert(item);
         }
         store
     }
-}
-
-fn owner_index_uids(metadata: &ObjectMeta) -> impl Iterator<Item = SmolStr> {
-    let orphan_uid = metadata.controller().is_none().then(SmolStr::default);
-    metadata.owner_references.iter().map(|owner| owner.uid.clone()).chain(orphan_uid)
 }
 
 #[cfg(test)]
@@ -218,7 +266,24 @@ mod tests {
         for (before, after) in owners.into_iter().flat_map(|before| owners.map(|after| (before, after))) {
             let updated: Store = [item("a", "p", 1, before), item("a", "p", 2, after)].into_iter().collect();
             let created: Store = [item("a", "p", 2, after)].into_iter().collect();
-            assert!(updated.owners.iter().eq(created.owners.iter()), "from {before:?} to {after:?}");
+            assert_eq!(updated.owners, created.owners, "from {before:?} to {after:?}");
+        }
+    }
+
+    #[test]
+    fn lookups_by_owner_return_the_same_objects_with_and_without_the_index() {
+        let mut unindexed = Store::default();
+        for namespace in ["ab", "a"] {
+            for (name, owner) in [("s", None), ("r", Some("u1")), ("q", Some("u2")), ("p", None)] {
+                unindexed.insert(item(namespace, name, 1, owner));
+            }
+        }
+        let mut indexed = unindexed.clone();
+        indexed.index_owners();
+        for store in [&unindexed, &indexed] {
+            assert_eq!(names(store.owned("u1")), ["a/r", "ab/r"]);
+            assert_eq!(names(store.orphans("a")), ["a/p", "a/s"]);
+            assert_eq!(store.owned("u").count() + store.orphans("b").count(), 0);
         }
     }
 }

@@ -178,7 +178,7 @@ pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
         let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object");
         let extract = extract_fns.get(&resource).map(|extract_fn| extract_fn(&object));
         let entry = (resource.group.clone(), resource.plural.clone());
-        stores.entry(entry).or_insert_with(|| (resource, Store::default())).1.insert(Item { object, extract });
+        stores.entry(entry).or_insert_with(|| (resource, Store::from_iter([]))).1.insert(Item { object, extract });
     }
     stores.into_values().map(|(resource, store)| Source::Fixed(resource, store)).collect()
 }

@@ -96,6 +96,7 @@ impl Runtime {
         let informers: Arc<[Arc<Informer>]> = def.watches.iter().map(|w| self.informers.all(&w.resource)).collect();
         let synced = async {
             for informer in informers.iter() {
+                informer.index_owners();
                 informer.wait_for_sync().await;
             }
         };
