@@ -24,6 +24,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 pub struct Informer {
     resource: Resource,
     extract: Option<ExtractFn>,
+    filter: Option<FilterFn>,
     shared: Mutex<Shared>,
     /// Counts the lists and watch events that have been applied. It is 0 until the first list is complete.
     changes: watch::Sender<u64>,
@@ -37,6 +38,9 @@ struct Shared {
     /// The channel to the task that calls the handlers. That task is started when the first handler is added.
     handlers: Option<mpsc::UnboundedSender<Message>>,
 }
+
+/// Returns true for the objects that an informer keeps.
+pub type FilterFn = Box<dyn Fn(&Object) -> bool + Send + Sync>;
 
 /// A callback that receives the changes from an informer, and returns false to unregister itself. A call with `None`
 /// carries no change and only checks whether the handler should stay registered.
@@ -94,7 +98,23 @@ impl Informer {
         cancel: CancellationToken,
     ) -> Arc<Self> {
         let (shared, changes) = (Mutex::default(), watch::Sender::new(0));
-        let informer = Arc::new(Self { resource, extract, shared, changes, cancel: cancel.clone() });
+        Self { resource, extract, filter: None, shared, changes, cancel }.spawn(transport, selection)
+    }
+    /// Starts an informer that keeps only the objects for which `filter` returns true, for conditions that selectors
+    /// cannot express. An object that stops passing the filter counts as deleted.
+    pub fn start_filtered(
+        transport: Arc<dyn Transport>,
+        resource: Resource,
+        filter: FilterFn,
+        cancel: CancellationToken,
+    ) -> Arc<Self> {
+        let (shared, changes) = (Mutex::default(), watch::Sender::new(0));
+        let informer = Self { resource, extract: None, filter: Some(filter), shared, changes, cancel };
+        informer.spawn(transport, Selection::default())
+    }
+    fn spawn(self, transport: Arc<dyn Transport>, selection: Selection) -> Arc<Self> {
+        let cancel = self.cancel.clone();
+        let informer = Arc::new(self);
         let reflector = Reflector { informer: Arc::clone(&informer), transport, selection };
         tokio::spawn(async move { cancel.run_until_cancelled_owned(reflector.run()).await });
         informer
@@ -169,6 +189,10 @@ impl Informer {
         _ = handlers.send(Message::AddHandler(handler, store));
     }
 
+    fn passes_filter(&self, object: &Object) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter(object))
+    }
+
     fn build_item(&self, object: Object) -> Item {
         let extract = self.extract.as_ref().map(|extract_fn| extract_fn(&object));
         Item { object, extract }
@@ -181,7 +205,7 @@ impl Informer {
             shared.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
         // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
         let mut changed = Vec::new();
-        for object in list.items {
+        for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
             deleted.remove(&name);
             if shared.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
@@ -204,13 +228,13 @@ impl Informer {
         let mut shared = self.shared.lock();
         match event {
             WatchEvent::Bookmark(revision) => shared.store.advance(revision),
-            WatchEvent::Object(EventType::Deleted, object) => {
-                shared.remove_and_publish(&NamespacedName::of(&object));
-                shared.store.advance(object.revision);
-            }
-            WatchEvent::Object(EventType::Added | EventType::Modified, object) => {
+            WatchEvent::Object(EventType::Added | EventType::Modified, object) if self.passes_filter(&object) => {
                 let new = self.build_item(object);
                 shared.insert_and_publish(new);
+            }
+            WatchEvent::Object(_, object) => {
+                shared.remove_and_publish(&NamespacedName::of(&object));
+                shared.store.advance(object.revision);
             }
         }
         drop(shared);
@@ -429,6 +453,27 @@ mod tests {
         fixture.create("b").await;
         fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
         fixture.informer.wait_until(|s| s.revision() == 3).await;
+        assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "a>-"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_filtered_informer_keeps_only_the_objects_that_pass_its_filter() {
+        let fixture = Fixture::new();
+        let set_hidden = async |name: &str, value: &str| {
+            let patch = json!({"metadata": {"labels": {"hidden": value}}});
+            fixture.writer.patch(fixture.path(name), crate::transport::MERGE_PATCH, &patch).await.expect("patch");
+        };
+        fixture.create("a").await;
+        fixture.create("b").await;
+        set_hidden("b", "true").await;
+        let filter: FilterFn = Box::new(|object: &Object| object.metadata.label("hidden") != Some("true"));
+        let transport: Arc<dyn Transport> = Arc::new(fixture.api.clone());
+        let informer = Informer::start_filtered(transport, fixture.resource.clone(), filter, CancellationToken::new());
+        informer.wait_for_sync().await;
+        let mut deltas = informer.subscribe();
+        set_hidden("b", "false").await;
+        set_hidden("a", "true").await;
+        informer.wait_until(|store| store.revision() == 5).await;
         assert_eq!(received_deltas(&mut deltas), ["->a", "->b", "a>-"]);
     }
 

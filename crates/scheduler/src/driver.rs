@@ -9,7 +9,7 @@ use crate::devices::ClaimPlan;
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
 use crate::plugins::dynamic_resources;
-use crate::pod::{PodInfo, scheduler_name_if_unassigned};
+use crate::pod::PodInfo;
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::{Placement, Snapshot};
@@ -369,12 +369,6 @@ impl Scheduler {
             self.remove_pod(&old.object.metadata.uid);
         }
         let Some(new) = &delta.new else { return };
-        // A pod that belongs to another scheduler matters only once it has a node. There is nothing to clean up: it
-        // cannot be in the queue or the snapshot, because `schedulerName` never changes and `nodeName` is never
-        // cleared.
-        if scheduler_name_if_unassigned(&new.object.metadata).is_some_and(|name| !self.profiles.contains_key(name)) {
-            return;
-        }
         let pod = match PodInfo::read(&new.object) {
             Ok(pod) => pod,
             Err(e) => {

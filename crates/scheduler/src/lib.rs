@@ -54,6 +54,8 @@ use cluster_objects::{WatchedKind, watched_kinds};
 use driver::{Feeds, Scheduler};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kybern_api::environment::{Clock, IdGenerator};
+use kybern_api::object::Object;
+use kybern_client::informer::{FilterFn, Informer};
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::typed;
 use kybern_client::write::Writer;
@@ -61,6 +63,7 @@ use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::lease;
 use kybern_reconcile::runtime::TransportFactory;
 use profile::Profile;
+use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -94,8 +97,11 @@ pub struct Config {
 pub async fn run(config: Config, cancel: CancellationToken) {
     let transport = (config.transports)(NAME);
     let writer = Writer::new(Arc::clone(&transport), NAME, config.term);
-    let informers = SharedInformerFactory::new(transport, HashMap::new(), cancel.clone());
-    let Some(feeds) = cancel.run_until_cancelled(subscribe_to_informers(&informers, &cancel)).await else { return };
+    let informers = SharedInformerFactory::new(Arc::clone(&transport), HashMap::new(), cancel.clone());
+    let pods =
+        Informer::start_filtered(transport, typed::resource::<Pod>(), pod_filter(&config.settings), cancel.clone());
+    let subscription = subscribe_to_informers(&informers, &pods, &cancel);
+    let Some(feeds) = cancel.run_until_cancelled(subscription).await else { return };
     let recorder = |name: &str| {
         let (clock, ids) = (Arc::clone(&config.clock), Arc::clone(&config.ids));
         EventRecorder::start(writer.clone(), name, clock, ids, cancel.clone())
@@ -115,9 +121,21 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     cancel.run_until_cancelled(futures::future::join(lease, driver.run(feeds))).await;
 }
 
+/// Returns a filter that rejects the pending pods of other schedulers. Such a pod matters only once it has a node.
+fn pod_filter(settings: &Settings) -> FilterFn {
+    let profile_names: Vec<SmolStr> = settings.profiles.iter().map(|profile| profile.name.clone()).collect();
+    Box::new(move |object: &Object| {
+        pod::scheduler_name_if_unassigned(&object.metadata).is_none_or(|name| profile_names.contains(name))
+    })
+}
+
 /// Waits until all informers have synced, and subscribes to them.
-async fn subscribe_to_informers(informers: &SharedInformerFactory, cancel: &CancellationToken) -> Feeds {
-    let (nodes, pods) = (informers.all(&typed::resource::<Node>()), informers.all(&typed::resource::<Pod>()));
+async fn subscribe_to_informers(
+    informers: &SharedInformerFactory,
+    pods: &Informer,
+    cancel: &CancellationToken,
+) -> Feeds {
+    let nodes = informers.all(&typed::resource::<Node>());
     let others: Vec<_> = watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
     let (sender, receiver) = mpsc::unbounded_channel();
     for (_, informer) in &others {
