@@ -180,7 +180,7 @@ impl ClusterObjects {
         };
         let services = self.services.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
         services.filter(|s| s.matches(pod.labels.as_slice())).for_each(&mut add);
-        if let Some(owner) = &pod.controller {
+        if let Some(owner) = &pod.template.controller {
             let name = NamespacedName::new(pod.name.namespace.clone(), owner.name.clone());
             let kind = ["ReplicaSet", "StatefulSet", "ReplicationController"].into_iter().find(|k| owner.kind == *k);
             if let Some(selector) = kind.and_then(|kind| self.workloads.get(&(kind, name))) {

@@ -10,6 +10,7 @@ use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
 use crate::plugins::dynamic_resources;
 use crate::pod::PodInfo;
+use crate::pod::template::TemplateCache;
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
 use crate::snapshot::{Placement, Snapshot};
@@ -62,6 +63,7 @@ pub(crate) struct Feeds {
 pub(crate) struct Scheduler {
     queue: Queue,
     snapshot: Snapshot,
+    templates: TemplateCache,
     profiles: Profiles,
     binder: Binder,
     write_permits: Arc<Semaphore>,
@@ -83,6 +85,7 @@ impl Scheduler {
         Self {
             queue: Queue::new(backoff),
             snapshot: Snapshot::default(),
+            templates: TemplateCache::default(),
             profiles,
             binder,
             write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
@@ -380,7 +383,7 @@ impl Scheduler {
             self.remove_pod(&pod.uid);
         } else if !pod.node.is_empty() {
             self.queue.remove(&pod.uid);
-            let pod = Arc::new(pod.without_constraints());
+            let pod = Arc::new(self.templates.deduplicate(pod.without_constraints()));
             let was_assumed = self.snapshot.node_of_pod(&pod.uid).is_some();
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, false) {
                 Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
@@ -388,6 +391,7 @@ impl Scheduler {
                 Placement::New | Placement::Same => {}
             }
         } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler) {
+            let pod = self.templates.deduplicate(pod);
             self.enqueue(Arc::new(pod));
         } else {
             self.snapshot.nominations.remove(&pod.uid);

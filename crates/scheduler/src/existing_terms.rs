@@ -69,7 +69,7 @@ fn add_to_domain(weight_by_domain: &mut [i64], domain: u32, weight: i64) {
 
 /// Returns a pod's affinity and anti-affinity terms, each with its kind and weight.
 pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &Term)> {
-    let affinity = &pod.affinity;
+    let affinity = &pod.template.affinity;
     let required_anti = affinity.required_anti_affinity.iter().map(|t| (TermKind::RequiredAntiAffinity, 1, t));
     let required = affinity.required_affinity.iter().map(|t| (TermKind::RequiredAffinity, 1, t));
     let preferred = affinity.preferred_affinity.iter().map(|(w, t)| (TermKind::Preferred, *w, t));

@@ -95,7 +95,7 @@ impl<'a> WhatIf<'a> {
     }
 
     fn update_delta(&mut self, pod: &'a PodInfo, sign: i64) {
-        for (name, amount) in &pod.requests {
+        for (name, amount) in &pod.template.requests {
             match self.delta.iter_mut().find(|(n, _)| *n == name) {
                 Some((_, sum)) => *sum = sum.saturating_add(sign * amount),
                 None => self.delta.push((name, sign * amount)),

@@ -2,20 +2,20 @@
 
 pub(crate) mod requests;
 pub(crate) mod spec;
+pub(crate) mod template;
 pub(crate) mod terms;
 
 use crate::node_selector::RequiredNodeAffinity;
-use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, Toleration};
 use kybern_api::kind::KindDef;
 use kybern_api::kinds;
-use kybern_api::object::{Object, ObjectMeta, OwnerRef};
+use kybern_api::object::{Object, ObjectMeta};
 use kybern_client::store::NamespacedName;
-use requests::{Amounts, ExtendedRequest, HostPort};
 use serde_json::Value;
 use smol_str::SmolStr;
 use spec::{Affinity, PodView, PodVolume, Spec};
 use std::sync::{Arc, LazyLock};
-use terms::{AffinityTerms, LabelList, SpreadConstraint};
+use template::TemplateInfo;
+use terms::{LabelList, SpreadConstraint};
 
 /// A PersistentVolumeClaim that a pod uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,35 +50,17 @@ pub(crate) struct PodInfo {
     /// `metadata.generation`
     pub(crate) generation: i64,
     pub(crate) labels: LabelList,
-    pub(crate) controller: Option<OwnerRef>,
-    /// Resource requests, including a request of 1 for the `pods` resource.
-    pub(crate) requests: Amounts,
-    /// The CPU (millicores) and memory (bytes) requests that are used to score nodes. Containers without requests are
-    /// treated as requesting default amounts.
-    pub(crate) non_zero_requests: (i64, i64),
-    pub(crate) ports: Vec<HostPort>,
+    /// The fields that the pods of one controller usually have in common.
+    pub(crate) template: Arc<TemplateInfo>,
     pub(crate) priority: i32,
     /// True if the pod may preempt others.
     pub(crate) may_preempt: bool,
     /// `spec.nodeName`, or empty.
     pub(crate) node: SmolStr,
     pub(crate) scheduler: SmolStr,
-    /// The pod's `nodeSelector` and required node affinity. If `None`, any node matches.
-    pub(crate) required_node_affinity: Option<Arc<RequiredNodeAffinity>>,
-    pub(crate) preferred_node_affinity: Vec<PreferredSchedulingTerm>,
-    pub(crate) affinity: AffinityTerms,
-    pub(crate) spread_constraints: Vec<SpreadConstraint>,
-    pub(crate) tolerations: Vec<Toleration>,
-    /// The images of the pod's containers, with their tags.
-    pub(crate) images: Vec<SmolStr>,
     pub(crate) claims: Vec<ClaimRef>,
-    pub(crate) disks: Vec<Disk>,
-    /// The features that a node must have declared to run the pod.
-    pub(crate) required_features: Vec<&'static str>,
     /// The pod's ResourceClaims, except those that its status marks as not needed.
     pub(crate) resource_claims: Vec<ResourceClaimRef>,
-    /// Requests for extended resources. Empty once a ResourceClaim has been created for them.
-    pub(crate) extended_requests: Vec<ExtendedRequest>,
     pub(crate) gated: bool,
     /// True if the phase is Succeeded or Failed.
     pub(crate) is_terminal: bool,
@@ -113,39 +95,38 @@ impl PodInfo {
         let spread_constraints = spread_constraints(&spec, metadata);
         let Affinity { node_affinity, pod_affinity, pod_anti_affinity } = spec.affinity;
         let node_affinity = node_affinity.unwrap_or_default();
+        let required_terms = node_affinity.required_during_scheduling_ignored_during_execution;
+        let preferred_node_affinity = node_affinity.preferred_during_scheduling_ignored_during_execution;
+        let template = TemplateInfo {
+            controller: metadata.controller().cloned(),
+            requests,
+            non_zero_requests,
+            ports,
+            required_node_affinity: RequiredNodeAffinity::new(spec.node_selector, required_terms).map(Arc::new),
+            preferred_node_affinity: preferred_node_affinity.unwrap_or_default(),
+            affinity: terms::affinity_terms(pod_affinity, pod_anti_affinity, &metadata.namespace),
+            spread_constraints,
+            tolerations: spec.tolerations,
+            images,
+            disks,
+            required_features,
+            extended_requests,
+        };
         Ok(Self {
             name: NamespacedName::of(object),
             uid: metadata.uid.clone(),
             generation: metadata.generation,
             labels: metadata.labels.clone(),
-            controller: metadata.controller().cloned(),
-            requests,
-            non_zero_requests,
-            ports,
+            template: Arc::new(template),
             priority: spec.priority,
             may_preempt: spec.preemption_policy != "Never",
             node: spec.node_name,
             scheduler: spec.scheduler_name,
-            required_node_affinity: RequiredNodeAffinity::new(
-                spec.node_selector,
-                node_affinity.required_during_scheduling_ignored_during_execution,
-            )
-            .map(Arc::new),
-            preferred_node_affinity: node_affinity
-                .preferred_during_scheduling_ignored_during_execution
-                .unwrap_or_default(),
-            affinity: terms::affinity_terms(pod_affinity, pod_anti_affinity, &metadata.namespace),
-            spread_constraints,
-            tolerations: spec.tolerations,
-            images,
             claims,
-            disks,
-            required_features,
             // A pod whose claims have not yet been created from their templates also counts as gated, so that it waits
             // without a FailedScheduling event.
             gated: !spec.scheduling_gates.is_empty() || resource_claims.iter().any(|claim| claim.name.is_empty()),
             resource_claims,
-            extended_requests,
             is_terminal: matches!(status.phase.as_str(), "Succeeded" | "Failed"),
             deleting: metadata.deletion_timestamp.is_some(),
             preempted,
@@ -160,26 +141,23 @@ impl PodInfo {
     }
     /// Returns true if the pod may need devices from dynamic resource allocation (DRA).
     pub(crate) fn needs_devices(&self) -> bool {
-        !self.resource_claims.is_empty() || !self.extended_requests.is_empty()
+        !self.resource_claims.is_empty() || !self.template.extended_requests.is_empty()
     }
     /// Drops the scheduling constraints of an assigned pod, to save memory. Its requests and affinity terms are kept,
     /// because they affect other pods.
-    pub(crate) fn without_constraints(self) -> Self {
-        let (tolerations, images, preferred_node_affinity, spread_constraints) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self {
-            tolerations,
-            images,
-            preferred_node_affinity,
-            spread_constraints,
-            required_node_affinity: None,
-            unschedulable_message: None,
-            ..self
-        }
+    pub(crate) fn without_constraints(mut self) -> Self {
+        let template = Arc::make_mut(&mut self.template);
+        template.tolerations = Vec::new();
+        template.images = Vec::new();
+        template.preferred_node_affinity = Vec::new();
+        template.spread_constraints = Vec::new();
+        template.required_node_affinity = None;
+        self.unschedulable_message = None;
+        self
     }
     /// Returns the pod's request for a resource.
     pub(crate) fn request(&self, resource: &str) -> i64 {
-        self.requests.get(resource).copied().unwrap_or(0)
+        self.template.requests.get(resource).copied().unwrap_or(0)
     }
 }
 

@@ -210,7 +210,7 @@ impl Snapshot {
             self.objects.devices.refresh();
         }
         let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology_key);
-        let spread_keys = pod.spread_constraints.iter().map(|s| &s.topology_key).chain(default_topology_keys);
+        let spread_keys = pod.template.spread_constraints.iter().map(|s| &s.topology_key).chain(default_topology_keys);
         let nodes = &self.nodes;
         let all_nodes = || nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
         for key in term_keys.chain(spread_keys) {
@@ -400,7 +400,7 @@ impl Snapshot {
     }
     /// Updates all per-slot data for a pod that was added (`sign` is 1) or removed (`sign` is -1).
     fn account_for_pod(&mut self, slot: usize, pod: &Arc<PodInfo>, sign: i64) {
-        for (resource, amount) in &pod.requests {
+        for (resource, amount) in &pod.template.requests {
             let used = &mut self.column_mut(resource).used[slot];
             *used = used.wrapping_add(sign * amount);
         }
@@ -408,8 +408,8 @@ impl Snapshot {
         // removed.
         let requested = &mut self.non_zero_requested[slot];
         *requested = (
-            requested.0.wrapping_add(sign * pod.non_zero_requests.0),
-            requested.1.wrapping_add(sign * pod.non_zero_requests.1),
+            requested.0.wrapping_add(sign * pod.template.non_zero_requests.0),
+            requested.1.wrapping_add(sign * pod.template.non_zero_requests.1),
         );
         if sign > 0 {
             self.pods[slot].push(Arc::clone(pod));
@@ -425,7 +425,7 @@ impl Snapshot {
         }
         let namespace_labels = self.objects.namespace(&pod.name.namespace);
         self.pod_counts.get_mut().count_pod(pod, namespace_labels, slot, sign);
-        if !pod.affinity.is_empty() {
+        if !pod.template.affinity.is_empty() {
             let nodes = &self.nodes;
             for (_, _, term) in terms_of(pod) {
                 let all_nodes = nodes.iter().enumerate().filter_map(|(slot, n)| Some((slot, n.as_ref()?)));
@@ -439,12 +439,12 @@ impl Snapshot {
 
 /// Returns true if two versions of a pod agree on every field that affects the snapshot's totals and counts.
 fn has_same_effect_on_counts(a: &PodInfo, b: &PodInfo) -> bool {
-    a.requests == b.requests
-        && a.non_zero_requests == b.non_zero_requests
+    a.template.requests == b.template.requests
+        && a.template.non_zero_requests == b.template.non_zero_requests
         && a.deleting == b.deleting
         && a.labels == b.labels
         && a.claims == b.claims
-        && a.affinity == b.affinity
+        && a.template.affinity == b.template.affinity
 }
 
 #[cfg(test)]

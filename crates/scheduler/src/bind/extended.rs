@@ -80,7 +80,7 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
 /// extended resource of each container.
 fn extended_claim_status(pod: &PodInfo, claim: &ResourceClaim) -> Value {
     let is_claimed = |name: &str| requests(claim).any(|(request, ..)| request == name);
-    let claimed = pod.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));
+    let claimed = pod.template.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));
     let mappings = claimed.map(|request| {
         let (container, resource) = (&request.container, &request.resource);
         json!({"containerName": container, "resourceName": resource, "requestName": request.claim_request})

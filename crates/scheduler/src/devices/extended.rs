@@ -49,7 +49,9 @@ impl DeviceObjects {
     /// claim does not exist in the API yet, so it has no UID.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
-        for extended in pod.extended_requests.iter().filter(|extended| !has_device_plugin(node, &extended.resource)) {
+        for extended in
+            pod.template.extended_requests.iter().filter(|extended| !has_device_plugin(node, &extended.resource))
+        {
             let Some(class) = self.class_for_extended_resource(&extended.resource) else { continue };
             let request = DeviceRequest {
                 name: extended.claim_request.clone(),
@@ -91,7 +93,7 @@ impl DeviceObjects {
         pod: &'a PodInfo,
         claims: &[Arc<ResourceClaim>],
     ) -> Result<NodeAllocator<'a>, String> {
-        let claimable = pod.extended_requests.iter().map(|extended| &extended.resource);
+        let claimable = pod.template.extended_requests.iter().map(|extended| &extended.resource);
         let claimable: BTreeSet<&SmolStr> =
             claimable.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
         let with_extended = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));

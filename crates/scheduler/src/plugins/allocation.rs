@@ -58,7 +58,8 @@ pub(super) fn weighted_requests<'a>(
             MEMORY if use_defaults => Some(|pair| pair.1),
             _ => None,
         };
-        let requested = select.map_or_else(|| pod.request(&r.resource), |select| select(pod.non_zero_requests));
+        let requested =
+            select.map_or_else(|| pod.request(&r.resource), |select| select(pod.template.non_zero_requests));
         // Extended resources count only for pods that request them.
         if requested == 0 && is_extended(&r.resource) {
             return None;

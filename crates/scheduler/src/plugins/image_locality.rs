@@ -20,8 +20,9 @@ impl Score for ImageLocality {
         Normalize::AsIs
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let container_count = i64::try_from(pod.images.len()).ok().filter(|n| *n > 0)?;
+        let container_count = i64::try_from(pod.template.images.len()).ok().filter(|n| *n > 0)?;
         let node_counts: Vec<_> = pod
+            .template
             .images
             .iter()
             .map(|i| (i, snapshot.count_nodes_with_image(i)))

@@ -74,7 +74,7 @@ fn satisfies_affinity(
 
 /// Returns how many of a pod's required anti-affinity terms are equal to `existing`.
 fn anti_affinity_count(pod: &PodInfo, existing: &ExistingTerm) -> i64 {
-    i64::try_from(pod.affinity.required_anti_affinity.iter().filter(|t| **t == existing.term).count())
+    i64::try_from(pod.template.affinity.required_anti_affinity.iter().filter(|t| **t == existing.term).count())
         .unwrap_or(i64::MAX)
 }
 
@@ -89,10 +89,11 @@ impl Filter for InterPodAffinity {
         EventKinds::NODES.union(pods).union(EventKinds::NAMESPACE)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let is_required = |other: &PodInfo| pod.affinity.required_affinity.iter().any(|t| t.selector.may_match(other));
+        let is_required =
+            |other: &PodInfo| pod.template.affinity.required_affinity.iter().any(|t| t.selector.may_match(other));
         let conflicts = |other: &PodInfo| {
-            pod.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(other))
-                || other.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(pod))
+            pod.template.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(other))
+                || other.template.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(pod))
         };
         match event {
             ClusterEvent::AssignedPodAdded(other) => is_required(other),
@@ -112,7 +113,7 @@ impl Filter for InterPodAffinity {
             .filter(|existing| existing.kind == TermKind::RequiredAntiAffinity)
             .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology_key)?)))
             .collect();
-        let affinity = &pod.affinity;
+        let affinity = &pod.template.affinity;
         let combined_selector = PodSelector::all_of(&affinity.required_affinity);
         let required: Vec<TermCounts<'a>> = affinity
             .required_affinity
@@ -160,7 +161,7 @@ fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, s
         let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology_key).is_some());
         has_topology_label && snapshot.matches(&t.selector, pod)
     };
-    what_if.added().iter().any(|p| p.affinity.required_anti_affinity.iter().any(excludes_pod))
+    what_if.added().iter().any(|p| p.template.affinity.required_anti_affinity.iter().any(excludes_pod))
 }
 
 /// A contribution to a node's score.
@@ -179,7 +180,7 @@ impl Score for InterPodAffinity {
         Normalize::MinMax
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let affinity = &pod.affinity;
+        let affinity = &pod.template.affinity;
         let own_terms = affinity
             .preferred_affinity
             .iter()

@@ -26,7 +26,7 @@ impl NodeAffinityPlugin {
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
         self.added_required.as_ref().is_none_or(|a| any_term_matches(a, node))
-            && pod.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
+            && pod.template.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
     }
 }
 
@@ -45,18 +45,18 @@ impl Filter for NodeAffinityPlugin {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        if pod.required_node_affinity.is_none() && self.added_required.is_none() {
+        if pod.template.required_node_affinity.is_none() && self.added_required.is_none() {
             return PreFilterResult::Skip;
         }
         let test: FilterFn<'a> = Box::new(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             if self.added_required.as_ref().is_some_and(|a| !any_term_matches(a, node)) {
                 status.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
-            } else if pod.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
+            } else if pod.template.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
                 status.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
             }
         });
-        match pod.required_node_affinity.as_ref().and_then(|affinity| affinity.eligible_node_names()) {
+        match pod.template.required_node_affinity.as_ref().and_then(|affinity| affinity.eligible_node_names()) {
             Some(names) if names.is_empty() => PreFilterResult::Reject("pod affinity terms conflict".into()),
             Some(names) => PreFilterResult::Narrow(names, test),
             None => PreFilterResult::Test(test),
@@ -72,7 +72,7 @@ impl Score for NodeAffinityPlugin {
         Normalize::HighestBest
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let preferred_terms = || pod.preferred_node_affinity.iter().chain(&self.added_preferred);
+        let preferred_terms = || pod.template.preferred_node_affinity.iter().chain(&self.added_preferred);
         preferred_terms().next()?;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };

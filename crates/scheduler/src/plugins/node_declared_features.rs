@@ -11,7 +11,8 @@ pub(super) struct NodeDeclaredFeatures;
 fn has_features(node: &NodeInfo, pod: &PodInfo) -> bool {
     let declared = &node.declared_features;
     // A node that declares no features runs an older agent, which supports these features without declaring them.
-    declared.is_empty() || pod.required_features.iter().all(|needed| declared.iter().any(|name| name == needed))
+    declared.is_empty()
+        || pod.template.required_features.iter().all(|needed| declared.iter().any(|name| name == needed))
 }
 
 impl Filter for NodeDeclaredFeatures {
@@ -26,7 +27,7 @@ impl Filter for NodeDeclaredFeatures {
             && event.node().is_some_and(|node| has_features(node, pod))
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        if pod.required_features.is_empty() {
+        if pod.template.required_features.is_empty() {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, _, status| {

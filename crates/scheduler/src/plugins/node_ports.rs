@@ -8,7 +8,7 @@ use crate::snapshot::Snapshot;
 pub(super) struct NodePorts;
 
 fn have_colliding_ports(a: &PodInfo, b: &PodInfo) -> bool {
-    a.ports.iter().any(|p| b.ports.iter().any(|q| p.collides(q)))
+    a.template.ports.iter().any(|p| b.template.ports.iter().any(|q| p.collides(q)))
 }
 
 impl Filter for NodePorts {
@@ -25,7 +25,7 @@ impl Filter for NodePorts {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        if pod.ports.is_empty() {
+        if pod.template.ports.is_empty() {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {

@@ -22,7 +22,7 @@ impl Filter for NodeUnschedulable {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let key = "node.kubernetes.io/unschedulable".into();
         let taint = Taint { key, effect: "NoSchedule".into(), ..Taint::default() };
-        if snapshot.flag_counts().unschedulable == 0 || pod.tolerations.iter().any(|t| tolerates(t, &taint)) {
+        if snapshot.flag_counts().unschedulable == 0 || pod.template.tolerations.iter().any(|t| tolerates(t, &taint)) {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, _, status| {

@@ -77,14 +77,14 @@ impl Filter for ResourcesFit {
         EventKinds::NODES.union(pods).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let is_requested = |name: &SmolStr| pod.requests.contains_key(name);
+        let is_requested = |name: &SmolStr| pod.template.requests.contains_key(name);
         let could_fit = |node: &NodeInfo| {
             let allocatable = |name: &SmolStr| node.allocatable.get(name).copied().unwrap_or(0);
             // An extended resource that the node does not offer may be provided through a ResourceClaim.
             let fits = |name: &SmolStr, amount: i64| {
                 allocatable(name) >= amount || allocatable(name) == 0 && name.contains('/')
             };
-            pod.requests.iter().all(|(name, amount)| !self.is_checked(name) || fits(name, *amount))
+            pod.template.requests.iter().all(|(name, amount)| !self.is_checked(name) || fits(name, *amount))
         };
         let has_increased = |old: &Amounts, new: &Amounts| {
             new.iter().any(|(name, n)| is_requested(name) && old.get(name).is_none_or(|previous| n > previous))
@@ -94,9 +94,9 @@ impl Filter for ResourcesFit {
             ClusterEvent::NodeChanged(old, node) => {
                 has_increased(&old.allocatable, &node.allocatable) && could_fit(node)
             }
-            ClusterEvent::AssignedPodRemoved(removed) => removed.requests.keys().any(is_requested),
-            ClusterEvent::AssignedPodChanged(old, new) => has_increased(&new.requests, &old.requests),
-            ClusterEvent::Devices => !pod.extended_requests.is_empty(),
+            ClusterEvent::AssignedPodRemoved(removed) => removed.template.requests.keys().any(is_requested),
+            ClusterEvent::AssignedPodChanged(old, new) => has_increased(&new.template.requests, &old.template.requests),
+            ClusterEvent::Devices => !pod.template.extended_requests.is_empty(),
             _ => false,
         }
     }
@@ -107,7 +107,7 @@ impl Filter for ResourcesFit {
             ResourceRequest { name, column: snapshot.column(name), amount: *amount, reason, is_claimable }
         };
         let requests: Vec<ResourceRequest<'a>> =
-            pod.requests.iter().filter(|(name, _)| self.is_checked(name)).map(request).collect();
+            pod.template.requests.iter().filter(|(name, _)| self.is_checked(name)).map(request).collect();
         PreFilterResult::test(move |slot, what_if, status| {
             for request in &requests {
                 let (allocatable, used) = request.column.map_or((0, 0), |c| (c.allocatable[slot], c.used(slot)));

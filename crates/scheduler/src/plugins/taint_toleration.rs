@@ -27,7 +27,8 @@ impl Filter for TaintToleration {
         EventKinds::NODES
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        event.node_differs(|n| n.taints.clone()) && event.node().is_some_and(|n| tolerates_node(&pod.tolerations, n))
+        event.node_differs(|n| n.taints.clone())
+            && event.node().is_some_and(|n| tolerates_node(&pod.template.tolerations, n))
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         if snapshot.flag_counts().no_schedule == 0 {
@@ -35,7 +36,7 @@ impl Filter for TaintToleration {
         }
         PreFilterResult::test(move |slot, _, status| {
             if snapshot.flags(slot).no_schedule
-                && !snapshot.node(slot).is_some_and(|n| tolerates_node(&pod.tolerations, n))
+                && !snapshot.node(slot).is_some_and(|n| tolerates_node(&pod.template.tolerations, n))
             {
                 status.reject_unresolvable("node(s) had untolerated taint(s)");
             }
@@ -59,7 +60,8 @@ impl Score for TaintToleration {
                 return 0;
             }
             let soft_taints = snapshot.node(slot).into_iter().flat_map(NodeInfo::prefer_no_schedule_taints);
-            i64::try_from(soft_taints.filter(|t| !is_tolerated(&pod.tolerations, t)).count()).unwrap_or(i64::MAX)
+            i64::try_from(soft_taints.filter(|t| !is_tolerated(&pod.template.tolerations, t)).count())
+                .unwrap_or(i64::MAX)
         }))
     }
 }

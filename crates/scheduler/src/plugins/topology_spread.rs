@@ -48,8 +48,8 @@ impl TopologySpread {
     /// Returns the constraints that apply to a pod: the DoNotSchedule ones if `is_hard` is true, otherwise the
     /// ScheduleAnyway ones.
     fn constraints(&self, pod: &PodInfo, snapshot: &Snapshot, is_hard: bool) -> Vec<SpreadConstraint> {
-        if !pod.spread_constraints.is_empty() {
-            return pod.spread_constraints.iter().filter(|c| c.is_hard == is_hard).cloned().collect();
+        if !pod.template.spread_constraints.is_empty() {
+            return pod.template.spread_constraints.iter().filter(|c| c.is_hard == is_hard).cloned().collect();
         }
         let is_requested_type = |c: &&TopologySpreadConstraint| (c.when_unsatisfiable == "DoNotSchedule") == is_hard;
         if !self.defaults.iter().any(|c| is_requested_type(&c)) {
@@ -79,8 +79,8 @@ fn count_pods_by_domain(
     } else {
         Vec::new()
     };
-    let node_affinity = pod.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
-    let tolerations = constraint.honor_taints.then_some(&pod.tolerations);
+    let node_affinity = pod.template.required_node_affinity.as_ref().filter(|_| constraint.honor_affinity);
+    let tolerations = constraint.honor_taints.then_some(&pod.template.tolerations);
     let eligibility_key = format!("{keys:?}{:?}{tolerations:?}", node_affinity.map(|affinity| &affinity.key)).into();
     snapshot.matching_pods_by_domain(
         &constraint.selector,
@@ -126,10 +126,11 @@ impl Filter for TopologySpread {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector for the default constraints is not known here, so assume that any pod in the namespace matches
         // it.
-        let hard_constraints = || pod.spread_constraints.iter().filter(|c| c.is_hard);
+        let hard_constraints = || pod.template.spread_constraints.iter().filter(|c| c.is_hard);
         let is_counted = |other: &PodInfo| {
             other.name.namespace == pod.name.namespace
-                && (pod.spread_constraints.is_empty() || hard_constraints().any(|c| c.selector.may_match(other)))
+                && (pod.template.spread_constraints.is_empty()
+                    || hard_constraints().any(|c| c.selector.may_match(other)))
         };
         let has_topology_labels = |node: &NodeInfo| hard_constraints().all(|c| node.label(&c.topology_key).is_some());
         match event {
@@ -205,7 +206,7 @@ impl Score for TopologySpread {
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
         let spread_constraints = self.constraints(pod, snapshot, false);
-        let require_all_keys = !pod.spread_constraints.is_empty() || !self.system_defaulted;
+        let require_all_keys = !pod.template.spread_constraints.is_empty() || !self.system_defaulted;
         let topologies: Vec<&Topology> =
             spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology_key)).collect();
         if topologies.is_empty() {

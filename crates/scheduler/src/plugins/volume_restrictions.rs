@@ -27,7 +27,7 @@ fn disks_collide(a: &Disk, b: &Disk) -> bool {
 }
 
 fn have_colliding_disks(a: &PodInfo, b: &PodInfo) -> bool {
-    a.disks.iter().any(|d| b.disks.iter().any(|e| disks_collide(d, e)))
+    a.template.disks.iter().any(|d| b.template.disks.iter().any(|e| disks_collide(d, e)))
 }
 
 impl Filter for VolumeRestrictions {
@@ -58,7 +58,7 @@ impl Filter for VolumeRestrictions {
         }
         let claims_in_use: i64 =
             exclusive_claims.iter().map(|c| i64::from(snapshot.count_claim_users(&c.name) > 0)).sum();
-        if pod.disks.is_empty() && exclusive_claims.is_empty() {
+        if pod.template.disks.is_empty() && exclusive_claims.is_empty() {
             return PreFilterResult::Skip;
         }
         PreFilterResult::test(move |slot, what_if, status| {
