@@ -17,7 +17,7 @@ use kybern_api::codec::members;
 use kybern_api::meta::selector::Selector;
 use kybern_api::net::IpFamily;
 use kybern_api::object::Object;
-use kybern_client::store::ExtractFn;
+use kybern_client::store::{Extract, ExtractFn};
 use kybern_client::transport::Resource;
 use kybern_client::typed;
 use kybern_reconcile::steady_clock::SteadyClock;
@@ -25,7 +25,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// The phase of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -83,9 +83,9 @@ pub struct PodExtract {
     /// True if the scheduler could not find a node for the pod.
     pub is_unschedulable: bool,
     /// `status.podIPs`
-    pub ips: Vec<SmolStr>,
+    pub ips: Box<[SmolStr]>,
     /// `spec.hostname` and `spec.subdomain`, if both are set.
-    pub hostname_and_subdomain: Option<(SmolStr, SmolStr)>,
+    pub hostname_and_subdomain: Option<Box<(SmolStr, SmolStr)>>,
     /// Total number of restarts across the pod's containers, not counting init containers.
     pub restarts: i32,
     /// The annotation `controller.kubernetes.io/pod-deletion-cost`.
@@ -93,7 +93,7 @@ pub struct PodExtract {
     /// When the DisruptionTarget condition became true, in seconds since the epoch.
     pub disruption_time: Option<i64>,
     /// Names of the pod's PersistentVolumeClaims.
-    pub claims: Vec<SmolStr>,
+    pub claims: Box<[SmolStr]>,
     /// True if the pod has an ephemeral volume.
     pub has_ephemeral_volume: bool,
     /// True if one of the pod's containers is running.
@@ -104,7 +104,7 @@ pub struct PodExtract {
     /// True if the pod uses ResourceClaims.
     pub has_resource_claims: bool,
     /// Names of the pod's existing ResourceClaims, including the one for its extended resources.
-    pub resource_claims: Vec<SmolStr>,
+    pub resource_claims: Box<[SmolStr]>,
     /// Additional data for pods of a Job.
     pub job: Option<Box<JobPodExtract>>,
 }
@@ -355,7 +355,8 @@ impl PodExtract {
             node: node_name,
             is_unschedulable,
             ips: view.status.pod_ips.into_iter().map(|p| p.ip).filter(|ip| !ip.is_empty()).collect(),
-            hostname_and_subdomain: (!hostname.is_empty() && !subdomain.is_empty()).then_some((hostname, subdomain)),
+            hostname_and_subdomain: (!hostname.is_empty() && !subdomain.is_empty())
+                .then(|| Box::new((hostname, subdomain))),
             restarts: view.status.container_statuses.iter().map(|c| c.restart_count).sum(),
             deletion_cost: cost.and_then(|c| c.parse().ok()).unwrap_or(0),
             has_ephemeral_volume: volumes.iter().any(|v| v.ephemeral.is_some()),
@@ -373,6 +374,13 @@ impl PodExtract {
             disruption_time,
         }
     }
+}
+
+/// Returns the extract of a pod. Most pods that wait for a scheduler have the default extract, so they share one copy.
+fn pod_extract(object: &Object) -> Extract {
+    static DEFAULT: LazyLock<Arc<PodExtract>> = LazyLock::new(Arc::default);
+    let extract = PodExtract::from_object(object);
+    if extract == **DEFAULT { Arc::<PodExtract>::clone(&DEFAULT) } else { Arc::new(extract) }
 }
 
 /// The data that controllers need from a node.
@@ -509,11 +517,7 @@ pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
     let map_selector: ExtractFn =
         Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, |s| Ok(Selector::from_map(s))))));
     HashMap::from([
-        (
-            typed::resource::<Pod>(),
-            Arc::new(|o: &Object| -> kybern_client::store::Extract { Arc::new(PodExtract::from_object(o)) })
-                as ExtractFn,
-        ),
+        (typed::resource::<Pod>(), Arc::new(pod_extract) as ExtractFn),
         (typed::resource::<ReplicaSet>(), Arc::clone(&label_selector)),
         (typed::resource::<StatefulSet>(), Arc::clone(&label_selector)),
         (typed::resource::<DaemonSet>(), Arc::clone(&label_selector)),
@@ -529,14 +533,11 @@ pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         (typed::resource::<Ingress>(), Arc::new(ingress::extract) as ExtractFn),
         (
             typed::resource::<Node>(),
-            Arc::new(|o: &Object| -> kybern_client::store::Extract { Arc::new(NodeExtract::from_object(o)) })
-                as ExtractFn,
+            Arc::new(|o: &Object| -> Extract { Arc::new(NodeExtract::from_object(o)) }) as ExtractFn,
         ),
         (
             typed::resource::<Lease>(),
-            Arc::new(move |_: &Object| -> kybern_client::store::Extract {
-                Arc::new(LeaseExtract { last_observed_change: steady.now() })
-            }),
+            Arc::new(move |_: &Object| -> Extract { Arc::new(LeaseExtract { last_observed_change: steady.now() }) }),
         ),
     ])
 }
@@ -560,6 +561,17 @@ fn read_selector(object: &Object, read: fn(Option<&Value>) -> Result<Selector, S
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn pending_pods_share_the_default_extract() {
+        let extract = |spec: Value| {
+            let pod = json!({"metadata": {"name": "p", "resourceVersion": "1"}, "spec": spec});
+            pod_extract(&kybern_client::codec::parse_object(pod.to_string().as_bytes()).expect("an object"))
+        };
+        assert!(Arc::ptr_eq(&extract(json!({})), &extract(json!({"schedulerName": "other"}))));
+        let assigned = extract(json!({"nodeName": "n"}));
+        assert_eq!(assigned.downcast_ref::<PodExtract>().map(|pod| pod.node.as_str()), Some("n"));
+    }
 
     #[test]
     fn the_pod_reader_agrees_with_serde() {

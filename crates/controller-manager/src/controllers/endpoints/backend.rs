@@ -61,14 +61,14 @@ pub(super) fn backends(view: &View, item: &Item, service: &Service) -> Result<Ve
 fn backend(pod: &Item, extract: &PodExtract, service: &str, ports: Vec<Port>) -> Backend {
     let metadata = &pod.object.metadata;
     Backend {
-        ips: extract.ips.clone(),
+        ips: extract.ips.to_vec(),
         ports,
         serving: extract.ready,
         terminating: metadata.deletion_timestamp.is_some(),
         node: (!extract.node.is_empty()).then(|| extract.node.to_string()),
         hostname: extract
             .hostname_and_subdomain
-            .as_ref()
+            .as_deref()
             .filter(|(_, subdomain)| subdomain == service)
             .map(|(host, _)| host.to_string()),
         target_ref: ObjectReference {
