@@ -72,7 +72,10 @@ impl PolicyDispatcher {
             Arc::new(Self { index: Mutex::default(), streams: Mutex::default(), ready: watch::Sender::new(false) });
         let informers = [("", "pods"), ("", "namespaces"), (GROUP, "networkpolicies")].map(|(group, plural)| {
             let resource = Resource::new(group, "v1", plural);
-            Informer::start(transport.clone(), resource, Selection::default(), None, tasks.stop.clone())
+            // A pod without a node has no address and is in no node's view.
+            let fields = if plural == "pods" { "spec.nodeName!=" } else { "" };
+            let selection = Selection { fields: fields.into(), ..Selection::default() };
+            Informer::start(transport.clone(), resource, selection, None, tasks.stop.clone())
         });
         tasks.spawn_until_stop(dispatcher.clone().run(informers, kinds));
         dispatcher
