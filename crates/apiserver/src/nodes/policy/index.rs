@@ -23,8 +23,8 @@ struct Pod {
     metadata: Arc<ObjectMeta>,
     node: SmolStr,
     /// One address per IP family. Empty for pods that have terminated.
-    addresses: Vec<IpAddr>,
-    ports: Vec<Port>,
+    addresses: Box<[IpAddr]>,
+    ports: Box<[Port]>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -108,7 +108,7 @@ pub(super) struct PolicyIndex {
     pods: BTreeMap<Key, Pod>,
     pods_by_node: BTreeMap<SmolStr, BTreeSet<Key>>,
     /// Pods by address. A terminating pod may still have an address that was already assigned to another pod.
-    pods_by_address: BTreeMap<IpAddr, BTreeSet<Key>>,
+    pods_by_address: BTreeSet<(IpAddr, Key)>,
     namespaces: BTreeMap<SmolStr, Arc<ObjectMeta>>,
     policies: BTreeMap<Key, Policy>,
     sets: BTreeMap<String, AddressSet>,
@@ -146,13 +146,15 @@ impl PolicyIndex {
         }
         if let Some(pod) = &old {
             remove_key(&mut self.pods_by_node, &pod.node, &key);
-            pod.addresses.iter().for_each(|a| remove_key(&mut self.pods_by_address, a, &key));
+            for address in &pod.addresses {
+                self.pods_by_address.remove(&(*address, key.clone()));
+            }
             nodes.insert(pod.node.clone());
         }
         if let Some(pod) = &new {
             self.pods_by_node.entry(pod.node.clone()).or_default().insert(key.clone());
             for address in &pod.addresses {
-                self.pods_by_address.entry(*address).or_default().insert(key.clone());
+                self.pods_by_address.insert((*address, key.clone()));
             }
             nodes.insert(pod.node.clone());
         }
@@ -252,11 +254,15 @@ impl PolicyIndex {
         found.filter(|(_, elements)| !elements.is_empty()).collect()
     }
 
+    fn pods_with_address(&self, address: IpAddr) -> impl Iterator<Item = &Key> {
+        let entries = self.pods_by_address.range((address, Key::default())..);
+        entries.take_while(move |(other, _)| *other == address).map(|(_, key)| key)
+    }
+
     fn update_memberships(&mut self, key: &Key, old: Option<&Pod>, new: Option<&Pod>) -> BTreeSet<Key> {
         let memberships_of = |pod: Option<&Pod>| pod.map(|p| self.memberships(p)).unwrap_or_default();
         let (old_memberships, mut new_memberships) = (memberships_of(old), memberships_of(new));
-        let same_address_keys =
-            old.into_iter().flat_map(|pod| &pod.addresses).filter_map(|a| self.pods_by_address.get(a)).flatten();
+        let same_address_keys = old.into_iter().flat_map(|pod| &pod.addresses).flat_map(|a| self.pods_with_address(*a));
         let same_address_pods =
             same_address_keys.filter(|other| *other != key).filter_map(|other| self.pods.get(other));
         new_memberships.extend(same_address_pods.flat_map(|pod| self.memberships(pod)));
