@@ -221,3 +221,28 @@ cases:
     a/db: [a/p]
     a/web: []
     policy a/p: {in: ["[10.42.1.9 fd42:0:0:1::9]: all"], out: null}
+
+- name: the ports of sidecars count, and terminated pods have no address
+  objects:
+  - kind: Pod
+    metadata: {name: sidecar, namespace: b}
+    spec:
+      nodeName: n2
+      initContainers:
+      - {restartPolicy: Always, ports: [{name: admin, containerPort: 9000, protocol: TCP}]}
+      - {ports: [{name: admin, containerPort: 9001, protocol: TCP}]}
+    status: {phase: Running, conditions: [{type: Ready, status: "True"}], podIPs: [{ip: 10.42.1.8}]}
+  - kind: Pod
+    metadata: {name: done, namespace: b}
+    spec: {nodeName: n2, containers: [{ports: [{name: admin, containerPort: 9002, protocol: TCP}]}]}
+    status: {phase: Succeeded, podIPs: [{ip: 10.42.1.9}]}
+  - kind: NetworkPolicy
+    metadata: {name: p, namespace: a}
+    spec:
+      podSelector: {matchLabels: {app: db}}
+      policyTypes: [Egress]
+      egress: [{ports: [{port: admin}]}]
+  want:
+    a/db: [a/p]
+    a/web: []
+    policy a/p: {in: null, out: ["anybody: TCP [10.42.1.8:9000]"]}

@@ -4,6 +4,7 @@
 
 use super::spec::{NamespaceScope, Policy, SetDef};
 use super::view::{Members, NodePolicies};
+use kybern_api::codec;
 use kybern_api::object::{Object, ObjectMeta};
 use serde::Deserialize;
 use smol_str::SmolStr;
@@ -35,15 +36,13 @@ struct Port {
     container_port: u16,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Default)]
 struct PodFields {
     spec: Spec,
     status: Status,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[derive(Debug, Default)]
 struct Spec {
     node_name: SmolStr,
     host_network: bool,
@@ -58,11 +57,9 @@ struct Container {
     ports: Vec<Port>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[derive(Debug, Default)]
 struct Status {
     phase: SmolStr,
-    #[serde(rename = "podIPs")]
     ips: Vec<Ip>,
 }
 
@@ -72,10 +69,32 @@ struct Ip {
     ip: SmolStr,
 }
 
+impl PodFields {
+    /// Decodes the fields that policies depend on, and skips the rest of the pod without parsing it.
+    fn read(object: &Object) -> Result<Self, serde_json::Error> {
+        let json = std::str::from_utf8(&object.bytes).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+        let (mut spec, mut status) = (Spec::default(), Status::default());
+        for section in codec::members(json).filter(|section| section.name != "metadata") {
+            for field in codec::members(section.value) {
+                match (&*section.name, &*field.name) {
+                    ("spec", "nodeName") => spec.node_name = serde_json::from_str(field.value)?,
+                    ("spec", "hostNetwork") => spec.host_network = serde_json::from_str(field.value)?,
+                    ("spec", "initContainers") => spec.init_containers = serde_json::from_str(field.value)?,
+                    ("spec", "containers") => spec.containers = serde_json::from_str(field.value)?,
+                    ("status", "phase") => status.phase = serde_json::from_str(field.value)?,
+                    ("status", "podIPs") => status.ips = serde_json::from_str(field.value)?,
+                    _ => {}
+                }
+            }
+        }
+        Ok(Self { spec, status })
+    }
+}
+
 impl Pod {
     /// Decodes a pod. Returns `None` for host-network pods, to which policies do not apply.
     fn read(object: &Object) -> Result<Option<Self>, serde_json::Error> {
-        let PodFields { spec, status } = object.deserialize()?;
+        let PodFields { spec, status } = PodFields::read(object)?;
         if spec.host_network {
             return Ok(None);
         }
@@ -128,10 +147,10 @@ impl PolicyIndex {
         object: &Object,
         is_deleted: bool,
     ) -> (NodeNames, Result<(), serde_json::Error>) {
-        let (new, result) = match (is_deleted, Pod::read(object)) {
-            (true, _) => (None, Ok(())),
-            (false, Ok(pod)) => (pod, Ok(())),
-            (false, Err(e)) => (None, Err(e)),
+        let decoded = if is_deleted { Ok(None) } else { Pod::read(object) };
+        let (new, result) = match decoded {
+            Ok(pod) => (pod, Ok(())),
+            Err(e) => (None, Err(e)),
         };
         let key = key(&object.metadata);
         let old = match &new {
