@@ -103,6 +103,10 @@ pub struct Model {
 const API_SERVICE: &str = "default/kubernetes";
 /// The label with a node's zone.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+/// The label on Services that another proxy implements. As in kube-proxy, its value does not matter.
+const SERVICE_PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// The label on the EndpointSlices of headless Services.
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 /// The default session affinity timeout in seconds.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// The DNS port.
@@ -122,13 +126,14 @@ impl Model {
         if self.dual_stack { &IpFamily::ALL } else { &IpFamily::ALL[..1] }
     }
 
-    /// Applies a watch event for a Service.
+    /// Applies a watch event for a Service. A Service that another proxy implements counts as deleted.
     ///
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
-        let new = (event != EventType::Deleted).then(|| object.deserialize::<Service>()).transpose()?;
+        let is_proxied = event != EventType::Deleted && object.metadata.label(SERVICE_PROXY_NAME_LABEL).is_none();
+        let new = is_proxied.then(|| object.deserialize::<Service>()).transpose()?;
         if self.decode_service(&key) != new {
             self.changed.insert(key.clone());
         }
@@ -140,14 +145,15 @@ impl Model {
         Ok(())
     }
 
-    /// Applies a watch event for an EndpointSlice.
+    /// Applies a watch event for an EndpointSlice. A slice that is labelled as headless counts as deleted.
     ///
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
         self.changed.extend(self.slices.remove(&key));
-        let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
+        let is_proxied = event != EventType::Deleted && object.metadata.label(HEADLESS_LABEL).is_none();
+        let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| is_proxied) else {
             return Ok(());
         };
         let service_key = format!("{}/{service}", object.metadata.namespace);
@@ -466,6 +472,38 @@ pub(super) mod tests {
         let mut model = Model::new("n1", false, &[]);
         model.apply_service(EventType::Added, &web("d", "None", 0)).unwrap();
         assert!(model.ports("d/web").is_empty());
+    }
+
+    fn with_empty_label(mut object: Object, label: &str) -> Object {
+        let labels = &mut Arc::make_mut(&mut object.metadata).labels;
+        labels.push((label.into(), "".into()));
+        labels.sort();
+        object
+    }
+
+    #[test]
+    fn service_has_no_rules_while_it_is_labelled_for_another_proxy() {
+        let mut model = Model::new("n1", false, &[]);
+        let service = web("d", "10.43.0.7", 0);
+        let labelled_service = with_empty_label(service.clone(), SERVICE_PROXY_NAME_LABEL);
+        for (version, port_count) in [(&service, 1), (&labelled_service, 0), (&service, 1)] {
+            model.apply_service(EventType::Modified, version).unwrap();
+            assert!(model.take_changed().contains("d/web"));
+            assert_eq!(model.ports("d/web").len(), port_count);
+        }
+    }
+
+    #[test]
+    fn slice_is_ignored_while_it_is_labelled_as_headless() {
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
+        let endpoint_slice = slice("d", &[("10.42.0.2", "n1", Some(true))]);
+        let labelled_slice = with_empty_label(endpoint_slice.clone(), HEADLESS_LABEL);
+        for (version, endpoint_count) in [(&endpoint_slice, 1), (&labelled_slice, 0), (&endpoint_slice, 1)] {
+            model.apply_slice(EventType::Modified, version).unwrap();
+            assert!(model.take_changed().contains("d/web"));
+            assert_eq!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), endpoint_count);
+        }
     }
 
     #[test]
