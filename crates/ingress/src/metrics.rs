@@ -1,13 +1,14 @@
 //! Request counts and durations, by route. To bound the cardinality, all requests that match no route are counted with
 //! empty labels.
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, text::encode};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The metric labels for a route, which is one path under one host in an Ingress. All fields are empty for requests
@@ -38,6 +39,14 @@ impl RequestLabels {
         let Route { ingress, host, path, service } = route.clone();
         Self { ingress, host, path, service, code }
     }
+}
+
+/// The time series that a route has used so far. They are kept so that requests need not look them up by their labels.
+#[derive(Debug, Default)]
+pub(crate) struct RouteSeries {
+    durations: OnceLock<Histogram>,
+    /// The request counter for each status code.
+    requests: Mutex<Vec<(u16, Counter)>>,
 }
 
 /// Upper bounds of the duration histogram's buckets, in seconds.
@@ -71,10 +80,15 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counts a request and its duration.
-    pub(crate) fn observe(&self, route: &Route, code: u16, duration: Duration) {
-        self.durations.get_or_create(route).observe(duration.as_secs_f64());
-        self.requests.get_or_create(&RequestLabels::for_route(route, code)).inc();
+    /// Counts a request and its duration. `series` must not be used for any other route.
+    pub(crate) fn observe(&self, route: &Route, series: &RouteSeries, code: u16, duration: Duration) {
+        series.durations.get_or_init(|| self.durations.get_or_create_owned(route)).observe(duration.as_secs_f64());
+        let mut counters = series.requests.lock();
+        let index = counters.iter().position(|(known_code, _)| *known_code == code).unwrap_or(counters.len());
+        if index == counters.len() {
+            counters.push((code, self.requests.get_or_create_owned(&RequestLabels::for_route(route, code))));
+        }
+        counters[index].1.inc();
     }
 
     /// Removes the metrics for routes that are in `old` but not in `new`.
@@ -109,7 +123,7 @@ mod tests {
             |path: &str| Route { ingress: "n/a".into(), host: "h".into(), path: path.into(), service: "s".into() };
         let (old, new) = (route("/old"), route("/new"));
         for (route, code) in [(&old, 200), (&old, 404), (&new, 200), (&Route::default(), 404)] {
-            metrics.observe(route, code, Duration::from_millis(3));
+            metrics.observe(route, &RouteSeries::default(), code, Duration::from_millis(3));
         }
         let text = metrics.text().unwrap();
         let line =

@@ -3,7 +3,7 @@
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
 use crate::headers;
-use crate::metrics::{Metrics, Route};
+use crate::metrics::{Metrics, Route, RouteSeries};
 use crate::path;
 use crate::rewrite;
 use crate::routes::{RouteMatch, Table, Target};
@@ -101,23 +101,27 @@ impl Proxy {
             (request.method().clone(), request.uri().clone(), host.to_owned())
         });
         let table = self.table.load_full();
-        let mut route = None;
-        let response = self.route_and_forward(request, from, &table, &mut route).await.unwrap_or_else(Into::into);
-        self.metrics.observe(route.unwrap_or(&Route::default()), response.status().as_u16(), started.elapsed());
+        let mut target = None;
+        let response = self.route_and_forward(request, from, &table, &mut target).await.unwrap_or_else(Into::into);
+        let (status, took) = (response.status().as_u16(), started.elapsed());
+        match target {
+            Some(target) => self.metrics.observe(&target.route, &target.series, status, took),
+            None => self.metrics.observe(&Route::default(), &RouteSeries::default(), status, took),
+        }
         if let Some((method, uri, host)) = access_log {
-            let (client, status, took) = (from.client, response.status().as_u16(), started.elapsed());
+            let client = from.client;
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
         response
     }
 
-    /// Handles a request and sets `route` to the matching route, even if the request fails.
+    /// Handles a request and sets `matched_target` to the target of its route, even if the request fails.
     async fn route_and_forward<'a>(
         &self,
         mut request: Request<Incoming>,
         from: ClientConnection,
         table: &'a Table,
-        route: &mut Option<&'a Route>,
+        matched_target: &mut Option<&'a Target>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let requested_host = request_host(&request)?;
         if request.method() == Method::CONNECT {
@@ -136,7 +140,7 @@ impl Proxy {
                 return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path"));
             }
         };
-        *route = Some(&target.route);
+        *matched_target = Some(target);
         if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested_host.host).is_some() {
             return self.redirect(&requested_host, request.uri());
         }

@@ -20,6 +20,8 @@ use std::sync::Arc;
 pub struct Target {
     /// The route's metric labels.
     pub route: metrics::Route,
+    /// The route's time series.
+    pub(crate) series: metrics::RouteSeries,
     /// The Service and port.
     pub service: ServiceRef,
     /// The Service's endpoints.
@@ -80,6 +82,7 @@ impl Table {
                 let service = service_ref.service.as_str().into();
                 Arc::new(Target {
                     route: metrics::Route { ingress: key.clone(), host: host.into(), path: path.into(), service },
+                    series: metrics::RouteSeries::default(),
                     service: service_ref.clone(),
                     backend: backend_for(&ingress.namespace, service_ref),
                     settings: settings.clone(),
