@@ -2,12 +2,12 @@
 
 use crate::backend::{Protocol, cookie_value};
 use crate::body::SharedBody;
-use crate::headers::{self, ClientConnection};
+use crate::headers::{self, ClientInfo};
 use crate::http2::Http2Pool;
 use crate::proxy::{ErrorResponse, ResponseBody, streamed};
 use crate::routes::Target;
 use http::header::{HOST, SET_COOKIE};
-use http::uri::{PathAndQuery, Scheme};
+use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, request};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
@@ -46,10 +46,10 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) target: &'a Target,
     pub(crate) head: request::Parts,
     /// The host as the client sent it. It is forwarded in `Host` and `X-Forwarded-Host`.
-    pub(crate) host: String,
+    pub(crate) host: Option<HeaderValue>,
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
-    pub(crate) from: ClientConnection,
+    pub(crate) from: &'a ClientInfo,
     /// If the client asked for an upgrade: the requested protocol, and the future that yields the client's connection.
     pub(crate) upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
 }
@@ -88,7 +88,7 @@ impl Upstream {
         let first_index = sticky_endpoint.unwrap_or_else(|| target.backend.next(count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
         let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
-        headers::prepare_request(&mut outgoing.head, &outgoing.host, &outgoing.from, upgrade_protocol.as_ref());
+        headers::prepare_request(&mut outgoing.head, outgoing.host.as_ref(), outgoing.from, upgrade_protocol.as_ref());
         let mut error_response =
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
         let attempts = if count == 0 { 0 } else { count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
@@ -98,7 +98,7 @@ impl Upstream {
                 Ok(mut response) => {
                     let has_valid_cookie = sticky_endpoint.is_some() && attempt == 0;
                     if let Some(name) = cookie.filter(|_| !has_valid_cookie) {
-                        set_session_cookie(&mut response, &name, &endpoint, outgoing.from.tls);
+                        set_session_cookie(&mut response, &name, &endpoint, outgoing.from.connection.tls);
                     }
                     return Ok(self.finish(response, outgoing.upgrade));
                 }
@@ -182,7 +182,10 @@ impl UpstreamRequest<'_> {
     fn request(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
         let (http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
         // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
-        let authority = if http2 && !self.host.is_empty() { self.host.clone() } else { endpoint.to_string() };
+        let authority = match self.host.as_ref().filter(|_| http2) {
+            Some(host) => Authority::try_from(host.as_bytes())?,
+            None => Authority::try_from(endpoint.to_string())?,
+        };
         let version = if http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone()).build()?;
         let mut request =

@@ -35,6 +35,23 @@ pub struct ClientConnection {
     pub tls: bool,
 }
 
+/// A client's connection, with the header values that are the same for all its requests.
+#[derive(Debug)]
+pub(crate) struct ClientInfo {
+    pub(crate) connection: ClientConnection,
+    address: HeaderValue,
+    port: HeaderValue,
+}
+
+impl ClientInfo {
+    pub(crate) fn new(connection: ClientConnection) -> Self {
+        // An address is a valid header value, so the fallback is never used.
+        let address = HeaderValue::try_from(connection.client.to_canonical().to_string())
+            .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
+        Self { connection, address, port: connection.port.into() }
+    }
+}
+
 /// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request.
 pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
     let has_upgrade_token = comma_separated_values(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
@@ -58,8 +75,8 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
 /// `X-Forwarded-For`, are replaced because they cannot be trusted.
 pub(crate) fn prepare_request(
     head: &mut request::Parts,
-    host: &str,
-    from: &ClientConnection,
+    host: Option<&HeaderValue>,
+    from: &ClientInfo,
     upgrade: Option<&HeaderValue>,
 ) {
     let accepts_trailers = comma_separated_values(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
@@ -75,20 +92,13 @@ pub(crate) fn prepare_request(
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     join_cookies(headers);
-    let mut set_header = |name: HeaderName, text: &str| {
-        // The values are digits, addresses and a parsed authority, so this cannot fail.
-        if let Ok(value) = HeaderValue::from_str(text) {
-            headers.insert(name, value);
-        }
-    };
-    let client = from.client.to_canonical().to_string();
-    set_header(FORWARDED_FOR, &client);
-    set_header(REAL_IP, &client);
-    set_header(FORWARDED_PORT, &from.port.to_string());
-    set_header(FORWARDED_PROTO, if from.tls { "https" } else { "http" });
-    if !host.is_empty() {
-        set_header(FORWARDED_HOST, host);
-        set_header(HOST, host);
+    headers.insert(FORWARDED_FOR, from.address.clone());
+    headers.insert(REAL_IP, from.address.clone());
+    headers.insert(FORWARDED_PORT, from.port.clone());
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if from.connection.tls { "https" } else { "http" }));
+    if let Some(host) = host {
+        headers.insert(FORWARDED_HOST, host.clone());
+        headers.insert(HOST, host.clone());
     }
 }
 
@@ -137,7 +147,8 @@ mod tests {
             ("accept", "*/*"),
         ]);
         let from = ClientConnection { client: "::ffff:192.0.2.7".parse().expect("ip"), port: 80, tls: false };
-        prepare_request(&mut head, "a.example.com:8080", &from, None);
+        let host = HeaderValue::from_static("a.example.com:8080");
+        prepare_request(&mut head, Some(&host), &ClientInfo::new(from), None);
         let mut actual: Vec<String> =
             head.headers.iter().map(|(k, v)| format!("{k}: {}", v.to_str().expect("text"))).collect();
         actual.sort();

@@ -1,5 +1,6 @@
 //! The listeners: accept connections, handle TLS and HTTP, and shut down gracefully.
 
+use crate::headers::ClientInfo;
 use crate::proxy::{ClientConnection, Proxy, ResponseBody};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -162,10 +163,13 @@ impl Shared {
     + Send
     + 'static
     + use<> {
-        let proxy = self.proxy.clone();
+        let shared = Arc::new((self.proxy.clone(), ClientInfo::new(from)));
         service_fn(move |request: Request<Incoming>| {
-            let proxy = proxy.clone();
-            async move { Ok::<_, Infallible>(proxy.serve(request, from).await) }
+            let shared = shared.clone();
+            async move {
+                let (proxy, client) = &*shared;
+                Ok::<_, Infallible>(proxy.serve(request, client).await)
+            }
         })
     }
 
@@ -175,9 +179,11 @@ impl Shared {
         C: Future<Output = hyper::Result<()>>,
     {
         let mut connection = pin!(connection);
+        // Every poll locks the token, so each connection has its own.
+        let cancel = self.cancel.child_token();
         let result = tokio::select! {
             result = &mut connection => Ok(result),
-            () = self.cancel.cancelled() => {
+            () = cancel.cancelled() => {
                 shut_down(connection.as_mut());
                 tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }

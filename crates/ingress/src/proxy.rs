@@ -2,7 +2,7 @@
 
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
-use crate::headers;
+use crate::headers::{self, ClientInfo};
 use crate::metrics::{Metrics, Route, RouteSeries};
 use crate::path;
 use crate::rewrite;
@@ -71,8 +71,8 @@ pub struct Proxy {
 
 /// The host that a request asks for.
 struct RequestHost {
-    /// The host and port as the client sent them. Empty for an HTTP/1.0 request without a host.
-    raw: String,
+    /// The host and port as the client sent them. `None` for an HTTP/1.0 request without a host.
+    raw: Option<HeaderValue>,
     /// The host in lower case, without the port.
     host: String,
 }
@@ -94,7 +94,7 @@ impl Proxy {
     }
 
     /// Handles a request.
-    pub(crate) async fn serve(&self, request: Request<Incoming>, from: ClientConnection) -> Response<ResponseBody> {
+    pub(crate) async fn serve(&self, request: Request<Incoming>, from: &ClientInfo) -> Response<ResponseBody> {
         let started = tokio::time::Instant::now();
         let access_log = tracing::enabled!(target: "access", tracing::Level::DEBUG).then(|| {
             let host = request.headers().get(HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
@@ -109,7 +109,7 @@ impl Proxy {
             None => self.metrics.observe(&Route::default(), &RouteSeries::default(), status, took),
         }
         if let Some((method, uri, host)) = access_log {
-            let client = from.client;
+            let client = from.connection.client;
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
         response
@@ -119,7 +119,7 @@ impl Proxy {
     async fn route_and_forward<'a>(
         &self,
         mut request: Request<Incoming>,
-        from: ClientConnection,
+        from: &ClientInfo,
         table: &'a Table,
         matched_target: &mut Option<&'a Target>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
@@ -141,7 +141,10 @@ impl Proxy {
             }
         };
         *matched_target = Some(target);
-        if !from.tls && target.settings.ssl_redirect && self.certificates.find(&requested_host.host).is_some() {
+        if !from.connection.tls
+            && target.settings.ssl_redirect
+            && self.certificates.find(&requested_host.host).is_some()
+        {
             return self.redirect(&requested_host, request.uri());
         }
         check_content_length(&request, target)?;
@@ -180,7 +183,7 @@ fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorRespons
             Authority::try_from(header.as_bytes()).map_err(|_| bad_request("the Host header is malformed"))?
         }
         (None, None) if request.version() == Version::HTTP_10 => {
-            return Ok(RequestHost { raw: String::new(), host: String::new() });
+            return Ok(RequestHost { raw: None, host: String::new() });
         }
         (None, None) => return Err(bad_request("the request has no Host header")),
     };
@@ -188,7 +191,12 @@ fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorRespons
         return Err(bad_request("the Host header is malformed"));
     }
     let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    Ok(RequestHost { raw: authority.as_str().to_owned(), host })
+    let raw = match request.uri().authority() {
+        // An authority is a valid header value, so this cannot fail.
+        Some(_) => HeaderValue::from_str(authority.as_str()).ok(),
+        None => header.cloned(),
+    };
+    Ok(RequestHost { raw, host })
 }
 
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
