@@ -102,6 +102,10 @@ cases:
     key: shop/web
     with: {Service web: {spec: {ports: [{port: 8472, protocol: UDP}]}}}
     want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 8472/UDP is reserved for the nodes"}]
+  - name: the peer port of a server is reserved, even if it is not the default
+    key: shop/web
+    with: {Service web: {spec: {ports: [{port: 2390, protocol: TCP}]}}}
+    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 2390/TCP is reserved for the nodes"}]
   - name: the kubelet port of a node is reserved
     key: shop/web
     with:

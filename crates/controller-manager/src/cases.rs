@@ -146,6 +146,7 @@ fn controllers(
     let settings = Settings {
         cluster_cidr: pods.parse().expect("ranges"),
         service_cidr: services.parse().expect("ranges"),
+        peer_ports: vec![2390],
         ca_pem: "CA".into(),
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
         custom_kinds: tokio::sync::watch::channel(Arc::default()).1,

@@ -128,6 +128,8 @@ pub struct Config {
     pub custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>,
     /// The known resources of extension API servers.
     pub aggregated_resources: watch::Receiver<Arc<AggregatedResources>>,
+    /// The ports on which the servers accept replication traffic. Load balancers on the nodes cannot use them.
+    pub peer_ports: Vec<u16>,
     /// Names of disabled controllers.
     pub disabled: Vec<&'static str>,
     /// Metrics about the controllers themselves.
@@ -166,6 +168,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let settings = Settings {
         cluster_cidr: config.cluster_cidr,
         service_cidr: config.service_cidr,
+        peer_ports: config.peer_ports,
         ca_pem: config.ca_pem,
         signer: config.signer,
         custom_kinds: config.custom_kinds.clone(),
@@ -260,6 +263,7 @@ pub fn definitions() -> Vec<ControllerDef> {
     let settings = Settings {
         cluster_cidr: ClusterCidrs::default(),
         service_cidr: ClusterCidrs::default(),
+        peer_ports: Vec::new(),
         ca_pem: String::new(),
         signer: Arc::new(NoSigner),
         custom_kinds: watch::channel(Arc::default()).1,

@@ -121,6 +121,7 @@ impl Cluster {
             server_name: "s1_1".into(),
             custom_kinds: cluster.server.server.custom_kinds(),
             aggregated_resources: cluster.server.server.aggregated_resources(),
+            peer_ports: Vec::new(),
             disabled: Vec::new(),
             controller_metrics: Default::default(),
         };

@@ -96,6 +96,7 @@ impl Cluster {
             server_name: "s1_1".into(),
             custom_kinds: tokio::sync::watch::channel(Arc::from([])).1,
             aggregated_resources: tokio::sync::watch::channel(Arc::default()).1,
+            peer_ports: Vec::new(),
             disabled: Vec::new(),
             controller_metrics: Default::default(),
         };

@@ -176,6 +176,7 @@ impl Cluster {
             controller_metrics: Default::default(),
             custom_kinds: tokio::sync::watch::channel(Arc::from([])).1,
             aggregated_resources: tokio::sync::watch::channel(Arc::default()).1,
+            peer_ports: Vec::new(),
             disabled: Vec::new(),
         };
         tokio::spawn(run(config, self.cancel.clone()));

@@ -49,6 +49,7 @@ use tokio::sync::watch;
 pub(crate) struct Settings {
     pub(crate) cluster_cidr: ClusterCidrs,
     pub(crate) service_cidr: ClusterCidrs,
+    pub(crate) peer_ports: Vec<u16>,
     pub(crate) ca_pem: String,
     pub(crate) signer: Arc<dyn CertificateSigner>,
     /// The preferred version of each custom resource.
@@ -93,7 +94,7 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         endpoints::slices(),
         endpoints::endpoints(),
         endpoints::mirroring(),
-        load_balancer::def(),
+        load_balancer::def(settings.peer_ports),
         cluster_dns::def(settings.service_cidr),
         flow_schemas::def(),
         node_lifecycle::def(),

@@ -117,6 +117,8 @@ impl LeaderTasks {
             issuer: self.api.issuer(),
             members: self.members.clone(),
         };
+        let peer_port = |info: &MemberInfo| info.member.peer.rsplit_once(':')?.1.parse::<u16>().ok();
+        let peer_ports: Vec<u16> = self.members.borrow().iter().filter_map(peer_port).collect();
         let controllers = kybern_controller_manager::Config {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
@@ -130,6 +132,7 @@ impl LeaderTasks {
             server_name: self.name.clone(),
             custom_kinds: self.api.custom_kinds(),
             aggregated_resources: self.api.aggregated_resources(),
+            peer_ports,
             disabled: disabled_controllers(&self.disabled),
             controller_metrics: self.metrics.controllers.clone(),
         };

@@ -30,8 +30,8 @@ const CONFIG_KEY_KIND: &str = "config";
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
 
-/// Returns the controller's definition.
-pub(crate) fn def() -> ControllerDef {
+/// Returns the controller's definition. `peer_ports` are the servers' ports for replication traffic.
+pub(crate) fn def(peer_ports: Vec<u16>) -> ControllerDef {
     ControllerDef {
         name: NAME,
         watches: vec![
@@ -46,7 +46,7 @@ pub(crate) fn def() -> ControllerDef {
         seeds: Vec::new(),
         // A single worker, because each plan depends on the addresses of the other Services.
         workers: 1,
-        plan: Arc::new(plan),
+        plan: Arc::new(move |context, key| plan(context, key, &peer_ports)),
     }
 }
 
@@ -129,7 +129,7 @@ fn has_ip_family(service: &Service, address: IpAddr) -> bool {
     families.is_empty() || families.iter().any(|f| (f == "IPv6") == address.is_ipv6())
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan, Error> {
     if key.kind == CONFIG_KEY_KIND {
         return pools::plan_pool_events(context.view);
     }
@@ -143,7 +143,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let uses_pool = pools::is_pool_service(&config.0, &service);
     let result = match uses_pool {
         true => pools::addresses(context.view, item, &config)?,
-        false => nodes::addresses(context.view, item, &service, &config.0)?,
+        false => nodes::addresses(context.view, item, &service, &config.0, peer_ports)?,
     };
     let add_event = |plan: &mut Plan, warning: bool, reason: &str, message: String| {
         let involved_object = reference::<Service>(&item.object);

@@ -21,11 +21,17 @@ const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-
 
 /// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy uses one
 /// of the Service's ports.
-pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<AddressResult, Error> {
-    if let Some(port) = reserved_ports::reserved_port(view, service)? {
+pub(super) fn addresses(
+    view: &View,
+    item: &Item,
+    service: &Service,
+    pools: &Pools,
+    peer_ports: &[u16],
+) -> Result<AddressResult, Error> {
+    if let Some(port) = reserved_ports::reserved_port(view, service, peer_ports)? {
         return Ok(Err(format!("port {port} is reserved for the nodes")));
     }
-    if let Some((port, owner)) = port_owner(view, item, service, pools)? {
+    if let Some((port, owner)) = port_owner(view, item, service, pools, peer_ports)? {
         return Ok(Err(format!("port {port} of the nodes belongs to Service {owner}")));
     }
     let endpoint_nodes =
@@ -51,7 +57,13 @@ pub(super) fn addresses(view: &View, item: &Item, service: &Service, pools: &Poo
 
 /// If another Service owns one of this Service's ports, returns the port and that Service. Services that already have
 /// addresses take precedence, then older ones.
-fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Result<Option<(String, String)>, Error> {
+fn port_owner(
+    view: &View,
+    item: &Item,
+    service: &Service,
+    pools: &Pools,
+    peer_ports: &[u16],
+) -> Result<Option<(String, String)>, Error> {
     let rank = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
@@ -64,7 +76,7 @@ fn port_owner(view: &View, item: &Item, service: &Service, pools: &Pools) -> Res
             && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)
             && rank(other, &other_service) < own_rank
-            && reserved_ports::reserved_port(view, &other_service)?.is_none()
+            && reserved_ports::reserved_port(view, &other_service, peer_ports)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));
         }

@@ -18,14 +18,15 @@ const INGRESS_PORTS: [(i32, &str); 2] = [(80, "TCP"), (443, "TCP")];
 pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 
 /// Returns the first of the Service's ports that the nodes need for themselves.
-pub(super) fn reserved_port(view: &View, service: &Service) -> Result<Option<String>, Error> {
+pub(super) fn reserved_port(view: &View, service: &Service, peer_ports: &[u16]) -> Result<Option<String>, Error> {
     let slice: Option<EndpointSlice> = view.find(API_SERVER_SLICE.0, API_SERVER_SLICE.1)?;
-    let mut api_ports: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
+    let mut tcp_ports: Vec<i32> = slice.and_then(|s| s.ports).into_iter().flatten().filter_map(|p| p.port).collect();
     for item in view.of::<Node>().iter() {
-        api_ports.extend(kubelet_port(&decode::<Node>(item)?));
+        tcp_ports.extend(kubelet_port(&decode::<Node>(item)?));
     }
+    tcp_ports.extend(peer_ports.iter().copied().map(i32::from));
     let is_reserved =
-        |port: &(i32, &str)| RESERVED_PORTS.contains(port) || (port.1 == "TCP" && api_ports.contains(&port.0));
+        |port: &(i32, &str)| RESERVED_PORTS.contains(port) || (port.1 == "TCP" && tcp_ports.contains(&port.0));
     Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
 }
 
