@@ -55,7 +55,7 @@ impl Chain {
     /// If an option names an unknown plugin, or an enabled plugin has no configuration.
     pub fn new(options: &ChainOptions) -> Result<Self, Error> {
         let all_plugins: Vec<(Arc<dyn Plugin>, bool)> =
-            ALL_PLUGINS.iter().map(|(make, is_default)| (make(options), *is_default)).collect();
+            ALL_PLUGINS.iter().map(|(constructor, is_on_by_default)| (make(options), *is_on_by_default)).collect();
         let requested_names = options.enable.iter().chain(&options.disable);
         if let Some(unknown) =
             requested_names.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
@@ -65,8 +65,8 @@ impl Chain {
         let is_listed = |list: &[String], plugin: &dyn Plugin| list.iter().any(|name| name == plugin.name());
         let plugins = all_plugins
             .into_iter()
-            .filter(|(plugin, is_default)| {
-                (*is_default || is_listed(&options.enable, plugin.as_ref()))
+            .filter(|(plugin, is_on_by_default)| {
+                (*is_on_by_default || is_listed(&options.enable, plugin.as_ref()))
                     && !is_listed(&options.disable, plugin.as_ref())
             })
             .map(|(plugin, _)| plugin)

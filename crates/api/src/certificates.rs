@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn renewal_is_due_after_80_percent_of_the_lifetime() {
-        let at = |s| Timestamp::from_second(s).expect("a time");
+        let at = |seconds| Timestamp::from_second(seconds).expect("a time");
         assert_eq!(renew_at(at(100), at(200)), at(180));
         assert_eq!(renew_at(at(100), at(100)), at(100));
         assert_eq!(renew_at(at(200), at(100)), at(120), "a negative lifetime gives a time before `from`");

@@ -16,8 +16,10 @@ impl Plugin for AlwaysPullImages {
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|pod| applies_to(req) && has_new_image(req, pod)) else { return Ok(()) };
         let is_ephemeral_update = req.subresource == "ephemeralcontainers";
-        for list in CONTAINER_LISTS.iter().filter(|list| !is_ephemeral_update || **list == "ephemeralContainers") {
-            for container in spec_list_items_mut(pod, list) {
+        for list_name in
+            CONTAINER_LISTS.iter().filter(|list_name| !is_ephemeral_update || **list_name == "ephemeralContainers")
+        {
+            for container in spec_list_items_mut(pod, list_name) {
                 container.insert("imagePullPolicy".into(), "Always".into());
             }
         }
@@ -31,8 +33,8 @@ impl Plugin for AlwaysPullImages {
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-fn spec_list_items_mut<'p>(pod: &'p mut Value, list: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
-    let entries = pod.get_mut("spec").and_then(|spec| spec.get_mut(list)).and_then(Value::as_array_mut);
+fn spec_list_items_mut<'p>(pod: &'p mut Value, list_name: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
+    let entries = pod.get_mut("spec").and_then(|spec| spec.get_mut(list_name)).and_then(Value::as_array_mut);
     entries.into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
@@ -52,6 +54,6 @@ fn has_new_image(req: &Request<'_>, pod: &Value) -> bool {
 }
 
 fn images(pod: &Value) -> impl Iterator<Item = &Value> {
-    let lists = CONTAINER_LISTS.iter().filter_map(|list| pod["spec"][*list].as_array());
+    let lists = CONTAINER_LISTS.iter().filter_map(|list_name| pod["spec"][*list_name].as_array());
     lists.flatten().map(|container| &container["image"])
 }

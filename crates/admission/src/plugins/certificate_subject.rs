@@ -47,12 +47,12 @@ pub(crate) fn parse_subject(csr: &Value) -> Option<Subject> {
     let pem = STANDARD.decode(text(csr, "/spec/request")).ok()?;
     let (_, block) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
     let (_, request) = X509CertificationRequest::from_der(&block.contents).ok()?;
-    let name = &request.certification_request_info.subject;
+    let subject = &request.certification_request_info.subject;
     let to_strings = |attributes: &mut dyn Iterator<Item = &x509_parser::x509::AttributeTypeAndValue<'_>>| {
         attributes.map(|a| a.as_str().map(str::to_owned).ok()).collect::<Option<Vec<_>>>()
     };
     Some(Subject {
-        common_names: to_strings(&mut name.iter_common_name())?,
-        organizations: to_strings(&mut name.iter_organization())?,
+        common_names: to_strings(&mut subject.iter_common_name())?,
+        organizations: to_strings(&mut subject.iter_organization())?,
     })
 }

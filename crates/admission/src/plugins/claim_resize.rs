@@ -17,11 +17,11 @@ impl Plugin for PersistentVolumeClaimResize {
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_update = req.is_main_resource("", "persistentvolumeclaims", &[Operation::Update]);
         let (Some(claim), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
-        let size = |claim: &Value| {
+        let requested_size = |claim: &Value| {
             let requested = claim.pointer("/spec/resources/requests/storage")?;
             Quantity::from_value(requested).ok()
         };
-        if size(claim) <= size(old) {
+        if requested_size(claim) <= requested_size(old) {
             return Ok(());
         }
         if text(old, "/status/phase") != "Bound" {

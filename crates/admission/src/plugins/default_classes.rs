@@ -24,12 +24,13 @@ impl Plugin for DefaultStorageClass {
         let Some(claim) = obj.filter(|_| is_create) else { return Ok(()) };
         // The annotation is the deprecated form of `storageClassName`. An empty class name explicitly requests no
         // class.
-        let annotated = claim.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
-        if annotated || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
+        let has_class_annotation =
+            claim.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class").is_some();
+        if has_class_annotation || claim.pointer("/spec/storageClassName").is_some_and(|class| !class.is_null()) {
             return Ok(());
         }
-        let defaults = list_default_classes(ctx, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
-        if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(claim, "spec")) {
+        let default_classes = list_default_classes(ctx, "storage.k8s.io", "storageclasses", &DEFAULT_CLASS_ANNOTATIONS);
+        if let (Some(class), Some(spec)) = (newest_class_name(default_classes), object_mut(claim, "spec")) {
             spec.insert("storageClassName".into(), class.into());
         }
         Ok(())
@@ -47,13 +48,13 @@ impl Plugin for DefaultIngressClass {
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_create = req.is_main_resource("networking.k8s.io", "ingresses", &[Operation::Create]);
         let Some(ingress) = obj.filter(|_| is_create) else { return Ok(()) };
-        let annotated = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
-        if annotated || !text(ingress, "/spec/ingressClassName").is_empty() {
+        let has_class_annotation = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
+        if has_class_annotation || !text(ingress, "/spec/ingressClassName").is_empty() {
             return Ok(());
         }
-        let defaults =
+        let default_classes =
             list_default_classes(ctx, "networking.k8s.io", "ingressclasses", &[DEFAULT_INGRESS_CLASS_ANNOTATION]);
-        if let (Some(class), Some(spec)) = (newest_class_name(defaults), object_mut(ingress, "spec")) {
+        if let (Some(class), Some(spec)) = (newest_class_name(default_classes), object_mut(ingress, "spec")) {
             spec.insert("ingressClassName".into(), class.into());
         }
         Ok(())
@@ -85,6 +86,6 @@ fn list_default_classes(
 
 /// Returns the name of the newest class. As in Kubernetes, ties go to the name that sorts first.
 fn newest_class_name(classes: Vec<Object>) -> Option<String> {
-    let order = |class: &Object| (std::cmp::Reverse(class.metadata.creation_timestamp), class.metadata.name.clone());
-    classes.iter().min_by_key(|class| order(class)).map(|class| class.metadata.name.to_string())
+    let sort_key = |class: &Object| (std::cmp::Reverse(class.metadata.creation_timestamp), class.metadata.name.clone());
+    classes.iter().min_by_key(|class| sort_key(class)).map(|class| class.metadata.name.to_string())
 }

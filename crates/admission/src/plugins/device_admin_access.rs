@@ -44,13 +44,13 @@ impl Plugin for DeviceAdminAccess {
 
 /// Returns the path of the first field that requests or grants admin access.
 fn admin_access_field(claim: &Value) -> Option<String> {
-    const LISTS: [(&str, &str); 3] = [
+    const LISTS_AND_FLAGS: [(&str, &str); 3] = [
         ("/spec/devices/requests", "/exactly/adminAccess"),
         ("/spec/spec/devices/requests", "/exactly/adminAccess"),
         ("/status/allocation/devices/results", "/adminAccess"),
     ];
     let to_field_path = |pointer: &str| pointer.trim_start_matches('/').replace('/', ".");
-    LISTS.iter().rev().find_map(|(list_pointer, flag_pointer)| {
+    LISTS_AND_FLAGS.iter().rev().find_map(|(list_pointer, flag_pointer)| {
         let index =
             list(claim, list_pointer).iter().position(|item| item.pointer(flag_pointer) == Some(&Value::Bool(true)))?;
         Some(format!("{}[{index}].{}", to_field_path(list_pointer), to_field_path(flag_pointer)))

@@ -113,7 +113,7 @@ impl Limiter {
             LimitType::SourceAndObject => {
                 // Events from the core API and from `events.k8s.io` name their source in different fields, so both sets
                 // of fields are listed.
-                let parts = [
+                let pointers = [
                     "/source/component",
                     "/source/host",
                     "/reportingComponent",
@@ -124,7 +124,7 @@ impl Limiter {
                     "/involvedObject/uid",
                     "/involvedObject/apiVersion",
                 ];
-                parts.map(|part| text(event, part)).join("/")
+                pointers.map(|pointer| text(event, pointer)).join("/")
             }
         }
     }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn at(milliseconds: i64) -> Timestamp {
+    fn at_millis(milliseconds: i64) -> Timestamp {
         Timestamp::from_millisecond(1_800_000_000_000 + milliseconds).expect("a time")
     }
 
@@ -181,21 +181,30 @@ mod tests {
     #[test]
     fn burst_is_allowed_and_then_the_rate_applies() {
         let rate_limiter = limiter(2, 3, 0);
-        let taken = |t: i64| (0..10).filter(|_| rate_limiter.try_take("a", at(t))).count();
-        assert_eq!([taken(0), taken(400), taken(700), taken(1600), taken(100_000)], [3, 0, 1, 2, 3]);
-        assert_eq!(taken(50_000), 0, "a clock that jumps backwards adds no tokens");
-        assert!(rate_limiter.try_take("b", at(0)), "another key has its own bucket");
+        let tokens_taken_at = |millis: i64| (0..10).filter(|_| rate_limiter.try_take("a", at_millis(millis))).count();
+        assert_eq!(
+            [
+                tokens_taken_at(0),
+                tokens_taken_at(400),
+                tokens_taken_at(700),
+                tokens_taken_at(1600),
+                tokens_taken_at(100_000)
+            ],
+            [3, 0, 1, 2, 3]
+        );
+        assert_eq!(tokens_taken_at(50_000), 0, "a clock that jumps backwards adds no tokens");
+        assert!(rate_limiter.try_take("b", at_millis(0)), "another key has its own bucket");
     }
 
     #[test]
     fn number_of_buckets_is_bounded_and_recent_keys_stay_limited() {
         let rate_limiter = limiter(1, 1, 3);
-        assert!(rate_limiter.try_take("busy", at(0)));
+        assert!(rate_limiter.try_take("busy", at_millis(0)));
         for i in 0..100 {
-            rate_limiter.try_take(&format!("k{i}"), at(2000 + i));
+            rate_limiter.try_take(&format!("k{i}"), at_millis(2000 + i));
             assert!(rate_limiter.buckets.lock().len() <= 3);
         }
-        assert!(rate_limiter.try_take("k", at(2200)) && !rate_limiter.try_take("k", at(2201)));
+        assert!(rate_limiter.try_take("k", at_millis(2200)) && !rate_limiter.try_take("k", at_millis(2201)));
     }
 
     #[test]

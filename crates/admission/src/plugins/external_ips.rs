@@ -17,9 +17,9 @@ impl Plugin for DenyServiceExternalIPs {
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
         let Some(service) = obj.filter(|_| req.is_main_resource("", "services", &operations)) else { return Ok(()) };
-        let path = "/spec/externalIPs";
-        let old_ips = req.old.map_or(&[][..], |old| list(old, path));
-        if list(service, path).iter().any(|address| !old_ips.contains(address)) {
+        let pointer = "/spec/externalIPs";
+        let old_ips = req.old.map_or(&[][..], |old| list(old, pointer));
+        if list(service, pointer).iter().any(|address| !old_ips.contains(address)) {
             return Err(req.forbidden("Use of external IPs is denied by admission control."));
         }
         Ok(())

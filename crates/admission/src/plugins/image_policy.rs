@@ -221,18 +221,18 @@ mod tests {
 
     #[test]
     fn settings_are_parsed_from_the_kubernetes_configuration_format() {
-        let read = |overrides: Value| {
+        let parse = |overrides: Value| {
             let mut settings = json!({"kubeConfigFile": "/hook"});
             settings.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             parse_image_policy_settings(&json!({"imagePolicy": settings}))
         };
-        let defaults = read(json!({})).expect("valid settings");
+        let defaults = parse(json!({})).expect("valid settings");
         assert_eq!(
             (defaults.ttl, defaults.retry, defaults.default_allow),
             ((300, 30), Duration::from_millis(500), false)
         );
         let custom = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
-        let custom = read(custom).expect("valid settings");
+        let custom = parse(custom).expect("valid settings");
         assert_eq!((custom.ttl, custom.retry, custom.default_allow), ((50, 0), Duration::from_millis(20), true));
         for (overrides, field) in [
             (json!({"allowTTL": 1801}), "allowTTL"),
@@ -240,7 +240,7 @@ mod tests {
             (json!({"retryBackoff": -1}), "retryBackoff"),
             (json!({"other": 1}), "other"),
         ] {
-            assert!(read(overrides).expect_err("invalid settings").contains(field));
+            assert!(parse(overrides).expect_err("invalid settings").contains(field));
         }
         assert!(parse_image_policy_settings(&json!({})).is_err());
     }

@@ -97,12 +97,13 @@ fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) ->
         let Some(target) = resources.entry(target_field).or_insert_with(|| Map::new().into()).as_object_mut() else {
             continue;
         };
-        let missing: Vec<_> = defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
-        if !missing.is_empty() {
-            let resource_names: Vec<&str> = missing.iter().map(|(resource, _)| resource.as_str()).collect();
+        let missing_defaults: Vec<_> =
+            defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
+        if !missing_defaults.is_empty() {
+            let resource_names: Vec<&str> = missing_defaults.iter().map(|(resource, _)| resource.as_str()).collect();
             notes.push(format!("{} {noun} for {container_type} {name}", resource_names.join(", ")));
         }
-        target.extend(missing.into_iter().map(|(resource, amount)| (resource.clone(), amount.clone())));
+        target.extend(missing_defaults.into_iter().map(|(resource, amount)| (resource.clone(), amount.clone())));
     }
     notes
 }

@@ -33,22 +33,23 @@ impl Plugin for NodeDeclaredFeatureValidator {
         if text(pod, "/spec/nodeName").is_empty() {
             return Ok(());
         }
-        let needed = FEATURES.iter().filter(|(_, is_needed)| is_needed(old, pod)).map(|(feature, _)| *feature);
-        let needed: Vec<&str> = needed.collect();
-        if needed.is_empty() {
+        let needed_features = FEATURES.iter().filter(|(_, is_needed)| is_needed(old, pod)).map(|(feature, _)| *feature);
+        let needed_features: Vec<&str> = needed_features.collect();
+        if needed_features.is_empty() {
             return Ok(());
         }
         let node = node_of(pod, req, ctx)?;
-        let declared = list(&node, "/status/declaredFeatures");
+        let declared_features = list(&node, "/status/declaredFeatures");
         // Node agents from older releases support these features but do not declare any.
-        if declared.is_empty() {
+        if declared_features.is_empty() {
             return Ok(());
         }
-        let missing: Vec<&str> = needed.into_iter().filter(|name| declared.iter().all(|d| d != name)).collect();
-        if missing.is_empty() {
+        let missing_features: Vec<&str> =
+            needed_features.into_iter().filter(|name| declared_features.iter().all(|d| d != name)).collect();
+        if missing_features.is_empty() {
             return Ok(());
         }
-        let (features, node) = (missing.join(", "), text(pod, "/spec/nodeName"));
+        let (features, node) = (missing_features.join(", "), text(pod, "/spec/nodeName"));
         Err(req.forbidden(&format!("pod update requires features {features} which are not available on node {node:?}")))
     }
 }
@@ -64,12 +65,12 @@ pub(super) fn node_of(pod: &Value, req: &Request<'_>, ctx: &AdmissionContext<'_>
 }
 
 fn resizes_guaranteed_cpu(old: &Value, new: &Value) -> bool {
-    let cpu = |container: &Value| {
+    let cpu_request = |container: &Value| {
         let requested = tree::at(container, "resources.requests.cpu").map(Quantity::from_value);
         requested.and_then(Result::ok).unwrap_or(Quantity::ZERO)
     };
     let mut containers = list(old, "/spec/containers").iter().zip(list(new, "/spec/containers"));
-    text(old, "/status/qosClass") == "Guaranteed" && containers.any(|(old, new)| cpu(old) != cpu(new))
+    text(old, "/status/qosClass") == "Guaranteed" && containers.any(|(old, new)| cpu_request(old) != cpu_request(new))
 }
 
 fn resizes_pod_level_resources(old: &Value, new: &Value) -> bool {

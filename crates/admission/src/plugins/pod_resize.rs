@@ -11,7 +11,7 @@ use kybern_api::tree;
 use serde_json::Value;
 
 /// The resources that a resize can change.
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 #[derive(Debug)]
 pub(crate) struct PodResizeValidator;
@@ -30,18 +30,18 @@ impl Plugin for PodResizeValidator {
         let node = node_of(pod, req, ctx)?;
         let (requested, allocatable) =
             (pod_resources(&pod["spec"], "requests"), resource_list(tree::at(&node, "status.allocatable")));
-        let excess = RESIZABLE.into_iter().filter_map(|name| {
+        let shortages = RESIZABLE_RESOURCES.into_iter().filter_map(|name| {
             let [requested, allocatable] =
                 [&requested, &allocatable].map(|amounts| amounts.get(name).copied().unwrap_or(Quantity::ZERO));
             let count = |amount| to_counter(name, amount);
             (requested > allocatable)
                 .then(|| format!("{name}, requested: {}, allocatable: {}", count(requested), count(allocatable)))
         });
-        let excess: Vec<String> = excess.collect();
-        if excess.is_empty() {
+        let shortages: Vec<String> = shortages.collect();
+        if shortages.is_empty() {
             return Ok(());
         }
-        let message = format!("node didn't have enough allocatable resources: {}", excess.join("; "));
+        let message = format!("node didn't have enough allocatable resources: {}", shortages.join("; "));
         let mut status = req.forbidden(&message);
         // Autoscalers recognise this error by the entry in `details.causes`.
         let cause = Cause { reason: "NodeCapacity".into(), ..Cause::default() };

@@ -125,10 +125,10 @@ impl PodSecurity {
         let old_labels = req.old.and_then(|old| old.pointer("/metadata/labels"));
         let [new, old] = [labels, old_labels].map(|labels| Policy::from_labels(labels, &self.0.defaults));
         if self.0.exempts_namespace(name) {
-            let policy = new.describe(labels);
-            if !policy.is_empty() {
+            let policy_text = new.describe(labels);
+            if !policy_text.is_empty() {
                 let phrase = "is exempt from Pod Security, and the policy";
-                (ctx.warn)(format!("namespace \"{name}\" {phrase} ({policy}) will be ignored"));
+                (ctx.warn)(format!("namespace \"{name}\" {phrase} ({policy_text}) will be ignored"));
             }
         } else if req.old.is_some() && new.enforce != old.enforce && new.enforce.level != Level::Privileged {
             warn_about_existing_pods(&new.enforce, name, ctx);

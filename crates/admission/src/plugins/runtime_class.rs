@@ -54,8 +54,8 @@ fn class_of(req: &Request<'_>, pod: &Value, ctx: &AdmissionContext<'_>) -> Resul
     if name.is_empty() {
         return Ok(None);
     }
-    let missing = || req.forbidden(&format!("pod rejected: RuntimeClass \"{name}\" not found"));
-    let object = ctx.objects.get("node.k8s.io", "runtimeclasses", "", name).ok_or_else(missing)?;
+    let not_found_error = || req.forbidden(&format!("pod rejected: RuntimeClass \"{name}\" not found"));
+    let object = ctx.objects.get("node.k8s.io", "runtimeclasses", "", name).ok_or_else(not_found_error)?;
     object.tree().map(Some).map_err(|e| Status::internal(e.to_string()))
 }
 

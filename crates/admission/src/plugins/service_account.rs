@@ -123,31 +123,31 @@ fn mount_token(spec: &mut Map<String, Value>, ctx: &AdmissionContext<'_>) {
         .and_then(Value::as_array)
         .into_iter()
         .flatten()
-        .map(|volume| text(volume, "/name"))
+        .map(|volume_name| text(volume_name, "/name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);
-    let volume = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", ctx.ids.name_suffix()));
+    let volume_name = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", ctx.ids.name_suffix()));
     let mut is_mounted = false;
     for list_name in ["initContainers", "containers"] {
         for container in spec.get_mut(list_name).and_then(Value::as_array_mut).into_iter().flatten() {
-            is_mounted |= add_token_mount(container, &volume);
+            is_mounted |= add_token_mount(container, &volume_name);
         }
     }
     if is_mounted
         && existing_name.is_none()
         && let Some(volumes) = list_mut(spec, "volumes")
     {
-        volumes.push(token_volume(&volume));
+        volumes.push(token_volume(&volume_name));
     }
 }
 
 /// Mounts the volume at `MOUNT_PATH`. Returns false if the container already has a mount there.
-fn add_token_mount(container: &mut Value, volume: &str) -> bool {
+fn add_token_mount(container: &mut Value, volume_name: &str) -> bool {
     let Some(mounts) = container.as_object_mut().and_then(|c| list_mut(c, "volumeMounts")) else { return false };
     if mounts.iter().any(|mount| text(mount, "/mountPath") == MOUNT_PATH) {
         return false;
     }
-    mounts.push(json!({ "name": volume, "readOnly": true, "mountPath": MOUNT_PATH }));
+    mounts.push(json!({ "name": volume_name, "readOnly": true, "mountPath": MOUNT_PATH }));
     true
 }
 

@@ -25,10 +25,10 @@ impl Plugin for StorageObjectInUseProtection {
         let entry =
             FINALIZERS.iter().find(|(group, resource, _)| req.is_main_resource(group, resource, &[Operation::Create]));
         let (Some((_, _, finalizer)), Some(object)) = (entry, obj) else { return Ok(()) };
-        if let Some(list) = object_mut(object, "metadata").and_then(|metadata| list_mut(metadata, "finalizers"))
-            && !list.iter().any(|found| found == finalizer)
+        if let Some(finalizers) = object_mut(object, "metadata").and_then(|metadata| list_mut(metadata, "finalizers"))
+            && !finalizers.iter().any(|existing| existing == finalizer)
         {
-            list.push((*finalizer).into());
+            finalizers.push((*finalizer).into());
         }
         Ok(())
     }

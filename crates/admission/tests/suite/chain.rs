@@ -3,8 +3,8 @@
 use kybern_admission::{Chain, ChainOptions, Error};
 
 fn options(enable: &[&str], disable: &[&str]) -> ChainOptions {
-    let list = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
-    ChainOptions { enable: list(enable), disable: list(disable), ..ChainOptions::default() }
+    let to_strings = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
+    ChainOptions { enable: to_strings(enable), disable: to_strings(disable), ..ChainOptions::default() }
 }
 
 #[test]

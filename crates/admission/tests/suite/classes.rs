@@ -9,11 +9,24 @@ const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-de
 
 fn lister() -> FakeLister {
     let mut lister = FakeLister::new();
-    let annotated = |annotation: &str, value: &str| json!({ "metadata": { "annotations": { annotation: value } } });
+    let annotated_object =
+        |annotation: &str, value: &str| json!({ "metadata": { "annotations": { annotation: value } } });
     for (name, value) in [("slow", "false"), ("fast", "true"), ("faster", "true")] {
-        lister.put("storage.k8s.io", "storageclasses", "", name, annotated(DEFAULT_STORAGE_CLASS_ANNOTATION, value));
+        lister.put(
+            "storage.k8s.io",
+            "storageclasses",
+            "",
+            name,
+            annotated_object(DEFAULT_STORAGE_CLASS_ANNOTATION, value),
+        );
     }
-    lister.put("networking.k8s.io", "ingressclasses", "", "web", annotated(DEFAULT_INGRESS_CLASS_ANNOTATION, "true"));
+    lister.put(
+        "networking.k8s.io",
+        "ingressclasses",
+        "",
+        "web",
+        annotated_object(DEFAULT_INGRESS_CLASS_ANNOTATION, "true"),
+    );
     lister.put("node.k8s.io", "runtimeclasses", "", "plain", json!({ "handler": "runc" }));
     let vm = json!({
         "handler": "vm", "overhead": { "podFixed": { "memory": "64Mi" } },
@@ -109,13 +122,15 @@ fn claim_can_be_expanded_only_if_its_class_allows_it() {
 #[test]
 fn pod_gets_the_overhead_and_scheduling_rules_of_its_runtime_class() {
     let send = |spec: Value| Call::default().send(&lister(), json!({ "spec": spec })).map(|pod| pod["spec"].clone());
-    let vm = send(json!({ "runtimeClassName": "vm", "nodeSelector": { "a": "b" } })).expect("admitted");
-    assert_eq!(vm["overhead"], json!({ "memory": "64Mi" }));
-    assert_eq!(vm["nodeSelector"], json!({ "a": "b", "vm": "yes" }));
-    assert!(vm["tolerations"].as_array().expect("a list").contains(&json!({ "key": "vm", "operator": "Exists" })));
+    let vm_pod_spec = send(json!({ "runtimeClassName": "vm", "nodeSelector": { "a": "b" } })).expect("admitted");
+    assert_eq!(vm_pod_spec["overhead"], json!({ "memory": "64Mi" }));
+    assert_eq!(vm_pod_spec["nodeSelector"], json!({ "a": "b", "vm": "yes" }));
+    assert!(
+        vm_pod_spec["tolerations"].as_array().expect("a list").contains(&json!({ "key": "vm", "operator": "Exists" }))
+    );
     assert!(send(json!({ "runtimeClassName": "vm", "overhead": { "memory": "64Mi" } })).is_ok());
-    let plain = send(json!({ "runtimeClassName": "plain" })).expect("admitted");
-    assert!(plain["overhead"].is_null() && plain["nodeSelector"].is_null());
+    let plain_pod_spec = send(json!({ "runtimeClassName": "plain" })).expect("admitted");
+    assert!(plain_pod_spec["overhead"].is_null() && plain_pod_spec["nodeSelector"].is_null());
     for (spec, expected_error) in [
         (json!({ "runtimeClassName": "ghost" }), "RuntimeClass \"ghost\" not found"),
         (json!({ "runtimeClassName": "vm", "overhead": { "memory": "1" } }), "doesn't match"),

@@ -29,9 +29,9 @@ fn claims_with_admin_access_require_a_labelled_namespace() {
 
 #[test]
 fn an_allocation_grants_admin_access_in_labelled_namespaces_only() {
-    let mut allocated = claim(false);
-    allocated["status"] = json!({"allocation": {"devices": {"results": [{"device": "d", "adminAccess": true}]}}});
-    let send = |old: Value| {
+    let mut allocated_claim = claim(false);
+    allocated_claim["status"] = json!({"allocation": {"devices": {"results": [{"device": "d", "adminAccess": true}]}}});
+    let is_admitted_after = |old: Value| {
         let call = Call {
             group: "resource.k8s.io",
             resource: "resourceclaims",
@@ -40,8 +40,8 @@ fn an_allocation_grants_admin_access_in_labelled_namespaces_only() {
             old: Some(old),
             ..Call::default()
         };
-        call.send(&FakeLister::new(), allocated.clone()).is_ok()
+        call.send(&FakeLister::new(), allocated_claim.clone()).is_ok()
     };
-    assert!(!send(claim(false)));
-    assert!(send(allocated.clone()), "access that was already granted is not checked again");
+    assert!(!is_admitted_after(claim(false)));
+    assert!(is_admitted_after(allocated_claim.clone()), "access that was already granted is not checked again");
 }

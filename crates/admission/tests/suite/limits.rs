@@ -19,8 +19,9 @@ fn defaults_fill_in_missing_requests_and_limits() {
     let lister = lister(json!([{
         "type": "Container", "default": { "cpu": "300m", "memory": "200Mi" }, "defaultRequest": { "cpu": "100m" },
     }]));
-    let explicit = json!({ "name": "b", "resources": { "limits": { "cpu": "1" }, "requests": { "cpu": "500m" } } });
-    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }, explicit]))).expect("admitted");
+    let explicit_container =
+        json!({ "name": "b", "resources": { "limits": { "cpu": "1" }, "requests": { "cpu": "500m" } } });
+    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }, explicit_container]))).expect("admitted");
     let resources = |index: usize| stored["spec"]["containers"][index]["resources"].clone();
     assert_eq!(resources(0), json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "300m", "memory": "200Mi" } }));
     assert_eq!(resources(1), json!({ "requests": { "cpu": "500m" }, "limits": { "cpu": "1", "memory": "200Mi" } }));

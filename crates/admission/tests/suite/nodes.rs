@@ -77,16 +77,16 @@ fn node_may_only_set_allowed_labels() {
     ] {
         let bare = json!({ "metadata": { "name": "n1" } });
         let labelled = |value: &str| json!({ "metadata": { "name": "n1", "labels": { label: value } } });
-        let (one, two) = (labelled("1"), labelled("2"));
+        let (label_is_1, label_is_2) = (labelled("1"), labelled("2"));
         for (case, operation, new, old) in [
-            ("create", Create, &one, &Value::Null),
-            ("add", Update, &one, &bare),
-            ("change", Update, &two, &one),
-            ("remove", Update, &bare, &one),
+            ("create", Create, &label_is_1, &Value::Null),
+            ("add", Update, &label_is_1, &bare),
+            ("change", Update, &label_is_2, &label_is_1),
+            ("remove", Update, &bare, &label_is_1),
         ] {
             assert_eq!(write_node(operation, "n1", new.clone(), old.clone()).is_ok(), allowed, "{case} {label}");
         }
-        assert_eq!(write_node(Update, "n1", one.clone(), one), Ok(()), "unchanged {label}");
+        assert_eq!(write_node(Update, "n1", label_is_1.clone(), label_is_1), Ok(()), "unchanged {label}");
     }
 }
 
@@ -216,7 +216,7 @@ fn node_may_only_create_mirror_pods_without_references() {
 
 #[test]
 fn node_may_only_write_pods_bound_to_it() {
-    let stored =
+    let pod_on =
         |node: &str| json!({ "metadata": { "labels": { "a": "b" } }, "spec": { "nodeName": node }, "status": {} });
     for (subresource, operation, own_pod_allowed, other_pod_allowed) in [
         ("", Delete, true, false),
@@ -228,20 +228,20 @@ fn node_may_only_write_pods_bound_to_it() {
         ("exec", Create, false, false),
     ] {
         let cases = [
-            ("mine", Some(stored("n1")), own_pod_allowed),
-            ("other", Some(stored("n2")), other_pod_allowed),
+            ("mine", Some(pod_on("n1")), own_pod_allowed),
+            ("other", Some(pod_on("n2")), other_pod_allowed),
             // Without `old`, a status update is compared with an empty pod, so it appears to add labels.
             ("mine", None, own_pod_allowed && subresource != "status"),
             ("other", None, other_pod_allowed),
             ("ghost", None, false),
             // The check uses the request's `old` pod (bound to n2), not the pod with the same name in the lister (bound
             // to n1).
-            ("mine", Some(stored("n2")), false),
+            ("mine", Some(pod_on("n2")), false),
         ];
         for (name, old, allowed) in cases {
             let call = Call { subresource, operation, name, old: old.clone(), ..Call::default() };
             let case = format!("{subresource} {operation:?} {name} {old:?}");
-            assert_eq!(send(call, stored("n1")).is_ok(), allowed, "{case}");
+            assert_eq!(send(call, pod_on("n1")).is_ok(), allowed, "{case}");
         }
     }
 }
@@ -308,13 +308,13 @@ fn node_may_only_request_tokens_that_its_pods_use() {
 
 #[test]
 fn node_may_only_write_its_own_lease_and_certificate_requests() {
-    let lease = |namespace: &'static str, name: &'static str| {
+    let may_create_lease = |namespace: &'static str, name: &'static str| {
         let call = Call { group: "coordination.k8s.io", resource: "leases", namespace, name, ..Call::default() };
         send(call, json!({ "metadata": { "name": name } })).is_ok()
     };
-    assert!(lease("kube-node-lease", "n1"));
-    assert!(!lease("kube-node-lease", "n2") && !lease("kube-system", "n1"));
-    let create_csr = |subject: &str, signer: &str| {
+    assert!(may_create_lease("kube-node-lease", "n1"));
+    assert!(!may_create_lease("kube-node-lease", "n2") && !may_create_lease("kube-system", "n1"));
+    let may_create_csr = |subject: &str, signer: &str| {
         let call = Call {
             group: "certificates.k8s.io",
             resource: "certificatesigningrequests",
@@ -323,10 +323,10 @@ fn node_may_only_write_its_own_lease_and_certificate_requests() {
         };
         send(call, signing_request(subject, signer)).is_ok()
     };
-    assert!(create_csr("/O=system:nodes/CN=system:node:n1", "kube-apiserver-client-kubelet"));
-    assert!(!create_csr("/O=system:nodes/CN=system:node:n2", "kube-apiserver-client-kubelet"));
-    assert!(!create_csr("/O=system:nodes/CN=system:node:n2", "kubelet-serving"));
-    assert!(!create_csr("/O=system:nodes/CN=system:node:n1/CN=system:node:n2", "kubelet-serving"));
+    assert!(may_create_csr("/O=system:nodes/CN=system:node:n1", "kube-apiserver-client-kubelet"));
+    assert!(!may_create_csr("/O=system:nodes/CN=system:node:n2", "kube-apiserver-client-kubelet"));
+    assert!(!may_create_csr("/O=system:nodes/CN=system:node:n2", "kubelet-serving"));
+    assert!(!may_create_csr("/O=system:nodes/CN=system:node:n1/CN=system:node:n2", "kubelet-serving"));
 }
 
 #[test]

@@ -80,7 +80,7 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     lister.put("", "serviceaccounts", "ns", "no-automount", json!({ "automountServiceAccountToken": false }));
     lister.put("", "serviceaccounts", "ns", "with-pull-secret", json!({ "imagePullSecrets": [{ "name": "reg" }] }));
     // Each case has the service account, the pod's automount field, and whether the token is mounted.
-    for (account, automount, mounted) in [
+    for (account, automount, is_mounted) in [
         ("default", None, true),
         ("default", Some(false), false),
         ("no-automount", None, false),
@@ -91,7 +91,7 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
         if let Some(automount) = automount {
             pod["spec"]["automountServiceAccountToken"] = automount.into();
         }
-        assert_eq!(admitted_spec(&lister, pod)["volumes"].is_array(), mounted, "{account} {automount:?}");
+        assert_eq!(admitted_spec(&lister, pod)["volumes"].is_array(), is_mounted, "{account} {automount:?}");
     }
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     let custom_mounts = json!([{ "name": "mine", "mountPath": path }]);
@@ -225,10 +225,10 @@ fn pods_tolerate_a_not_ready_or_unreachable_node_for_five_minutes() {
         admitted_spec(&FakeLister::new(), pod)["tolerations"].as_array().expect("a list").clone()
     };
     let count_defaults = |list: &[Value]| list.iter().filter(|t| t["tolerationSeconds"] == 300).count();
-    let both = tolerations(Value::Null);
-    assert_eq!(count_defaults(&both), 2);
+    let default_tolerations = tolerations(Value::Null);
+    assert_eq!(count_defaults(&default_tolerations), 2);
     assert_eq!(
-        both[0],
+        default_tolerations[0],
         json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300 })
     );
     let custom = json!([{
@@ -290,14 +290,14 @@ fn approving_and_signing_require_permission_on_the_signer() {
 /// Returns a CertificateSigningRequest for this subject. Runs `openssl` to generate the request.
 pub fn signing_request(subject: &str, signer: &str) -> Value {
     let dir = tempfile::tempdir().expect("dir");
-    let out = std::process::Command::new("openssl")
+    let output = std::process::Command::new("openssl")
         .current_dir(dir.path())
         .args(["req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-keyout", "k"])
         .args(["-multivalue-rdn", "-subj", subject])
         .output()
         .expect("openssl runs");
-    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
-    json!({ "spec": { "signerName": format!("kubernetes.io/{signer}"), "request": STANDARD.encode(out.stdout) } })
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    json!({ "spec": { "signerName": format!("kubernetes.io/{signer}"), "request": STANDARD.encode(output.stdout) } })
 }
 
 #[test]
@@ -316,9 +316,10 @@ fn client_csr_for_the_masters_or_servers_group_is_rejected() {
         assert_eq!(send(signing_request(subject, signer)).expect_err(subject).code, 403, "{subject}");
     }
     assert!(send(signing_request("/O=system:masters/CN=jane", "legacy-unknown")).is_ok());
-    for broken in ["", "!", "eA=="] {
-        let object = json!({ "spec": { "signerName": "kubernetes.io/kube-apiserver-client", "request": broken } });
-        assert!(send(object).is_err(), "{broken}");
+    for invalid_request in ["", "!", "eA=="] {
+        let object =
+            json!({ "spec": { "signerName": "kubernetes.io/kube-apiserver-client", "request": invalid_request } });
+        assert!(send(object).is_err(), "{invalid_request}");
     }
 }
 

@@ -81,12 +81,12 @@ fn lister_enforcing(standard: &str) -> FakeLister {
 #[test]
 fn each_check_reports_the_expected_findings_at_each_level_and_version() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/pod-security.yaml")).expect("cases");
-    let mut checked = 0;
+    let mut check_count = 0;
     for case in &cases {
-        let newest =
+        let at_latest_version =
             [("privileged:latest", ""), ("baseline:latest", &case.baseline), ("restricted:latest", &case.restricted)];
-        let others = case.at.iter().map(|(standard, findings)| (standard.as_str(), findings.as_str()));
-        for (standard, findings) in newest.into_iter().chain(others) {
+        let at_older_versions = case.at.iter().map(|(standard, findings)| (standard.as_str(), findings.as_str()));
+        for (standard, findings) in at_latest_version.into_iter().chain(at_older_versions) {
             let outcome = Call::default().send(&lister_enforcing(standard), pod(case));
             let message = outcome.err().map(|error| error.message).unwrap_or_default();
             let expected = match findings {
@@ -94,10 +94,10 @@ fn each_check_reports_the_expected_findings_at_each_level_and_version() {
                 f => format!("pods \"x\" is forbidden: violates PodSecurity \"{standard}\": {f}"),
             };
             assert_eq!(message, expected, "{} at {standard}", case.why);
-            checked += 1;
+            check_count += 1;
         }
     }
-    assert!(checked >= 200, "{checked} checks");
+    assert!(check_count >= 200, "{check_count} checks");
 }
 
 fn privileged_pod() -> Value {
@@ -182,13 +182,13 @@ fn namespace_labels_must_have_valid_levels_and_versions() {
     }
     let update = Call { operation: Operation::Update, old: Some(invalid.clone()), ..create() };
     update.send(&FakeLister::new(), invalid).expect("labels that were already invalid do not block an update");
-    for good in ["latest", "v1.0", "v1.36", "v1.99"] {
-        let labels = json!({key("enforce"): "restricted", key("enforce-version"): good});
-        create().send(&FakeLister::new(), namespace(&labels)).expect(good);
+    for valid_version in ["latest", "v1.0", "v1.36", "v1.99"] {
+        let labels = json!({key("enforce"): "restricted", key("enforce-version"): valid_version});
+        create().send(&FakeLister::new(), namespace(&labels)).expect(valid_version);
     }
-    for bad in ["v1", "v1.01", "v2.0", "v1.x", "v1.", ""] {
-        let labels = json!({key("enforce"): "restricted", key("enforce-version"): bad});
-        create().send(&FakeLister::new(), namespace(&labels)).expect_err(bad);
+    for invalid_version in ["v1", "v1.01", "v2.0", "v1.x", "v1.", ""] {
+        let labels = json!({key("enforce"): "restricted", key("enforce-version"): invalid_version});
+        create().send(&FakeLister::new(), namespace(&labels)).expect_err(invalid_version);
     }
 }
 
@@ -236,9 +236,9 @@ fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, St
 
 #[test]
 fn namespace_without_labels_uses_the_cluster_defaults() {
-    let baseline =
+    let baseline_options =
         options_with(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
-    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline, lister, privileged_pod());
+    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline_options, lister, privileged_pod());
     let error = send(&FakeLister::new()).expect_err("refused");
     assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
     send(&lister_with_labels(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
@@ -251,8 +251,8 @@ fn namespace_without_labels_uses_the_cluster_defaults() {
 fn exempt_pods_are_not_checked() {
     let mut lister = FakeLister::new();
     lister.put("node.k8s.io", "runtimeclasses", "", "kata", json!({"handler": "kata"}));
-    let mut sandboxed = privileged_pod();
-    sandboxed["spec"]["runtimeClassName"] = json!("kata");
+    let mut sandboxed_pod = privileged_pod();
+    sandboxed_pod["spec"]["runtimeClassName"] = json!("kata");
     for (exemptions, reason) in [
         (json!({}), None),
         (json!({"namespaces": ["other"], "usernames": ["other"], "runtimeClasses": ["other"]}), None),
@@ -260,8 +260,8 @@ fn exempt_pods_are_not_checked() {
         (json!({"usernames": ["jane"]}), Some("user")),
         (json!({"runtimeClasses": ["kata"]}), Some("runtimeClass")),
     ] {
-        let (call, settings) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
-        let result = call.send_with_options(&settings.expect("settings"), &lister, sandboxed.clone());
+        let (call, options) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
+        let result = call.send_with_options(&options.expect("settings"), &lister, sandboxed_pod.clone());
         assert_eq!(result.is_ok(), reason.is_some(), "{exemptions}");
         let annotations = call.annotations.into_inner().expect("annotations");
         assert_eq!(annotations.get("pod-security.kubernetes.io/exempt").map(String::as_str), reason);

@@ -49,7 +49,7 @@ pub fn decode_apply_config(
     if let Some(custom) = custom {
         typed::check_custom(custom.node(), &tree, &mut findings);
     }
-    let (inapplicable, duplicates): (Vec<_>, Vec<_>) =
+    let (schema_violations, duplicates): (Vec<_>, Vec<_>) =
         findings.problems.into_iter().partition(Problem::is_inapplicable);
     // `lenient` keeps `finish` from rejecting duplicate fields, because they get their own error message below.
     let mut decoded =
@@ -60,8 +60,8 @@ pub fn decode_apply_config(
     if decoded.tree.pointer("/metadata/managedFields").is_some() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
-    if !inapplicable.is_empty() {
-        return Err(typed_patch_error(&decoded.tree, def, served, &inapplicable));
+    if !schema_violations.is_empty() {
+        return Err(typed_patch_error(&decoded.tree, def, served, &schema_violations));
     }
     let duplicate_key_messages = if decoded.warnings.is_empty() { Vec::new() } else { duplicate_keys(bytes) };
     if !duplicate_key_messages.is_empty() {

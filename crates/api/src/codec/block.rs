@@ -30,7 +30,7 @@ impl Block {
 
     fn matches(&self, byte: u8, transform: impl Fn(u8x16) -> u8x16) -> u64 {
         let bits = |lanes: &u8x16| u64::from(transform(*lanes).cmp_eq(u8x16::splat(byte)).move_mask() as u16);
-        self.0.iter().rev().fold(0, |all, lanes| all << LANES | bits(lanes))
+        self.0.iter().rev().fold(0, |mask, lanes| mask << LANES | bits(lanes))
     }
 }
 
@@ -39,16 +39,16 @@ pub(super) fn find(text: &[u8], mut search: impl FnMut(&Block) -> u64) -> Option
     let (blocks, rest) = text.as_chunks::<BLOCK_SIZE>();
     let mut offset = 0;
     for block in blocks {
-        let found = search(&Block::new(block));
-        if found != 0 {
-            return Some(offset + found.trailing_zeros() as usize);
+        let mask = search(&Block::new(block));
+        if mask != 0 {
+            return Some(offset + mask.trailing_zeros() as usize);
         }
         offset += BLOCK_SIZE;
     }
     let mut last = [b' '; BLOCK_SIZE];
     last[..rest.len()].copy_from_slice(rest);
-    let found = search(&Block::new(&last));
-    (found != 0).then(|| offset + found.trailing_zeros() as usize)
+    let mask = search(&Block::new(&last));
+    (mask != 0).then(|| offset + mask.trailing_zeros() as usize)
 }
 
 /// Tracks across blocks which bytes are inside JSON strings.
@@ -67,10 +67,10 @@ impl StringTracker {
         let mut escaped = std::mem::take(&mut self.pending_escape);
         let mut backslashes = block.positions_of(b'\\') & !escaped;
         while backslashes != 0 {
-            let bit = backslashes & backslashes.wrapping_neg();
-            escaped |= bit << 1;
-            self.pending_escape = bit >> (BLOCK_SIZE - 1);
-            backslashes &= !(bit | bit << 1);
+            let lowest_bit = backslashes & backslashes.wrapping_neg();
+            escaped |= lowest_bit << 1;
+            self.pending_escape = lowest_bit >> (BLOCK_SIZE - 1);
+            backslashes &= !(lowest_bit | lowest_bit << 1);
         }
         // Each quote inverts the state of all bytes after it. This is a prefix XOR in six steps.
         let mut inside = block.positions_of(b'"') & !escaped;

@@ -15,9 +15,9 @@ pub(super) fn quantity(text: &str) -> Option<Cow<'_, str>> {
 /// Recognises common quantities that are already canonical, without parsing them: an integer of up to nine digits that
 /// could not be written shorter with a larger unit, and whose suffix is empty, `m`, `Ki`, `Mi` or `Gi`.
 fn is_canonical_quantity(text: &str) -> bool {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, suffix) = text.split_at(digits);
-    if digits == 0 || digits > 9 || (number.starts_with('0') && text != "0") {
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, suffix) = text.split_at(digit_count);
+    if digit_count == 0 || digit_count > 9 || (number.starts_with('0') && text != "0") {
         return false;
     }
     match suffix {
@@ -68,21 +68,21 @@ pub(super) fn base64_error_offset(text: &str) -> usize {
     let mut bytes = text.bytes().enumerate().filter(|(_, b)| !matches!(b, b'\n' | b'\r'));
     // Number of characters read in the current group of four.
     let mut chars_in_group = 0;
-    while let Some((at, byte)) = bytes.next() {
+    while let Some((offset, byte)) = bytes.next() {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'+' | b'/' => chars_in_group = (chars_in_group + 1) % 4,
             b'=' if chars_in_group >= 2 => {
                 if chars_in_group == 2 {
                     match bytes.next() {
                         Some((_, b'=')) => {}
-                        Some((next, _)) => return next - 1,
+                        Some((next_offset, _)) => return next_offset - 1,
                         None => return text.len(),
                     }
                 }
                 // Nothing may follow the padding.
                 return bytes.next().map_or(text.len(), |(rest, _)| rest);
             }
-            _ => return at,
+            _ => return offset,
         }
     }
     text.len() - chars_in_group
@@ -123,8 +123,8 @@ mod tests {
         assert_eq!(seconds("2026-01-02T05:04:05+02:00").as_deref(), Some("2026-01-02T03:04:05Z"));
         assert_eq!(seconds("2026-13-02T03:04:05Z"), None);
         assert_eq!(micros("2026-01-02T05:04:05.678901+02:00").as_deref(), Some("2026-01-02T03:04:05.678901Z"));
-        for wrong in ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.678Z", "2026-01-02T03:04:05.6789012Z", "x"] {
-            assert_eq!(micros(wrong), None, "{wrong}");
+        for invalid_time in ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.678Z", "2026-01-02T03:04:05.6789012Z", "x"] {
+            assert_eq!(micros(invalid_time), None, "{invalid_time}");
         }
     }
 
@@ -138,8 +138,8 @@ mod tests {
     fn base64_error_offsets_match_go() {
         let cases =
             [("abc!", 3), ("YWJj-", 4), ("YWJjYW", 4), ("YWJ", 0), ("=", 0), ("YQ=", 3), ("YQ=a", 2), ("YQ==YQ==", 4)];
-        for (text, want) in cases {
-            assert_eq!((base64(text), base64_error_offset(text)), (None, want), "{text}");
+        for (text, expected_offset) in cases {
+            assert_eq!((base64(text), base64_error_offset(text)), (None, expected_offset), "{text}");
         }
     }
 }

@@ -208,21 +208,21 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
         self.check_string(Cow::Owned(value))
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let Type::List(item) = &self.node.ty else {
+        let Type::List(item_node) = &self.node.ty else {
             return self.type_error("array");
         };
         let mut items = Vec::new();
         loop {
             let first_problem = self.findings.problems.len();
-            let result = access.next_element_seed(SchemaSeed { node: item, findings: self.findings });
+            let result = access.next_element_seed(SchemaSeed { node: item_node, findings: self.findings });
             if self.findings.problems.len() > first_problem || result.is_err() {
                 let key = result.iter().flatten().find_map(|value| list_keys::path_segment(self.node, value));
-                let element =
+                let segment =
                     key.filter(|_| self.findings.is_apply_config).unwrap_or_else(|| format!("[{}]", items.len()));
-                self.findings.prefix_paths(first_problem, &element, true);
+                self.findings.prefix_paths(first_problem, &segment, true);
             }
             match result? {
-                Some(Value::Null) => items.push(zero_value(item)),
+                Some(Value::Null) => items.push(zero_value(item_node)),
                 Some(value) => items.push(value),
                 None => break,
             }
@@ -343,8 +343,8 @@ fn go_type(node: &SchemaNode) -> String {
         Type::List(item) => format!("[]{}", go_type(item)),
         Type::Object(link) => {
             let name = &link.definition().name;
-            let tail = name.rmatch_indices('.').nth(1).map_or(0, |(i, _)| i + 1);
-            name[tail..].to_owned()
+            let version_start = name.rmatch_indices('.').nth(1).map_or(0, |(i, _)| i + 1);
+            name[version_start..].to_owned()
         }
     }
 }

@@ -271,8 +271,8 @@ fn normalize(def: &KindDef, tree: &mut Value) {
 
 /// Returns the schema of the stored form, which may belong to a different API group.
 fn stored_node(def: &KindDef) -> Option<SchemaNode> {
-    let owner = def.storage_resource.as_ref().and_then(|(group, plural)| kinds::find(group, plural));
-    schema::node(&owner.unwrap_or(def).stored_version().schema)
+    let storage_def = def.storage_resource.as_ref().and_then(|(group, plural)| kinds::find(group, plural));
+    schema::node(&storage_def.unwrap_or(def).stored_version().schema)
 }
 
 fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
@@ -306,9 +306,9 @@ fn read_protobuf(
     findings: &mut Findings,
 ) -> Result<Value, String> {
     let envelope = protobuf::Envelope::open(bytes).map_err(|e| e.to_string())?;
-    let matches = |actual: &str, expected: &str| actual.is_empty() || actual == expected;
-    let is_expected = matches(envelope.kind, expected.kind)
-        && expected.api_version.is_none_or(|version| matches(envelope.api_version, version));
+    let is_empty_or_equal = |actual: &str, expected: &str| actual.is_empty() || actual == expected;
+    let is_expected = is_empty_or_equal(envelope.kind, expected.kind)
+        && expected.api_version.is_none_or(|version| is_empty_or_equal(envelope.api_version, version));
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
         let object = protobuf::decode_object(envelope.message, definition).map_err(|e| e.to_string())?;
@@ -341,9 +341,12 @@ pub(super) fn finish(
         let text = format!("{kind} in version \"{version}\" cannot be handled as a {}", expected.kind);
         return Err(Status::bad_request(text));
     }
-    if let Some(want) = expected.api_version.filter(|want| !api_version.is_empty() && api_version != **want) {
-        let text =
-            format!("the API version in the data ({api_version}) does not match the expected API version ({want})");
+    if let Some(expected_version) =
+        expected.api_version.filter(|expected_version| !api_version.is_empty() && api_version != **expected_version)
+    {
+        let text = format!(
+            "the API version in the data ({api_version}) does not match the expected API version ({expected_version})"
+        );
         return Err(Status::bad_request(text));
     }
     let warnings: Vec<String> = match validation {

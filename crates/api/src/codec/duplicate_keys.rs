@@ -11,11 +11,11 @@ use std::fmt;
 /// an empty list if the document cannot be parsed.
 pub(super) fn duplicate_keys(yaml: &[u8]) -> Vec<String> {
     let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins, with_snippet: false };
-    let found = serde_saphyr::with_deserializer_from_slice_with_options(yaml, options, |parser| {
+    let result = serde_saphyr::with_deserializer_from_slice_with_options(yaml, options, |parser| {
         let messages = Messages::deserialize(parser)?;
         Ok(messages.0)
     });
-    found.unwrap_or_default()
+    result.unwrap_or_default()
 }
 
 /// The messages about duplicate keys in a value and its descendants.
@@ -68,24 +68,24 @@ impl<'de> Visitor<'de> for MessagesVisitor {
         Ok(Messages::default())
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Messages, A::Error> {
-        let mut all = Messages::default();
+        let mut messages = Messages::default();
         while let Some(item) = access.next_element::<Messages>()? {
-            all.extend(item.0);
+            messages.extend(item.0);
         }
-        Ok(all)
+        Ok(messages)
     }
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Messages, A::Error> {
-        let (mut all, mut seen) = (Messages::default(), HashSet::new());
+        let (mut messages, mut seen) = (Messages::default(), HashSet::new());
         while let Some((key, value)) = access.next_entry::<String, Spanned<Messages>>()? {
-            all.extend(value.value.0);
+            messages.extend(value.value.0);
             if seen.contains(&key) {
                 // As in Go, the message has the line number of the value, not of the key.
-                all.extend([format!("line {}: key {key:?} already set in map", value.referenced.line())]);
+                messages.extend([format!("line {}: key {key:?} already set in map", value.referenced.line())]);
             } else {
                 seen.insert(key);
             }
         }
-        Ok(all)
+        Ok(messages)
     }
 }
 

@@ -118,15 +118,15 @@ pub fn list_header(
     served: &ServedVersion,
     revision: u64,
     continue_token: Option<&str>,
-    remaining: Option<u64>,
+    remaining_item_count: Option<u64>,
 ) -> String {
     let mut metadata = Map::new();
     metadata.insert("resourceVersion".into(), revision.to_string().into());
     if let Some(continue_token) = continue_token {
         metadata.insert("continue".into(), continue_token.into());
     }
-    if let Some(remaining) = remaining {
-        metadata.insert("remainingItemCount".into(), remaining.into());
+    if let Some(remaining_item_count) = remaining_item_count {
+        metadata.insert("remainingItemCount".into(), remaining_item_count.into());
     }
     let (kind, version) = (&def.list_kind, def.api_version(served));
     format!("{{\"kind\":\"{kind}\",\"apiVersion\":\"{version}\",\"metadata\":{},\"items\":[", Value::Object(metadata))

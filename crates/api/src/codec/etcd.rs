@@ -62,8 +62,8 @@ pub fn etcd_value(api_version: &str, kind: &str, stored: &[u8]) -> Result<Vec<u8
 /// Returns the stored bytes with an empty `resourceVersion`.
 fn without_revision(stored: &[u8]) -> Vec<u8> {
     let Some(rest) = stored.strip_prefix(STORED_PREFIX.as_bytes()) else { return stored.to_vec() };
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    [STORED_PREFIX.as_bytes(), &rest[digits..]].concat()
+    let digit_count = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    [STORED_PREFIX.as_bytes(), &rest[digit_count..]].concat()
 }
 
 /// Decodes the etcd value (JSON or protobuf) of a built-in object into the tree that this server stores.

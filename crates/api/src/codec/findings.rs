@@ -133,14 +133,15 @@ impl Findings {
 
     /// Prepends `segment` to the path of each problem in `problems[from..]`. Paths are built from the inside out and
     /// only for problems, so a valid body costs nothing.
-    pub(super) fn prefix_paths(&mut self, from: usize, segment: &str, is_index: bool) {
+    pub(super) fn prefix_paths(&mut self, first_problem: usize, segment: &str, is_index: bool) {
         let segment = truncate_path(segment);
-        for problem in &mut self.problems[from..] {
+        for problem in &mut self.problems[first_problem..] {
             let dot = if problem.path.is_empty() || problem.path.starts_with('[') { "" } else { "." };
             problem.path = truncate_path(&format!("{segment}{dot}{}", problem.path)).to_owned();
         }
-        if let Some(m) = self.mismatch.as_mut().filter(|_| !is_index) {
-            m.path = if m.path.is_empty() { segment.to_owned() } else { format!("{segment}.{}", m.path) };
+        if let Some(mismatch) = self.mismatch.as_mut().filter(|_| !is_index) {
+            mismatch.path =
+                if mismatch.path.is_empty() { segment.to_owned() } else { format!("{segment}.{}", mismatch.path) };
         }
     }
 }
@@ -150,16 +151,16 @@ impl Findings {
     /// aborted decoding, if any. Returns `result` unchanged.
     pub(super) fn add_location<T, E>(
         &mut self,
-        from: usize,
+        first_problem: usize,
         definition: &Definition,
         field: &Field,
         result: Result<T, E>,
     ) -> Result<T, E> {
-        if self.problems.len() > from || result.is_err() {
-            if let Some(m) = self.mismatch.as_mut().filter(|m| m.owner.is_empty()) {
-                definition.short_name().clone_into(&mut m.owner);
+        if self.problems.len() > first_problem || result.is_err() {
+            if let Some(mismatch) = self.mismatch.as_mut().filter(|mismatch| mismatch.owner.is_empty()) {
+                definition.short_name().clone_into(&mut mismatch.owner);
             }
-            self.prefix_paths(from, &field.name, false);
+            self.prefix_paths(first_problem, &field.name, false);
         }
         result
     }

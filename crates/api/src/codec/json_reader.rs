@@ -100,8 +100,8 @@ impl<'a> JsonReader<'a> {
 
     /// If the next value is null, consumes it and returns true. Otherwise consumes nothing and returns false.
     pub(super) fn skip_null(&mut self) -> bool {
-        let is_next = self.peek() == Some(b'n');
-        is_next && self.raw_value().is_ok()
+        let is_null = self.peek() == Some(b'n');
+        is_null && self.raw_value().is_ok()
     }
 
     /// Reads a string, removing its quotes and resolving its escape sequences.
@@ -209,14 +209,14 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Vec<u8>> {
 /// Returns the length of the JSON string at the start of `text`, including its quotes, and whether it is free of
 /// escapes.
 fn string_length(text: &[u8]) -> Option<(usize, bool)> {
-    let (mut at, mut is_plain) = (1, true);
+    let (mut offset, mut is_plain) = (1, true);
     loop {
-        at += block::find(text.get(at..)?, |b| b.positions_of(b'"') | b.positions_of(b'\\'))?;
-        if text.get(at) == Some(&b'"') {
-            return Some((at + 1, is_plain));
+        offset += block::find(text.get(offset..)?, |b| b.positions_of(b'"') | b.positions_of(b'\\'))?;
+        if text.get(offset) == Some(&b'"') {
+            return Some((offset + 1, is_plain));
         }
         is_plain = false;
-        at += 2;
+        offset += 2;
     }
 }
 
@@ -224,9 +224,11 @@ fn string_length(text: &[u8]) -> Option<(usize, bool)> {
 fn container_length(text: &[u8]) -> Option<usize> {
     let (mut depth, mut strings) = (0, StringTracker::default());
     block::find(text, |block| {
-        let outside = !strings.string_mask(block);
-        let (opened, closed) =
-            (block.positions_of_brace_or_bracket(b'{') & outside, block.positions_of_brace_or_bracket(b'}') & outside);
+        let outside_strings = !strings.string_mask(block);
+        let (opened, closed) = (
+            block.positions_of_brace_or_bracket(b'{') & outside_strings,
+            block.positions_of_brace_or_bracket(b'}') & outside_strings,
+        );
         let end = if depth > closed.count_ones() { 0 } else { outermost_close(depth, opened, closed) };
         depth = (depth + opened.count_ones()).saturating_sub(closed.count_ones());
         end
@@ -237,14 +239,14 @@ fn container_length(text: &[u8]) -> Option<usize> {
 /// Returns the bit in `closed` that closes the outermost value, or 0 if there is none. `opened` and `closed` mark the
 /// opening and closing brackets in a block, and `depth` is the nesting depth before that block.
 fn outermost_close(depth: u32, opened: u64, mut closed: u64) -> u64 {
-    let mut count = 0;
+    let mut closed_count = 0;
     while closed != 0 {
-        let bit = closed & closed.wrapping_neg();
-        count += 1;
-        if depth + (opened & (bit - 1)).count_ones() == count {
-            return bit;
+        let lowest_bit = closed & closed.wrapping_neg();
+        closed_count += 1;
+        if depth + (opened & (lowest_bit - 1)).count_ones() == closed_count {
+            return lowest_bit;
         }
-        closed ^= bit;
+        closed ^= lowest_bit;
     }
     0
 }
@@ -280,16 +282,16 @@ mod tests {
     }
 
     fn arbitrary_value() -> impl Strategy<Value = Value> {
-        let name = "[a-z\"\\\\{}\\[\\]é\n]{0,20}";
+        let text_pattern = "[a-z\"\\\\{}\\[\\]é\n]{0,20}";
         let scalar = prop_oneof![
             Just(json!(null)),
             any::<bool>().prop_map(Value::from),
             any::<i64>().prop_map(Value::from),
-            name.prop_map(Value::from)
+            text_pattern.prop_map(Value::from)
         ];
         scalar.prop_recursive(6, 200, 8, move |inner| {
             let list = prop::collection::vec(inner.clone(), 0..8).prop_map(Value::from);
-            let object = prop::collection::btree_map(name, inner, 0..8);
+            let object = prop::collection::btree_map(text_pattern, inner, 0..8);
             prop_oneof![list, object.prop_map(|m| m.into_iter().collect::<Value>())]
         })
     }
@@ -324,8 +326,11 @@ mod tests {
         for json in [r#"{"metadata":{"name":"n"},"managedFields":[]}"#, r#"{"data":{},"metadata":{}}"#, "{}", ""] {
             assert_eq!(without_managed_fields(json.as_bytes()), None, "{json}");
         }
-        let last = r#"{"metadata":{"name":"n","managedFields":[]}}"#;
-        assert_eq!(without_managed_fields(last.as_bytes()).as_deref(), Some(&br#"{"metadata":{"name":"n"}}"#[..]));
+        let managed_fields_last = r#"{"metadata":{"name":"n","managedFields":[]}}"#;
+        assert_eq!(
+            without_managed_fields(managed_fields_last.as_bytes()).as_deref(),
+            Some(&br#"{"metadata":{"name":"n"}}"#[..])
+        );
     }
 
     #[test]

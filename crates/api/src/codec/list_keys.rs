@@ -13,9 +13,9 @@ pub(super) fn path_segment(list: &SchemaNode, item: &Value) -> Option<String> {
         ListType::Set => return Some(format!("[={item}]")),
         ListType::Map(keys) => keys,
     };
-    let fields = list.element().unwrap_or(&ANY);
+    let item_node = list.element().unwrap_or(&ANY);
     let value = |key: &str| {
-        let default = || fields.member(key)?.rules().default.as_deref().map(|text| format!("{text:?}"));
+        let default = || item_node.member(key)?.rules().default.as_deref().map(|text| format!("{text:?}"));
         item.get(key).map(Value::to_string).or_else(default)
     };
     let mut parts: Vec<String> = keys.iter().filter_map(|key| Some(format!("{key}={}", value(key)?))).collect();
@@ -30,7 +30,7 @@ pub(super) fn check(list: &SchemaNode, items: &[Value], findings: &mut Findings)
     }
     let mut seen = HashSet::with_capacity(items.len());
     for (index, item) in items.iter().enumerate() {
-        let Some(element) = path_segment(list, item) else {
+        let Some(segment) = path_segment(list, item) else {
             let keys = match &list.rules().list_type {
                 ListType::Map(keys) => keys.iter().map(|k| format!("{k:?}")).collect::<Vec<_>>().join(" "),
                 _ => String::new(),
@@ -41,8 +41,8 @@ pub(super) fn check(list: &SchemaNode, items: &[Value], findings: &mut Findings)
             ));
             return;
         };
-        if let Some(element) = seen.replace(element) {
-            findings.inapplicable(format!("duplicate entries for key {element}"));
+        if let Some(segment) = seen.replace(segment) {
+            findings.inapplicable(format!("duplicate entries for key {segment}"));
         }
     }
 }

@@ -36,15 +36,15 @@ pub fn object_meta(def: &KindDef, tree: &Value) -> ObjectMeta {
 #[derive(Debug)]
 pub struct ObjectMetaReader {
     def: Arc<KindDef>,
-    selectable: PathSelection,
+    selectable_paths: PathSelection,
 }
 
 impl ObjectMetaReader {
     /// Creates a reader for a kind.
     pub fn new(def: Arc<KindDef>) -> Self {
         let sources = def.selectable_fields.iter().flat_map(|s| [Some(&s.source), s.fallback.as_ref()]);
-        let selectable = PathSelection::new(sources.flatten().map(SmolStr::as_str));
-        Self { def, selectable }
+        let selectable_paths = PathSelection::new(sources.flatten().map(SmolStr::as_str));
+        Self { def, selectable_paths }
     }
 
     /// The kind whose objects this reader parses.
@@ -62,15 +62,15 @@ impl ObjectMetaReader {
     }
 
     fn parse(&self, reader: &mut JsonReader<'_>) -> Result<ObjectMeta, ParseError> {
-        let (mut meta, mut selected) = (ObjectMeta::default(), Map::new());
+        let (mut meta, mut selected_values) = (ObjectMeta::default(), Map::new());
         reader.begin_object()?;
         while let Some(name) = reader.next_key()? {
             let is_metadata = name == "metadata";
-            match self.selectable.child(&name) {
+            match self.selectable_paths.child(&name) {
                 Some(paths) if is_metadata => {
-                    drop(selected.insert(name.into(), paths.read_value(&mut reader.clone())?))
+                    drop(selected_values.insert(name.into(), paths.read_value(&mut reader.clone())?))
                 }
-                Some(paths) => drop(selected.insert(name.into(), paths.read_value(reader)?)),
+                Some(paths) => drop(selected_values.insert(name.into(), paths.read_value(reader)?)),
                 None if is_metadata => {}
                 None => drop(reader.raw_value()?),
             }
@@ -78,8 +78,8 @@ impl ObjectMetaReader {
                 meta = read_metadata(reader)?;
             }
         }
-        let selected = Value::Object(selected);
-        meta.selectable_fields = self.def.selectable_fields.iter().map(|s| s.value(&selected)).collect();
+        let selected_values = Value::Object(selected_values);
+        meta.selectable_fields = self.def.selectable_fields.iter().map(|s| s.value(&selected_values)).collect();
         Ok(meta)
     }
 }
@@ -206,8 +206,11 @@ mod tests {
             let parsed = reader.read(&encode(&def, &tree).bytes).expect("metadata");
             assert_eq!(parsed, object_meta(&def, &tree), "{tree}");
         }
-        let other = json!({"metadata": 1});
-        assert_eq!(reader.read(other.to_string().as_bytes()).expect("metadata"), object_meta(&def, &other));
+        let malformed_tree = json!({"metadata": 1});
+        assert_eq!(
+            reader.read(malformed_tree.to_string().as_bytes()).expect("metadata"),
+            object_meta(&def, &malformed_tree)
+        );
         assert!(reader.read(br#"{"metadata":{"name":"a""#).is_err());
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 #[derive(Debug, Default)]
 pub(super) struct PathSelection {
     /// True when the whole value is selected.
-    whole: bool,
+    selects_whole_value: bool,
     /// The selected members, each with its nested selection.
     children: Vec<(Box<str>, PathSelection)>,
 }
@@ -18,7 +18,7 @@ impl PathSelection {
     pub(super) fn new<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         let mut root = Self::default();
         for path in paths {
-            path.split('.').fold(&mut root, Self::child_or_insert).whole = true;
+            path.split('.').fold(&mut root, Self::child_or_insert).selects_whole_value = true;
         }
         root
     }
@@ -44,7 +44,7 @@ impl PathSelection {
 
     /// Reads the next value like [`Self::read`].
     pub(super) fn read_value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
-        if self.whole || reader.peek() != Some(b'{') {
+        if self.selects_whole_value || reader.peek() != Some(b'{') {
             return serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a valid value"));
         }
         let mut map = Map::new();

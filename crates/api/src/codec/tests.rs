@@ -158,12 +158,12 @@ fn yaml_supports_octal_numbers_and_reports_duplicate_keys() {
 #[test]
 fn invalid_patch_result_is_rejected_with_patch_as_the_invalid_field() {
     let def = deployment_kind();
-    let bad = json!({"metadata": {"name": "a"}, "spec": {"replicas": "x"}});
-    let status = decode_tree(bad, None, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
+    let invalid_tree = json!({"metadata": {"name": "a"}, "spec": {"replicas": "x"}});
+    let status = decode_tree(invalid_tree, None, &def, &def.served[0], FieldValidation::Warn).unwrap_err();
     assert_eq!(status.code, 422);
     assert_eq!(status.details.unwrap().causes[0].field, "patch");
-    let good = json!({"kind": "Deployment", "metadata": {"name": "a"}, "spec": {"x": 1}});
-    let decoded = decode_tree(good, None, &def, &def.served[0], FieldValidation::Warn).unwrap();
+    let valid_tree = json!({"kind": "Deployment", "metadata": {"name": "a"}, "spec": {"x": 1}});
+    let decoded = decode_tree(valid_tree, None, &def, &def.served[0], FieldValidation::Warn).unwrap();
     let spec = json!({"replicas": 1, "strategy": {}, "template": {"metadata": {}, "spec": {}}});
     assert_eq!(decoded.tree, json!({"metadata": {"name": "a"}, "spec": spec, "status": {}}));
 }
@@ -176,8 +176,8 @@ fn skipping_unchanged_parts_does_not_change_the_result_of_a_patch() {
         json!({"metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {"replicas": 2, "template": template}});
     let with_value = |pointer: &str, value: Value| {
         let mut tree = before.clone();
-        let (parent, last) = pointer.rsplit_once('/').unwrap();
-        tree.pointer_mut(parent).unwrap()[last] = value;
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        tree.pointer_mut(parent).unwrap()[key] = value;
         tree
     };
     let with_container = |container_json: Value| with_value("/spec/template/spec/containers", json!([container_json]));
@@ -365,10 +365,10 @@ fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
         }
     }
     let duplicated = r#"{"replicas":1,"replicas":2}"#;
-    let line = r#"line 1: key "replicas" already set in map"#;
-    assert_eq!(read(duplicated, FieldValidation::Warn), Ok(vec![line.to_owned()]));
+    let duplicate_message = r#"line 1: key "replicas" already set in map"#;
+    assert_eq!(read(duplicated, FieldValidation::Warn), Ok(vec![duplicate_message.to_owned()]));
     let (code, message) = read(duplicated, FieldValidation::Strict).unwrap_err();
-    assert!(code == 400 && message.ends_with(&format!("yaml: unmarshal errors:\n  {line}")), "{message}");
+    assert!(code == 400 && message.ends_with(&format!("yaml: unmarshal errors:\n  {duplicate_message}")), "{message}");
 }
 
 #[test]

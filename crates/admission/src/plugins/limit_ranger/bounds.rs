@@ -49,10 +49,11 @@ pub(super) fn claim_violations(claim: &Value, limit: &Value) -> Vec<String> {
     }
     // As in Kubernetes, only a claim's requests are checked. Its limits and the limit-to-request ratio are ignored.
     let usage = Usage { requests: amounts(claim, "/spec/resources/requests"), limits: ResourceList::new() };
-    let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(&usage, &r, bound, limit_type));
-    let maximum =
+    let min_violations =
+        amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(&usage, &r, bound, limit_type));
+    let max_violations =
         amounts(limit, "/max").into_iter().filter_map(|(r, bound)| request_above_max(&usage, &r, bound, limit_type));
-    minimum.chain(maximum).collect()
+    min_violations.chain(max_violations).collect()
 }
 
 /// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the most that its
@@ -69,12 +70,14 @@ fn pod_usage(pod: &Value) -> Usage {
 }
 
 fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
-    let minimum = amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(usage, &r, bound, limit_type));
-    let maximum = amounts(limit, "/max").into_iter().filter_map(|(r, bound)| above_max(usage, &r, bound, limit_type));
-    let ratio = amounts(limit, "/maxLimitRequestRatio")
+    let min_violations =
+        amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(usage, &r, bound, limit_type));
+    let max_violations =
+        amounts(limit, "/max").into_iter().filter_map(|(r, bound)| above_max(usage, &r, bound, limit_type));
+    let ratio_violations = amounts(limit, "/maxLimitRequestRatio")
         .into_iter()
         .filter_map(|(r, bound)| above_ratio(usage, &r, bound, limit_type));
-    minimum.chain(maximum).chain(ratio).collect()
+    min_violations.chain(max_violations).chain(ratio_violations).collect()
 }
 
 fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {

@@ -24,8 +24,9 @@ impl NodeRequest<'_> {
 /// Returns a claim without the fields that a node may change.
 fn without_expansion_fields(claim: &Value) -> Value {
     let mut stripped = claim.clone();
-    let changeable = [("metadata", &["resourceVersion", "managedFields"][..]), ("status", &EXPANSION_FIELDS[..])];
-    for (part, fields) in changeable {
+    let changeable_fields =
+        [("metadata", &["resourceVersion", "managedFields"][..]), ("status", &EXPANSION_FIELDS[..])];
+    for (part, fields) in changeable_fields {
         if let Some(part) = stripped.get_mut(part).and_then(Value::as_object_mut) {
             part.retain(|key, _| !fields.contains(&key.as_str()));
         }

@@ -91,9 +91,9 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
 /// Describes the objects that a volume refers to, as in "config maps". Returns `None` if the volume only contains data
 /// that the node already has.
 fn volume_reference(volume: &Value) -> Option<&'static str> {
-    let harmless = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
+    let harmless_keys = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
     let sources = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());
-    sources.map(|(key, _)| key.as_str()).find(|key| !harmless.contains(key)).map(|source| match source {
+    sources.map(|(key, _)| key.as_str()).find(|key| !harmless_keys.contains(key)).map(|source| match source {
         "persistentVolumeClaim" | "ephemeral" => "persistent volume claims",
         "configMap" => "config maps",
         _ => "secrets",
@@ -101,14 +101,14 @@ fn volume_reference(volume: &Value) -> Option<&'static str> {
 }
 
 fn env_reference(container: &Value) -> Option<&'static str> {
-    let env_match = list(container, "/env").iter().find_map(|variable| {
+    let from_env = list(container, "/env").iter().find_map(|variable| {
         let source = variable.get("valueFrom")?;
         source.get("secretKeyRef").map(|_| "secrets").or(source.get("configMapKeyRef").map(|_| "config maps"))
     });
-    let env_from_match = || {
+    let from_env_from = || {
         list(container, "/envFrom").iter().find_map(|source| {
             source.get("secretRef").map(|_| "secrets").or(source.get("configMapRef").map(|_| "config maps"))
         })
     };
-    env_match.or_else(env_from_match)
+    from_env.or_else(from_env_from)
 }

@@ -41,8 +41,8 @@ impl NodeRequest<'_> {
 impl NodeRequest<'_> {
     /// Checks a token request for Kybern's built-in Ingress proxy. The token must be bound to the requesting node and
     /// valid only for the API server.
-    fn check_ingress_proxy_token(&self, request: &Value, node: &str) -> Result<(), Status> {
-        if node != self.node {
+    fn check_ingress_proxy_token(&self, request: &Value, bound_node_name: &str) -> Result<(), Status> {
+        if bound_node_name != self.node {
             return self.deny("requested token bound to a different node");
         }
         if !list(request, "/spec/audiences").is_empty() {

@@ -20,13 +20,14 @@ pub(super) fn container_details(pod: &Pod<'_>, requirement: &str, predicate: imp
 }
 
 pub(super) fn host_namespaces(pod: &Pod<'_>) -> Option<Finding> {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|key| pod.is_true(&format!("/{key}")));
-    finding("host namespaces", shared.map(|key| format!("{key}=true")).collect(), ", ")
+    let shared_namespaces =
+        ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|key| pod.is_true(&format!("/{key}")));
+    finding("host namespaces", shared_namespaces.map(|key| format!("{key}=true")).collect(), ", ")
 }
 
 pub(super) fn privileged(pod: &Pod<'_>) -> Option<Finding> {
-    let predicate = |c: &Value| c.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
-    finding("privileged", container_details(pod, "must not set securityContext.privileged=true", predicate), "")
+    let is_privileged = |c: &Value| c.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
+    finding("privileged", container_details(pod, "must not set securityContext.privileged=true", is_privileged), "")
 }
 
 /// The capabilities that containers have by default. The baseline level allows adding only these.
@@ -53,13 +54,13 @@ pub(super) fn capabilities(pod: &Pod<'_>) -> Option<Finding> {
 /// Returns a list with the detail `container "a" must not include "X" in securityContext.capabilities.add` if
 /// containers add capabilities that are not in `allowed`, and otherwise an empty list.
 pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<String> {
-    let disallowed = |c: &Value| -> Vec<String> {
+    let disallowed_in = |c: &Value| -> Vec<String> {
         let added = list(c, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
         added.filter(|a| !allowed.contains(a)).map(str::to_owned).collect()
     };
-    let capabilities = distinct(pod.containers().flat_map(disallowed).collect());
+    let capabilities = distinct(pod.containers().flat_map(disallowed_in).collect());
     let requirement = format!("must not include {} in securityContext.capabilities.add", quoted(capabilities.iter()));
-    container_details(pod, &requirement, |c| !disallowed(c).is_empty())
+    container_details(pod, &requirement, |c| !disallowed_in(c).is_empty())
 }
 
 pub(super) fn host_paths(pod: &Pod<'_>) -> Option<Finding> {
@@ -76,13 +77,13 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Finding> {
     };
     let all_ports = distinct(pod.containers().flat_map(ports).collect());
     let names = pod.containers_where(|c| !ports(c).is_empty());
-    let text = all_ports.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let port_list = all_ports.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if all_ports.len() == 1 { "hostPort" } else { "hostPorts" };
     let details = if names.is_empty() {
         Vec::new()
     } else {
-        vec![format!("{} {verb} {noun} {text}", noun_with_names("container", &names))]
+        vec![format!("{} {verb} {noun} {port_list}", noun_with_names("container", &names))]
     };
     finding("hostPort", details, "")
 }
@@ -125,18 +126,18 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
     if pod.text("/securityContext/appArmorProfile/type") == "Unconfined" {
         details.push("pod must not set AppArmor profile type to \"Unconfined\"".to_owned());
     }
-    let unconfined = |c: &Value| text(c, "/securityContext/appArmorProfile/type") == "Unconfined";
-    details.extend(container_details(pod, "must not set AppArmor profile type to \"Unconfined\"", unconfined));
-    let allowed = |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
-    let forbidden: Vec<String> = pod
+    let is_unconfined = |c: &Value| text(c, "/securityContext/appArmorProfile/type") == "Unconfined";
+    details.extend(container_details(pod, "must not set AppArmor profile type to \"Unconfined\"", is_unconfined));
+    let is_allowed = |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
+    let forbidden_annotations: Vec<String> = pod
         .annotations(APPARMOR_PREFIX)
         .into_iter()
-        .filter(|(_, value)| !allowed(value))
+        .filter(|(_, value)| !is_allowed(value))
         .map(|(key, value)| format!("{key}=\"{value}\""))
         .collect();
-    if !forbidden.is_empty() {
-        let noun = if forbidden.len() == 1 { "annotation" } else { "annotations" };
-        details.push(format!("{noun} {}", forbidden.join(", ")));
+    if !forbidden_annotations.is_empty() {
+        let noun = if forbidden_annotations.len() == 1 { "annotation" } else { "annotations" };
+        details.push(format!("{noun} {}", forbidden_annotations.join(", ")));
     }
     let reason = if details.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
     finding(reason, details, ", ")
@@ -207,11 +208,15 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
 pub(super) fn seccomp_annotations(pod: &Pod<'_>) -> Option<Finding> {
     let annotations =
         [SECCOMP_POD_PREFIX, SECCOMP_CONTAINER_PREFIX].into_iter().flat_map(|prefix| pod.annotations(prefix));
-    let forbidden =
+    let forbidden_annotations =
         annotations.filter(|(_, value)| *value == "unconfined").map(|(key, value)| format!("{key}=\"{value}\""));
-    let forbidden: Vec<String> = forbidden.collect();
-    let noun = if forbidden.len() == 1 { "forbidden annotation" } else { "forbidden annotations" };
-    let details = if forbidden.is_empty() { Vec::new() } else { vec![format!("{noun} {}", forbidden.join(", "))] };
+    let forbidden_annotations: Vec<String> = forbidden_annotations.collect();
+    let noun = if forbidden_annotations.len() == 1 { "forbidden annotation" } else { "forbidden annotations" };
+    let details = if forbidden_annotations.is_empty() {
+        Vec::new()
+    } else {
+        vec![format!("{noun} {}", forbidden_annotations.join(", "))]
+    };
     finding("seccompProfile", details, "")
 }
 
@@ -265,9 +270,9 @@ pub(super) fn sysctls_v32(pod: &Pod<'_>) -> Option<Finding> {
     sysctls(pod, &SAFE_SYSCTLS)
 }
 
-fn sysctls(pod: &Pod<'_>, safe: &[&str]) -> Option<Finding> {
+fn sysctls(pod: &Pod<'_>, safe_sysctls: &[&str]) -> Option<Finding> {
     let names = pod.list("/securityContext/sysctls").iter().map(|s| text(s, "/name"));
-    finding("forbidden sysctls", names.filter(|n| !safe.contains(n)).map(str::to_owned).collect(), ", ")
+    finding("forbidden sysctls", names.filter(|n| !safe_sysctls.contains(n)).map(str::to_owned).collect(), ", ")
 }
 
 pub(super) fn windows_host_process(pod: &Pod<'_>) -> Option<Finding> {

@@ -39,8 +39,9 @@ impl<'a> Pod<'a> {
     }
     /// Returns the annotations with this prefix.
     pub(super) fn annotations(&self, prefix: &str) -> Vec<(&'a str, &'a str)> {
-        let all = tree::at(self.object, "metadata.annotations").and_then(Value::as_object);
-        all.into_iter()
+        let all_annotations = tree::at(self.object, "metadata.annotations").and_then(Value::as_object);
+        all_annotations
+            .into_iter()
             .flatten()
             .filter(|(key, _)| key.starts_with(prefix))
             .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))

@@ -110,8 +110,8 @@ impl Policy {
     /// Returns the default policy from the configuration's `defaults` map, whose keys are the label keys without
     /// `LABEL_PREFIX`.
     pub(super) fn from_defaults(defaults: &BTreeMap<String, String>) -> Result<Self, String> {
-        let unrestricted = MODES.map(|mode| (format!("{LABEL_PREFIX}{mode}"), Level::default().as_str().into()));
-        let mut labels = Map::from_iter(unrestricted);
+        let privileged_labels = MODES.map(|mode| (format!("{LABEL_PREFIX}{mode}"), Level::default().as_str().into()));
+        let mut labels = Map::from_iter(privileged_labels);
         for (key, text) in defaults {
             let (mode, is_valid) = match key.strip_suffix("-version") {
                 Some(mode) => (mode, parse_version(text).is_ok()),
@@ -136,8 +136,9 @@ impl Policy {
     pub(super) fn describe(&self, labels: Option<&Value>) -> String {
         let standards = [self.enforce, self.audit, self.warn];
         let is_labelled = |mode: &str| [mode, &format!("{mode}-version")].iter().any(|m| label(labels, m).is_some());
-        let all = MODES.iter().zip(standards).filter(|(mode, s)| s.level != Level::Privileged && is_labelled(mode));
-        all.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ")
+        let selected_standards =
+            MODES.iter().zip(standards).filter(|(mode, s)| s.level != Level::Privileged && is_labelled(mode));
+        selected_standards.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -48,13 +48,13 @@ pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
         let source = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
         (!ALLOWED_VOLUME_TYPES.contains(&source.0.as_str())).then(|| source.0.clone())
     };
-    let forbidden: Vec<(&str, String)> =
+    let forbidden_volumes: Vec<(&str, String)> =
         pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), forbidden_type(v)?))).collect();
-    if forbidden.is_empty() {
+    if forbidden_volumes.is_empty() {
         return None;
     }
-    let names: Vec<&str> = forbidden.iter().map(|(name, _)| *name).collect();
-    let volume_types = distinct(forbidden.iter().map(|(_, volume_type)| volume_type.as_str()).collect());
+    let names: Vec<&str> = forbidden_volumes.iter().map(|(name, _)| *name).collect();
+    let volume_types = distinct(forbidden_volumes.iter().map(|(_, volume_type)| volume_type.as_str()).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if volume_types.len() == 1 { "type" } else { "types" };
     let detail = format!(
@@ -69,23 +69,23 @@ pub(super) fn run_as_non_root(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/runAsNonRoot";
     let container_value = |c: &Value| c.pointer(path).and_then(Value::as_bool);
     let pod_value = pod.at(path).and_then(Value::as_bool);
-    let unset = pod.containers_where(|c| container_value(c).is_none());
-    let set_to_false = pod.containers_where(|c| container_value(c) == Some(false));
+    let names_without_value = pod.containers_where(|c| container_value(c).is_none());
+    let names_with_false = pod.containers_where(|c| container_value(c) == Some(false));
     let mut details = Vec::new();
     // The pod's value only applies to containers that do not set the field.
     if pod_value == Some(false) {
         details.push("pod must not set securityContext.runAsNonRoot=false".to_owned());
     }
-    if !set_to_false.is_empty() {
+    if !names_with_false.is_empty() {
         details.push(format!(
             "{} must not set securityContext.runAsNonRoot=false",
-            noun_with_names("container", &set_to_false)
+            noun_with_names("container", &names_with_false)
         ));
     }
-    if pod_value.is_none() && !unset.is_empty() {
+    if pod_value.is_none() && !names_without_value.is_empty() {
         details.push(format!(
             "pod or {} must set securityContext.runAsNonRoot=true",
-            noun_with_names("container", &unset)
+            noun_with_names("container", &names_without_value)
         ));
     }
     finding("runAsNonRoot != true", details, "; ")
@@ -106,11 +106,11 @@ pub(super) fn run_as_user(pod: &Pod<'_>) -> Option<Finding> {
 pub(super) fn seccomp(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/seccompProfile/type";
     let mut details = unconfined_seccomp_details(pod);
-    let unset = pod.containers_where(|c| text(c, path).is_empty());
-    if pod.text(path).is_empty() && !unset.is_empty() {
+    let names_without_profile = pod.containers_where(|c| text(c, path).is_empty());
+    if pod.text(path).is_empty() && !names_without_profile.is_empty() {
         details.push(format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            noun_with_names("container", &unset)
+            noun_with_names("container", &names_without_profile)
         ));
     }
     finding("seccompProfile", details, "; ")

@@ -198,27 +198,27 @@ impl Decoder {
     /// Decodes a value that has several alternative forms, such as JSONSchemaPropsOrBool. Go always writes the boolean
     /// alternative, so it is ignored when another form is present.
     fn decode_free_form(self, bytes: &[u8], message: &Message) -> Result<Value, ProtobufError> {
-        let (nested_decoder, mut found) = (self.nested()?, Value::Null);
+        let (nested_decoder, mut value) = (self.nested()?, Value::Null);
         for field in Reader(bytes) {
             let (number, raw) = field?;
             let Some(FieldKind::Value(node)) = message.field_by_number(number).map(|s| &s.kind) else {
                 continue;
             };
-            match (&node.ty, &mut found) {
+            match (&node.ty, &mut value) {
                 (Type::List(item), Value::Array(list)) => nested_decoder.decode_item(raw, item, list)?,
                 (Type::List(item), _) => {
                     let mut list = Vec::new();
                     nested_decoder.decode_item(raw, item, &mut list)?;
-                    found = Value::Array(list);
+                    value = Value::Array(list);
                 }
                 (Type::Any, _) if raw == Raw::Bytes(&[]) => {}
                 (Type::Boolean, Value::Null) | (Type::Any | Type::Object(_), _) => {
-                    found = nested_decoder.decode_value(raw, node)?
+                    value = nested_decoder.decode_value(raw, node)?
                 }
                 _ => {}
             }
         }
-        Ok(found)
+        Ok(value)
     }
 }
 
@@ -248,13 +248,13 @@ fn int32(value: u64) -> i32 {
 }
 
 fn quantity(bytes: &[u8]) -> Result<Value, ProtobufError> {
-    let mut found = String::new();
+    let mut amount = String::new();
     for field in Reader(bytes) {
         if let (number::ONLY_FIELD, raw) = field? {
-            found = text(raw)?;
+            amount = text(raw)?;
         }
     }
-    Ok(if found.is_empty() { "0".into() } else { found.into() })
+    Ok(if amount.is_empty() { "0".into() } else { amount.into() })
 }
 
 fn int_or_string(bytes: &[u8]) -> Result<Value, ProtobufError> {

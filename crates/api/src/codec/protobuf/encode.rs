@@ -172,20 +172,20 @@ fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_
 /// index `next`, just after the previous match.
 fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Option<&'a Member> {
     let has_name = |m: &Member| m.name == name;
-    let ahead = members.get(*next..).unwrap_or_default().iter().position(has_name).map(|i| *next + i);
-    let found = ahead.or_else(|| members.iter().position(has_name))?;
-    *next = found + 1;
-    members.get(found)
+    let index_ahead = members.get(*next..).unwrap_or_default().iter().position(has_name).map(|i| *next + i);
+    let index = index_ahead.or_else(|| members.iter().position(has_name))?;
+    *next = index + 1;
+    members.get(index)
 }
 
 /// Writes a value that can have several JSON types, as the first of `alternatives` that fits its type.
 fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
-    let first = reader.peek().unwrap_or_default();
+    let first_byte = reader.peek().unwrap_or_default();
     let fits = |alternative: &&Member| match &alternative.node.ty {
         Type::Any => true,
-        Type::Boolean => matches!(first, b't' | b'f'),
-        Type::List(_) => first == b'[',
-        _ => first == b'{',
+        Type::Boolean => matches!(first_byte, b't' | b'f'),
+        Type::List(_) => first_byte == b'[',
+        _ => first_byte == b'{',
     };
     let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("one of the allowed types"))?;
     write_field(out, alternative, reader)

@@ -67,8 +67,8 @@ fn write_fields(
                 }
             }
             FieldKind::Field(json_field) => {
-                if let Some(declared) = definition.field(json_field.name) {
-                    write_field(out, message_field.number, json_field, &declared.node, members)?;
+                if let Some(schema_field) = definition.field(json_field.name) {
+                    write_field(out, message_field.number, json_field, &schema_field.node, members)?;
                 }
             }
             FieldKind::Value(_) => {}
@@ -84,8 +84,8 @@ fn write_field(
     node: &SchemaNode,
     members: &[Member<'_>],
 ) -> Result<(), ParseError> {
-    let present = members.iter().find(|(name, _)| name == json_field.name);
-    let Some(json) = present.map_or_else(|| zero_json(json_field, &node.ty), |(_, json)| Some(*json)) else {
+    let member = members.iter().find(|(name, _)| name == json_field.name);
+    let Some(json) = member.map_or_else(|| zero_json(json_field, &node.ty), |(_, json)| Some(*json)) else {
         return Ok(());
     };
     let mut reader = JsonReader::from_raw(json);

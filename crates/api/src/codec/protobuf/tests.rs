@@ -80,8 +80,8 @@ fn every_field_in_the_schema_has_a_protobuf_number() {
 #[test]
 fn the_table_is_sorted_and_every_line_is_read() {
     let text = include_str!("../../../schema/v1.36.protobuf");
-    let lines = text.lines().filter(|l| l.starts_with(' ')).count();
-    assert_eq!(table::all().iter().map(|m| m.fields.len()).sum::<usize>(), lines);
+    let field_line_count = text.lines().filter(|l| l.starts_with(' ')).count();
+    assert_eq!(table::all().iter().map(|m| m.fields.len()).sum::<usize>(), field_line_count);
     assert!(table::all().is_sorted_by(|a, b| a.name < b.name));
     for message in table::all() {
         assert!(message.fields.is_sorted_by(|a, b| a.number < b.number), "{}", message.name);
@@ -176,12 +176,12 @@ fn truncated_and_corrupted_messages_decode_or_fail_with_400() {
 
 #[test]
 fn absent_and_empty_are_distinguished_as_in_go() {
-    let claim = definition("io.k8s.api.core.v1.PersistentVolumeClaimSpec");
+    let claim_spec = definition("io.k8s.api.core.v1.PersistentVolumeClaimSpec");
     // In Go, storageClassName (field 5) is a pointer and volumeName (field 3) is not.
-    assert_eq!(decode_object(&[0x2a, 0, 0x1a, 0], claim), Ok(json!({"storageClassName": ""})));
-    let deployment = definition("io.k8s.api.apps.v1.DeploymentSpec");
+    assert_eq!(decode_object(&[0x2a, 0, 0x1a, 0], claim_spec), Ok(json!({"storageClassName": ""})));
+    let deployment_spec = definition("io.k8s.api.apps.v1.DeploymentSpec");
     // replicas (field 1) is a pointer and minReadySeconds (field 5) is not; strategy (field 4) is present and empty.
-    assert_eq!(decode_object(&[8, 0, 0x28, 0, 0x22, 0], deployment), Ok(json!({"replicas": 0, "strategy": {}})));
+    assert_eq!(decode_object(&[8, 0, 0x28, 0, 0x22, 0], deployment_spec), Ok(json!({"replicas": 0, "strategy": {}})));
     // A container's name (field 1) is kept in JSON even if it is empty, but its image (field 2) is not.
     let container = definition("io.k8s.api.core.v1.Container");
     assert_eq!(decode_object(&[0x0a, 0, 0x12, 0], container), Ok(json!({"name": ""})));
@@ -210,10 +210,10 @@ fn unknown_fields_are_skipped_and_packed_numbers_are_read() {
     let container = definition("io.k8s.api.core.v1.Container");
     let bytes = [0xf8, 0x3f, 1, 0xf9, 0x3f, 0, 0, 0, 0, 0, 0, 0, 0, 0xfd, 0x3f, 0, 0, 0, 0, 0x0a, 1, b'a'];
     assert_eq!(decode_object(&bytes, container), Ok(json!({"name": "a"})));
-    let security = definition("io.k8s.api.core.v1.PodSecurityContext");
+    let security_context = definition("io.k8s.api.core.v1.PodSecurityContext");
     // supplementalGroups (field 4): two packed values, followed by an unpacked one.
     assert_eq!(
-        decode_object(&[0x22, 3, 1, 0x80, 1, 0x20, 7], security),
+        decode_object(&[0x22, 3, 1, 0x80, 1, 0x20, 7], security_context),
         Ok(json!({"supplementalGroups": [1, 128, 7]}))
     );
 }
@@ -286,8 +286,8 @@ fn chunked_list_decodes_to_the_whole_list() {
 
 #[test]
 fn kinds_without_a_protobuf_message_are_not_encoded_or_decoded() {
-    let pod = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
-    assert_eq!(pod.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
+    let pod_encoder = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
+    assert_eq!(pod_encoder.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
     for tree in
         [json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1"}), json!({"kind": "Custom", "apiVersion": "a.b/v1"})]
     {
