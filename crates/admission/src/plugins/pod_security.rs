@@ -49,7 +49,7 @@ impl Plugin for PodSecurity {
             return if needs_check(req, object) { self.check_pod(req, object, ctx) } else { Ok(()) };
         }
         if req.subresource.is_empty()
-            && let Some(template) = req.def.pod_template.and_then(|at| object.pointer(at))
+            && let Some(template) = req.def.pod_template.and_then(|pointer| object.pointer(pointer))
         {
             self.check_template(req, template, ctx);
         }

@@ -105,9 +105,9 @@ fn token_is_mounted_unless_automount_is_disabled_or_the_path_is_in_use() {
     assert_eq!(one_custom["containers"][0]["volumeMounts"].as_array().map(Vec::len), Some(1));
     assert_eq!(one_custom["containers"][1]["volumeMounts"][0]["mountPath"], path);
     let mut pod = plain_pod();
-    pod["spec"]["imagePullSecrets"] = json!([{ "name": "own" }]);
+    pod["spec"]["imagePullSecrets"] = json!([{ "name": "from-pod" }]);
     pod["spec"]["serviceAccountName"] = "with-pull-secret".into();
-    assert_eq!(admitted_spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "own" }]));
+    assert_eq!(admitted_spec(&lister, pod)["imagePullSecrets"], json!([{ "name": "from-pod" }]));
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn rate_limit_rejects_excess_events_and_ignores_other_kinds() {
     let send = |group: &'static str, resource: &'static str, namespace: &'static str| {
         let call = Call { group, resource, namespace, ..Call::default() };
         call.send_to_chain(&chain, &lister, json!({ "metadata": { "name": "e", "namespace": namespace } }))
-            .map_err(|s| (s.code, s.message))
+            .map_err(|status| (status.code, status.message))
     };
     let outcome = |r: Result<Value, (u16, String)>| r.map(drop).map_err(|(code, text)| format!("{code} {text}"));
     assert!(send("", "events", "ns").is_ok() && send("events.k8s.io", "events", "ns").is_ok());

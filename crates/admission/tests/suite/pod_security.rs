@@ -91,7 +91,7 @@ fn each_check_reports_the_expected_findings_at_each_level_and_version() {
             let message = outcome.err().map(|error| error.message).unwrap_or_default();
             let expected = match findings {
                 "" => String::new(),
-                f => format!("pods \"x\" is forbidden: violates PodSecurity \"{standard}\": {f}"),
+                _ => format!("pods \"x\" is forbidden: violates PodSecurity \"{standard}\": {findings}"),
             };
             assert_eq!(message, expected, "{} at {standard}", case.why);
             check_count += 1;

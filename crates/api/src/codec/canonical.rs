@@ -80,7 +80,7 @@ pub(super) fn base64_error_offset(text: &str) -> usize {
                     }
                 }
                 // Nothing may follow the padding.
-                return bytes.next().map_or(text.len(), |(rest, _)| rest);
+                return bytes.next().map_or(text.len(), |(trailing_offset, _)| trailing_offset);
             }
             _ => return offset,
         }

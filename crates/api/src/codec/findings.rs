@@ -131,8 +131,9 @@ impl Findings {
         !value.is_null() && (self.is_apply_config || !definition.omits_empty(field, value))
     }
 
-    /// Prepends `segment` to the path of each problem in `problems[from..]`. Paths are built from the inside out and
-    /// only for problems, so a valid body costs nothing.
+    /// Prepends `segment` to the path of each problem in `problems[first_problem..]`, and to the path of the mismatch
+    /// unless `segment` is a list index. Paths are built from the inside out and only for problems, so a valid body
+    /// costs nothing.
     pub(super) fn prefix_paths(&mut self, first_problem: usize, segment: &str, is_index: bool) {
         let segment = truncate_path(segment);
         for problem in &mut self.problems[first_problem..] {
@@ -147,8 +148,8 @@ impl Findings {
 }
 
 impl Findings {
-    /// Prepends the field's name to the path of each problem in `problems[from..]`, and to the path of the error that
-    /// aborted decoding, if any. Returns `result` unchanged.
+    /// Prepends the field's name to the path of each problem in `problems[first_problem..]`, and to the path of the
+    /// error that aborted decoding, if any. Returns `result` unchanged.
     pub(super) fn add_location<T, E>(
         &mut self,
         first_problem: usize,

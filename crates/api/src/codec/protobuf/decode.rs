@@ -88,7 +88,7 @@ impl Decoder {
     ) -> Result<(), ProtobufError> {
         for field in Reader(bytes) {
             let (number, raw) = field?;
-            match message.field_by_number(number).map(|s| &s.kind) {
+            match message.field_by_number(number).map(|field| &field.kind) {
                 Some(FieldKind::Inline(name)) => {
                     if let (Some(inner), Some(bytes)) = (table::find(name), raw.bytes()) {
                         self.nested()?.decode_fields(bytes, inner, definition, object)?;
@@ -201,7 +201,7 @@ impl Decoder {
         let (nested_decoder, mut value) = (self.nested()?, Value::Null);
         for field in Reader(bytes) {
             let (number, raw) = field?;
-            let Some(FieldKind::Value(node)) = message.field_by_number(number).map(|s| &s.kind) else {
+            let Some(FieldKind::Value(node)) = message.field_by_number(number).map(|field| &field.kind) else {
                 continue;
             };
             match (&node.ty, &mut value) {
