@@ -54,11 +54,12 @@ impl Chain {
     /// # Errors
     /// If an option names an unknown plugin, or an enabled plugin has no configuration.
     pub fn new(options: &ChainOptions) -> Result<Self, Error> {
-        let all_plugins: Vec<(Arc<dyn Plugin>, bool)> =
-            ALL_PLUGINS.iter().map(|(constructor, is_on_by_default)| (make(options), *is_on_by_default)).collect();
-        let requested_names = options.enable.iter().chain(&options.disable);
-        if let Some(unknown) =
-            requested_names.into_iter().find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
+        let all_plugins: Vec<(Arc<dyn Plugin>, bool)> = ALL_PLUGINS
+            .iter()
+            .map(|(constructor, is_on_by_default)| (constructor(options), *is_on_by_default))
+            .collect();
+        let mut requested_names = options.enable.iter().chain(&options.disable);
+        if let Some(unknown) = requested_names.find(|name| !all_plugins.iter().any(|(p, _)| p.name() == name.as_str()))
         {
             return Err(Error::UnknownPlugin(unknown.clone()));
         }

@@ -34,5 +34,6 @@ pub(crate) fn list_mut<'a>(object: &'a mut Map<String, Value>, key: &str) -> Opt
 
 /// Returns true for mirror pods, which represent a node's static pods.
 pub(crate) fn is_mirror_pod(pod: &Value) -> bool {
-    tree::at(pod, "metadata.annotations").is_some_and(|keys| keys.get("kubernetes.io/config.mirror").is_some())
+    tree::at(pod, "metadata.annotations")
+        .is_some_and(|annotations| annotations.get("kubernetes.io/config.mirror").is_some())
 }

@@ -27,9 +27,9 @@ impl Plugin for NodeDeclaredFeatureValidator {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_update = req.is("", "pods") && req.operation == Operation::Update;
-        let is_update = is_update && matches!(req.subresource, "" | "resize");
-        let (Some(pod), Some(old)) = (obj.filter(|_| is_update), req.old) else { return Ok(()) };
+        let is_pod_update = req.is("", "pods") && req.operation == Operation::Update;
+        let applies = is_pod_update && matches!(req.subresource, "" | "resize");
+        let (Some(pod), Some(old)) = (obj.filter(|_| applies), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() {
             return Ok(());
         }
@@ -49,8 +49,10 @@ impl Plugin for NodeDeclaredFeatureValidator {
         if missing_features.is_empty() {
             return Ok(());
         }
-        let (features, node) = (missing_features.join(", "), text(pod, "/spec/nodeName"));
-        Err(req.forbidden(&format!("pod update requires features {features} which are not available on node {node:?}")))
+        let (features, node_name) = (missing_features.join(", "), text(pod, "/spec/nodeName"));
+        Err(req.forbidden(&format!(
+            "pod update requires features {features} which are not available on node {node_name:?}"
+        )))
     }
 }
 

@@ -123,7 +123,7 @@ fn mount_token(spec: &mut Map<String, Value>, ctx: &AdmissionContext<'_>) {
         .and_then(Value::as_array)
         .into_iter()
         .flatten()
-        .map(|volume_name| text(volume_name, "/name"))
+        .map(|volume| text(volume, "/name"))
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);
     let volume_name = existing_name.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", ctx.ids.name_suffix()));

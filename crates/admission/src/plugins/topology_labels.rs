@@ -18,13 +18,14 @@ impl Plugin for PodTopologyLabels {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(obj) = obj.filter(|_| req.is("", "pods") && req.operation == Operation::Create) else { return Ok(()) };
-        let node = match req.subresource {
+        let node_name = match req.subresource {
             "" => text(obj, "/spec/nodeName"),
             // The plugin labels the scheduler's Binding, whose labels are then copied to the pod.
             "binding" if matches!(text(obj, "/target/kind"), "Node" | "") => text(obj, "/target/name"),
             _ => return Ok(()),
         };
-        let Some(node) = Some(node).filter(|n| !n.is_empty()).and_then(|n| ctx.objects.get("", "nodes", "", n)) else {
+        let Some(node) = Some(node_name).filter(|n| !n.is_empty()).and_then(|n| ctx.objects.get("", "nodes", "", n))
+        else {
             return Ok(());
         };
         for (key, value) in node.metadata.labels.iter().filter(|(key, _)| LABELS.contains(&key.as_str())) {

@@ -134,7 +134,8 @@ impl SchemaSeed<'_> {
                     continue;
                 }
             };
-            if seen.insert(index) {
+            let is_duplicate = seen.insert(index);
+            if is_duplicate {
                 self.findings.duplicate_field(&field.name);
             }
             let first_problem = self.findings.problems.len();
@@ -159,7 +160,8 @@ impl SchemaSeed<'_> {
             let first_problem = self.findings.problems.len();
             let result = access.next_value_seed(SchemaSeed { node, findings: self.findings });
             if self.findings.problems.len() > first_problem || result.is_err() {
-                self.findings.prefix_paths(first_problem, &key, false);
+                let is_index = false;
+                self.findings.prefix_paths(first_problem, &key, is_index);
             }
             let value = result?;
             map.insert(key, if value.is_null() { zero_value(node) } else { value });
@@ -219,7 +221,8 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
                 let key = result.iter().flatten().find_map(|value| list_keys::path_segment(self.node, value));
                 let segment =
                     key.filter(|_| self.findings.is_apply_config).unwrap_or_else(|| format!("[{}]", items.len()));
-                self.findings.prefix_paths(first_problem, &segment, true);
+                let is_index = true;
+                self.findings.prefix_paths(first_problem, &segment, is_index);
             }
             match result? {
                 Some(Value::Null) => items.push(zero_value(item_node)),

@@ -85,6 +85,7 @@ pub fn render(def: &KindDef, served: &ServedVersion, object: &Object) -> Result<
         converted = stored_bytes(&tree, &object.revision.to_string());
         &converted
     };
+    // The prefix has its own opening brace, so the one in `body` is skipped.
     Ok(Bytes::from([served.prefix.as_bytes(), body.get(1..).unwrap_or_default()].concat()))
 }
 

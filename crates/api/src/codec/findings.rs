@@ -161,7 +161,8 @@ impl Findings {
             if let Some(mismatch) = self.mismatch.as_mut().filter(|mismatch| mismatch.owner.is_empty()) {
                 definition.short_name().clone_into(&mut mismatch.owner);
             }
-            self.prefix_paths(first_problem, &field.name, false);
+            let is_index = false;
+            self.prefix_paths(first_problem, &field.name, is_index);
         }
         result
     }

@@ -67,6 +67,7 @@ impl ObjectMetaReader {
         while let Some(name) = reader.next_key()? {
             let is_metadata = name == "metadata";
             match self.selectable_paths.child(&name) {
+                // `read_metadata` reads the same value below, so a copy of the reader is used here.
                 Some(paths) if is_metadata => {
                     drop(selected_values.insert(name.into(), paths.read_value(&mut reader.clone())?))
                 }

@@ -26,8 +26,8 @@ fn without_expansion_fields(claim: &Value) -> Value {
     let mut stripped = claim.clone();
     let changeable_fields =
         [("metadata", &["resourceVersion", "managedFields"][..]), ("status", &EXPANSION_FIELDS[..])];
-    for (part, fields) in changeable_fields {
-        if let Some(part) = stripped.get_mut(part).and_then(Value::as_object_mut) {
+    for (part_name, fields) in changeable_fields {
+        if let Some(part) = stripped.get_mut(part_name).and_then(Value::as_object_mut) {
             part.retain(|key, _| !fields.contains(&key.as_str()));
         }
     }

@@ -101,14 +101,14 @@ fn volume_reference(volume: &Value) -> Option<&'static str> {
 }
 
 fn env_reference(container: &Value) -> Option<&'static str> {
-    let from_env = list(container, "/env").iter().find_map(|variable| {
+    let reference_in_env = list(container, "/env").iter().find_map(|variable| {
         let source = variable.get("valueFrom")?;
         source.get("secretKeyRef").map(|_| "secrets").or(source.get("configMapKeyRef").map(|_| "config maps"))
     });
-    let from_env_from = || {
+    let reference_in_env_from = || {
         list(container, "/envFrom").iter().find_map(|source| {
             source.get("secretRef").map(|_| "secrets").or(source.get("configMapRef").map(|_| "config maps"))
         })
     };
-    from_env.or_else(from_env_from)
+    reference_in_env.or_else(reference_in_env_from)
 }

@@ -55,8 +55,9 @@ impl NodeRequest<'_> {
 impl NodeRequest<'_> {
     /// Returns true if the CSI driver of one of the pod's volumes needs tokens with this audience.
     fn is_csi_audience(&self, pod: &Value, audience: &str) -> bool {
-        let requests_audience = |driver: String| {
-            let driver = self.ctx.objects.get("storage.k8s.io", "csidrivers", "", &driver).and_then(|d| d.tree().ok());
+        let requests_audience = |driver_name: String| {
+            let driver =
+                self.ctx.objects.get("storage.k8s.io", "csidrivers", "", &driver_name).and_then(|d| d.tree().ok());
             let requests = driver.as_ref().map_or(&[][..], |driver| list(driver, "/spec/tokenRequests"));
             requests.iter().any(|request| text(request, "/audience") == audience)
         };
@@ -69,12 +70,12 @@ impl NodeRequest<'_> {
         if !inline_driver.is_empty() {
             return Some(inline_driver.to_owned());
         }
-        let claim = match volume.get("ephemeral") {
+        let claim_name = match volume.get("ephemeral") {
             Some(_) => format!("{}-{}", text(pod, "/metadata/name"), text(volume, "/name")),
             None => text(volume, "/persistentVolumeClaim/claimName").to_owned(),
         };
         let objects = self.ctx.objects;
-        let claim = objects.get("", "persistentvolumeclaims", self.req.namespace, &claim)?.tree().ok()?;
+        let claim = objects.get("", "persistentvolumeclaims", self.req.namespace, &claim_name)?.tree().ok()?;
         let volume = objects.get("", "persistentvolumes", "", text(&claim, "/spec/volumeName"))?.tree().ok()?;
         Some(text(&volume, "/spec/csi/driver").to_owned())
     }

@@ -168,8 +168,8 @@ pub(super) fn validate_labels(namespace: &Field<'_, '_>) -> Causes {
     let (metadata, mut causes) = (namespace.field("metadata"), Causes::new());
     let labels = metadata.field("labels");
     for mode in MODES {
-        let (level_label, version_label) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
-        let (level_label, version_label) = (labels.entry(&level_label), labels.entry(&version_label));
+        let (level_key, version_key) = (format!("{LABEL_PREFIX}{mode}"), format!("{LABEL_PREFIX}{mode}-version"));
+        let (level_label, version_label) = (labels.entry(&level_key), labels.entry(&version_key));
         if level_label.is_present() && Level::parse(level_label.text()).is_none() {
             level_label.invalid("must be one of privileged, baseline, restricted", &mut causes);
         }
