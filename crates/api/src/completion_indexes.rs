@@ -27,23 +27,23 @@ impl Indexes {
     /// When `text` is not a strictly increasing list of indexes below `completions`.
     pub fn parse(text: &str, completions: i64) -> Result<Self, String> {
         let mut set = Self::default();
-        let mut last: Option<i64> = None;
+        let mut previous_end: Option<i64> = None;
         for fragment in text.split(',').filter(|_| !text.is_empty()) {
-            let ends: Vec<&str> = fragment.split('-').collect();
-            if ends.len() > 2 {
+            let bounds: Vec<&str> = fragment.split('-').collect();
+            if bounds.len() > 2 {
                 return Err(format!(
                     "the fragment {fragment:?} violates the requirement that an index interval can have at most two parts separated by '-'"
                 ));
             }
-            let start = parse_index(ends[0], completions)?;
-            if let Some(previous) = last.filter(|l| *l >= start) {
+            let start = parse_index(bounds[0], completions)?;
+            if let Some(previous) = previous_end.filter(|l| *l >= start) {
                 return Err(order_error(previous, start));
             }
-            let end = ends.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
-            if ends.len() == 2 && start >= end {
+            let end = bounds.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
+            if bounds.len() == 2 && start >= end {
                 return Err(order_error(start, end));
             }
-            last = Some(end);
+            previous_end = Some(end);
             set.push(u32::try_from(start).unwrap_or(u32::MAX), u32::try_from(end).unwrap_or(u32::MAX));
         }
         Ok(set)
@@ -61,33 +61,34 @@ impl Indexes {
     /// Returns the union of the two sets.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
-        let mut all: Vec<(u32, u32)> = self.0.iter().chain(&other.0).copied().collect();
-        all.sort_unstable();
+        let mut intervals: Vec<(u32, u32)> = self.0.iter().chain(&other.0).copied().collect();
+        intervals.sort_unstable();
         let mut set = Self::default();
-        all.into_iter().for_each(|(first, last)| set.push(first, last));
+        intervals.into_iter().for_each(|(first, last)| set.push(first, last));
         set
     }
 
     /// Returns the intersection of the two sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        let (mut a, mut b) = (self.0.iter().peekable(), other.0.iter().peekable());
+        let (mut self_intervals, mut other_intervals) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut set = Self::default();
-        while let (Some(x), Some(y)) = (a.peek(), b.peek()) {
-            let (first, last) = (x.0.max(y.0), x.1.min(y.1));
+        while let (Some(self_interval), Some(other_interval)) = (self_intervals.peek(), other_intervals.peek()) {
+            let (first, last) = (self_interval.0.max(other_interval.0), self_interval.1.min(other_interval.1));
             if first <= last {
                 set.push(first, last);
             }
-            let ends_first = if x.1 < y.1 { &mut a } else { &mut b };
-            ends_first.next();
+            let intervals_to_advance =
+                if self_interval.1 < other_interval.1 { &mut self_intervals } else { &mut other_intervals };
+            intervals_to_advance.next();
         }
         set
     }
 
     /// True when the index is in the set.
     pub fn has(&self, index: u32) -> bool {
-        let at = self.0.partition_point(|(_, last)| *last < index);
-        self.0.get(at).is_some_and(|(first, _)| *first <= index)
+        let position = self.0.partition_point(|(_, last)| *last < index);
+        self.0.get(position).is_some_and(|(first, _)| *first <= index)
     }
 
     /// Returns the number of indexes.
@@ -115,10 +116,10 @@ impl Indexes {
 
 impl FromIterator<u32> for Indexes {
     fn from_iter<I: IntoIterator<Item = u32>>(indexes: I) -> Self {
-        let mut all: Vec<u32> = indexes.into_iter().collect();
-        all.sort_unstable();
+        let mut sorted_indexes: Vec<u32> = indexes.into_iter().collect();
+        sorted_indexes.sort_unstable();
         let mut set = Self::default();
-        all.into_iter().for_each(|i| set.push(i, i));
+        sorted_indexes.into_iter().for_each(|i| set.push(i, i));
         set
     }
 }

@@ -65,7 +65,7 @@ fn csi_source(
     volume: &PersistentVolume,
     spec: &PersistentVolumeSpec,
 ) -> Result<Option<CSIPersistentVolumeSource>, String> {
-    let base = |driver: &str, handle: &str, fs_type: &Option<String>, read_only: Option<bool>| {
+    let basic_source = |driver: &str, handle: &str, fs_type: &Option<String>, read_only: Option<bool>| {
         let (driver, volume_handle, fs_type) = (driver.to_owned(), handle.to_owned(), fs_type.clone());
         CSIPersistentVolumeSource { driver, volume_handle, fs_type, read_only, ..Default::default() }
     };
@@ -79,12 +79,12 @@ fn csi_source(
         return azure_file_source(volume, spec, share).map(Some);
     }
     if let Some(disk) = &spec.cinder {
-        return Ok(Some(base(CINDER, &disk.volume_id, &disk.fs_type, disk.read_only)));
+        return Ok(Some(basic_source(CINDER, &disk.volume_id, &disk.fs_type, disk.read_only)));
     }
     if let Some(disk) = &spec.gce_persistent_disk {
         let handle = format!("projects/{UNSPECIFIED}/{}/disks/{}", gce_location(volume)?, disk.pd_name);
         let partition = disk.partition.filter(|number| *number != 0).map(|number| number.to_string());
-        let source = base(GCE_DISK, &handle, &disk.fs_type, disk.read_only);
+        let source = basic_source(GCE_DISK, &handle, &disk.fs_type, disk.read_only);
         let volume_attributes = attributes([("partition", partition.unwrap_or_default())]);
         return Ok(Some(CSIPersistentVolumeSource { volume_attributes, ..source }));
     }
@@ -96,11 +96,11 @@ fn csi_source(
             node_stage_secret_ref: secret.clone(),
             node_publish_secret_ref: secret.clone(),
             node_expand_secret_ref: secret,
-            ..base(PORTWORX, &disk.volume_id, &disk.fs_type, None)
+            ..basic_source(PORTWORX, &disk.volume_id, &disk.fs_type, None)
         }));
     }
     if let Some(disk) = &spec.vsphere_volume {
-        let source = base(VSPHERE, &disk.volume_path, &disk.fs_type, None);
+        let source = basic_source(VSPHERE, &disk.volume_path, &disk.fs_type, None);
         let policy = disk.storage_policy_name.clone().filter(|policy| !policy.is_empty());
         let volume_attributes = policy.and_then(|policy| attributes([("storagepolicyname", policy)]));
         return Ok(Some(CSIPersistentVolumeSource { volume_attributes, ..source }));
@@ -140,9 +140,10 @@ fn azure_disk_source(disk: &AzureDiskVolumeSource) -> Result<CSIPersistentVolume
     if let Some(kind) = disk.kind.as_ref().filter(|kind| !kind.eq_ignore_ascii_case(MANAGED)) {
         return Err(format!("kind({kind}) is not supported in csi migration"));
     }
-    let optional = [("cachingmode", &disk.caching_mode), ("fstype", &disk.fs_type)];
+    let optional_attributes = [("cachingmode", &disk.caching_mode), ("fstype", &disk.fs_type)];
     let mut volume_attributes = attributes([("kind", MANAGED.to_owned())]).unwrap_or_default();
-    volume_attributes.extend(optional.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))));
+    volume_attributes
+        .extend(optional_attributes.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?))));
     Ok(CSIPersistentVolumeSource {
         driver: AZURE_DISK.to_owned(),
         volume_handle: disk.disk_uri.clone(),
@@ -161,13 +162,13 @@ fn azure_file_source(
     let claim_namespace = || spec.claim_ref.as_ref().and_then(|claim| claim.namespace.clone());
     let namespace = share.secret_namespace.clone().or_else(claim_namespace).filter(|namespace| !namespace.is_empty());
     let namespace = namespace.ok_or("could not find a secret namespace in PersistentVolumeSource or ClaimRef")?;
-    let group =
+    let resource_group =
         non_empty_value(volume.metadata.annotations.as_ref(), RESOURCE_GROUP_ANNOTATION).map_or("", String::as_str);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let (account, share_name) = (storage_account(&share.secret_name), &share.share_name);
     Ok(CSIPersistentVolumeSource {
         driver: AZURE_FILE.to_owned(),
-        volume_handle: format!("{group}#{account}#{share_name}#{name}#{namespace}"),
+        volume_handle: format!("{resource_group}#{account}#{share_name}#{name}#{namespace}"),
         read_only: share.read_only,
         node_stage_secret_ref: Some(SecretReference {
             name: Some(share.secret_name.clone()),
@@ -194,13 +195,13 @@ fn gce_location(volume: &PersistentVolume) -> Result<String, String> {
     if !zones.contains(ZONE_SEPARATOR) {
         return Ok(format!("zones/{zones}"));
     }
-    let region = |zone: &str| match zone.split('-').collect::<Vec<_>>()[..] {
-        [area, region, _] => Ok(format!("{area}-{region}")),
+    let region_of_zone = |zone: &str| match zone.split('-').collect::<Vec<_>>()[..] {
+        [area, region_of_zone, _] => Ok(format!("{area}-{region_of_zone}")),
         _ => Err(format!("failed to get region from zones: zone in unexpected format: {zone}")),
     };
-    let regions = zones.split(ZONE_SEPARATOR).map(region).collect::<Result<BTreeSet<_>, _>>()?;
+    let regions = zones.split(ZONE_SEPARATOR).map(region_of_zone).collect::<Result<BTreeSet<_>, _>>()?;
     match regions.first() {
-        Some(region) if regions.len() == 1 => Ok(format!("regions/{region}")),
+        Some(region_of_zone) if regions.len() == 1 => Ok(format!("regions/{region_of_zone}")),
         _ => Err(format!("failed to get region from zones: {zones} are in several regions")),
     }
 }
@@ -234,9 +235,9 @@ mod tests {
     #[test]
     fn drivers_get_the_handles_and_attributes_that_they_expect() {
         let empty = || json!({});
-        let zone = |zone: &str| json!({"topology.kubernetes.io/zone": zone});
-        let gce = || json!({"gcePersistentDisk": {"pdName": "d", "fsType": "ext4"}});
-        let gce_disk = |location: &str| {
+        let zone_labels = |zone_labels: &str| json!({"topology.kubernetes.io/zone": zone_labels});
+        let gce_spec = || json!({"gcePersistentDisk": {"pdName": "d", "fsType": "ext4"}});
+        let gce_csi_source = |location: &str| {
             let handle = format!("projects/UNSPECIFIED/{location}/disks/d");
             json!({"driver": GCE_DISK, "volumeHandle": handle, "fsType": "ext4", "volumeAttributes": {"partition": ""}})
         };
@@ -251,9 +252,9 @@ mod tests {
                 json!({"driver": EBS, "volumeHandle": "vol-1", "readOnly": true,
                     "volumeAttributes": {"partition": "2"}}),
             ),
-            (empty(), empty(), gce(), gce_disk("zones/UNSPECIFIED")),
-            (zone("us-central1-a"), empty(), gce(), gce_disk("zones/us-central1-a")),
-            (zone("us-central1-a__us-central1-b"), empty(), gce(), gce_disk("regions/us-central1")),
+            (empty(), empty(), gce_spec(), gce_csi_source("zones/UNSPECIFIED")),
+            (zone_labels("us-central1-a"), empty(), gce_spec(), gce_csi_source("zones/us-central1-a")),
+            (zone_labels("us-central1-a__us-central1-b"), empty(), gce_spec(), gce_csi_source("regions/us-central1")),
             (
                 empty(),
                 empty(),

@@ -100,8 +100,8 @@ impl Port {
 impl EndpointSlice {
     /// Returns the number of the port with this name and protocol.
     pub fn port(&self, name: &str, protocol: &str) -> Option<u16> {
-        let found = self.ports.iter().find(|p| p.name == name && p.protocol() == protocol)?;
-        (found.port > 0).then_some(found.port)
+        let matching_port = self.ports.iter().find(|p| p.name == name && p.protocol() == protocol)?;
+        (matching_port.port > 0).then_some(matching_port.port)
     }
 }
 

@@ -177,12 +177,16 @@ impl Status {
     /// causes appear only once in the message.
     pub fn invalid(group: &str, kind: &str, name: &str, causes: Vec<Cause>) -> Self {
         let mut seen = HashSet::new();
-        let list: Vec<String> = causes
+        let cause_messages: Vec<String> = causes
             .iter()
             .filter(|cause| seen.insert((&cause.field, &cause.message)))
             .map(|c| if c.field.is_empty() { c.message.clone() } else { format!("{}: {}", c.field, c.message) })
             .collect();
-        let text = if list.len() == 1 { list[0].clone() } else { format!("[{}]", list.join(", ")) };
+        let text = if cause_messages.len() == 1 {
+            cause_messages[0].clone()
+        } else {
+            format!("[{}]", cause_messages.join(", "))
+        };
         let mut status = Self::for_object(
             Reason::Invalid,
             group,
@@ -190,8 +194,8 @@ impl Status {
             name,
             format!("{} \"{name}\" is invalid: {text}", group_resource(group, kind)),
         );
-        if let Some(d) = status.details.as_mut() {
-            d.causes = causes;
+        if let Some(details) = status.details.as_mut() {
+            details.causes = causes;
         }
         status
     }

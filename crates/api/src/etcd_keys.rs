@@ -51,15 +51,16 @@ pub fn prefix(group: &str, plural: &str) -> String {
 pub fn parse(key: &str) -> Option<EtcdKey<'_>> {
     let path = key.strip_prefix(ROOT)?;
     let (first, rest) = path.split_once('/')?;
-    let second = rest.split_once('/');
-    let two_segments = second.and_then(|(second, object)| Some((path.get(..first.len() + 1 + second.len())?, object)));
-    for (path, object) in [Some((first, rest)), two_segments].into_iter().flatten() {
+    let rest_split = rest.split_once('/');
+    let two_segment_split =
+        rest_split.and_then(|(rest_split, object)| Some((path.get(..first.len() + 1 + rest_split.len())?, object)));
+    for (path, object) in [Some((first, rest)), two_segment_split].into_iter().flatten() {
         if let Some(def) = BY_PATH.get(path) {
             return Some(EtcdKey { group: &def.group, plural: &def.plural, object });
         }
     }
     // The group of a custom resource contains a dot; the path of a built-in resource does not.
-    second.filter(|_| first.contains('.')).map(|(plural, object)| EtcdKey { group: first, plural, object })
+    rest_split.filter(|_| first.contains('.')).map(|(plural, object)| EtcdKey { group: first, plural, object })
 }
 
 /// Returns the built-in kinds that are stored, except those that are stored under another resource.
@@ -69,8 +70,8 @@ fn stored_kinds() -> impl Iterator<Item = &'static KindDef> {
 }
 
 fn key_path(def: &'static KindDef) -> &'static str {
-    let special = SPECIAL_PATHS.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
-    special.map_or(def.plural.as_str(), |(_, _, path)| *path)
+    let special_path = SPECIAL_PATHS.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
+    special_path.map_or(def.plural.as_str(), |(_, _, path)| *path)
 }
 
 #[cfg(test)]

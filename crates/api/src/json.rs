@@ -83,8 +83,8 @@ impl<'a> Json<'a> {
             (Self::Bool(a), Json::Bool(b)) => a == b,
             (Self::String(a), Json::String(b)) => a == b,
             (Self::List(a), Json::List(b)) => {
-                let same = |i| a.item(i).zip(b.item(i)).is_some_and(|(a, b)| a.equals(b));
-                a.len() == b.len() && (0..a.len()).all(same)
+                let items_equal_at = |i| a.item(i).zip(b.item(i)).is_some_and(|(a, b)| a.equals(b));
+                a.len() == b.len() && (0..a.len()).all(items_equal_at)
             }
             (Self::Object(a), Json::Object(b)) => {
                 a.len() == b.len() && a.fields().all(|(name, a)| b.field(name).is_some_and(|b| a.equals(b)))

@@ -439,8 +439,10 @@ pub trait Strategy: Send + Sync + 'static {
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
         let is_desired_state = |key: &str| key != "metadata" && key != "status";
-        let count = |m: &serde_json::Map<String, Value>| m.keys().filter(|k| is_desired_state(k)).count();
-        count(new) != count(old) || new.iter().any(|(k, v)| is_desired_state(k) && old.get(k) != Some(v))
+        let desired_field_count =
+            |fields: &serde_json::Map<String, Value>| fields.keys().filter(|k| is_desired_state(k)).count();
+        desired_field_count(new) != desired_field_count(old)
+            || new.iter().any(|(k, v)| is_desired_state(k) && old.get(k) != Some(v))
     }
     /// True when `metadata.generation` is maintained for the kind. By default, this applies to kinds with a status
     /// subresource (and a spec).

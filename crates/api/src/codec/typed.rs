@@ -15,9 +15,9 @@ const METADATA_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     match (&node.ty, value) {
         (_, Value::Null) => {}
-        (Type::Object(link), _) if link.definition().is_any_value() => {}
-        (Type::Object(link), Value::Object(fields)) => {
-            let definition = link.definition();
+        (Type::Object(definition_ref), _) if definition_ref.definition().is_any_value() => {}
+        (Type::Object(definition_ref), Value::Object(fields)) => {
+            let definition = definition_ref.definition();
             for (name, value) in fields {
                 match definition.field(name) {
                     Some(field) => check_child(&field.node, value, name, false, findings),
@@ -33,8 +33,8 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
         }
         (Type::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
-                let element = list_keys::path_segment(node, value).unwrap_or_else(|| format!("[{index}]"));
-                check_child(item, value, &element, true, findings);
+                let segment = list_keys::path_segment(node, value).unwrap_or_else(|| format!("[{index}]"));
+                check_child(item, value, &segment, true, findings);
             }
             list_keys::check(node, items, findings);
         }
@@ -67,7 +67,7 @@ fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, 
 
 /// Returns the error message if the value does not have the type `ty`.
 fn type_mismatch_message(ty: &Type, value: &Value) -> Option<String> {
-    let (fits, expected) = match ty {
+    let (has_type, expected) = match ty {
         Type::Any => (true, "any value"),
         Type::Object(_) | Type::Map(_) => (value.is_object(), "map"),
         Type::List(_) => (value.is_array(), "list"),
@@ -78,7 +78,7 @@ fn type_mismatch_message(ty: &Type, value: &Value) -> Option<String> {
             (!value.is_array() && !value.is_object(), "any scalar")
         }
     };
-    if fits {
+    if has_type {
         return None;
     }
     let found = match ty {

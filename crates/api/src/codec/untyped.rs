@@ -131,9 +131,9 @@ mod tests {
             (r#"[{"op":"x","op":"y"},{"a":1.5,"b":-1}]"#, r#"[{"op":"y"},{"a":1.5,"b":-1}]"#, vec!["[0].op"]),
             (r#"{"a":{"b":null},"c":true}"#, r#"{"a":{"b":null},"c":true}"#, vec![]),
         ];
-        for (text, value, duplicates) in cases {
+        for (text, expected_json, duplicates) in cases {
             let parsed = parse(text.as_bytes()).expect("JSON");
-            assert_eq!(parsed.value.to_string(), value);
+            assert_eq!(parsed.value.to_string(), expected_json);
             let expected: Vec<String> = duplicates.iter().map(|path| format!("duplicate field \"{path}\"")).collect();
             assert_eq!(parsed.duplicates, expected, "{text}");
         }
@@ -142,9 +142,10 @@ mod tests {
 
     #[test]
     fn duplicate_messages_are_truncated_for_long_field_names() {
-        let (outer, inner) = ("a".repeat(100_000), "b".repeat(100_000));
+        let (object_key, duplicate_key) = ("a".repeat(100_000), "b".repeat(100_000));
         let members: Vec<String> = (0..400).map(|i| format!("\"{i}\":1,\"{i}\":2")).collect();
-        let text = format!("{{\"{outer}\":{{{}}},\"{inner}\":1,\"{inner}\":2}}", members.join(","));
+        let text =
+            format!("{{\"{object_key}\":{{{}}},\"{duplicate_key}\":1,\"{duplicate_key}\":2}}", members.join(","));
         let duplicates = parse(text.as_bytes()).expect("JSON").duplicates;
         assert!(duplicates.iter().map(String::len).sum::<usize>() < 1 << 20, "{}", duplicates.len());
     }

@@ -12,8 +12,8 @@ use serde_json::{Map, Value};
 /// Idempotent.
 pub fn normalize(node: &SchemaNode, value: &mut Value) {
     match (&node.ty, value) {
-        (Type::Object(link), Value::Object(map)) => {
-            if let Layout::Fields(members) = layout(link) {
+        (Type::Object(definition_ref), Value::Object(map)) => {
+            if let Layout::Fields(members) = layout(definition_ref) {
                 normalize_fields(members, map);
             }
         }
@@ -34,23 +34,23 @@ fn is_composite(node: &SchemaNode) -> bool {
 /// Normalises the fields of an object. `members` and `map` are both sorted by name, so one merge pass is enough.
 fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
     let mut members = members.iter().peekable();
-    let (mut missing, mut zero_fields) = (Vec::new(), Vec::new());
+    let (mut fields_to_add, mut fields_to_remove) = (Vec::new(), Vec::new());
     for (name, value) in map.iter_mut() {
-        while let Some(absent) = members.next_if(|m| compare_names(m.name, name).is_lt()) {
-            missing.extend(absent.always.then_some(absent));
+        while let Some(absent_member) = members.next_if(|m| compare_names(m.name, name).is_lt()) {
+            fields_to_add.extend(absent_member.always.then_some(absent_member));
         }
         let Some(member) = members.next_if(|m| m.name == name.as_str()) else { continue };
         if member.omit_empty && is_zero(value) {
-            zero_fields.push(member.name);
+            fields_to_remove.push(member.name);
         } else {
             normalize(member.node, value);
         }
     }
-    missing.extend(members.filter(|m| m.always));
-    for name in zero_fields {
+    fields_to_add.extend(members.filter(|m| m.always));
+    for name in fields_to_remove {
         map.remove(name);
     }
-    for member in missing {
+    for member in fields_to_add {
         if let Some(zero) = zero(member.node) {
             map.insert(member.name.to_owned(), zero);
         }
@@ -65,7 +65,7 @@ pub(super) fn zero(node: &SchemaNode) -> Option<Value> {
         Type::Quantity => Value::String("0".to_owned()),
         Type::Int32 | Type::Int64 | Type::Number | Type::IntOrString => Value::from(0),
         Type::Boolean => Value::Bool(false),
-        Type::Object(link) if !link.definition().free_form => {
+        Type::Object(definition_ref) if !definition_ref.definition().free_form => {
             let mut inner = Value::Object(Map::new());
             normalize(node, &mut inner);
             inner
@@ -77,7 +77,7 @@ pub(super) fn zero(node: &SchemaNode) -> Option<Value> {
 /// True for Go's zero value of a boolean, number or string.
 pub(super) fn is_zero(value: &Value) -> bool {
     match value {
-        Value::Bool(set) => !set,
+        Value::Bool(flag) => !flag,
         Value::Number(n) => n.as_f64() == Some(0.0),
         Value::String(text) => text.is_empty(),
         _ => false,
@@ -93,8 +93,8 @@ mod tests {
     /// A simple reference implementation that searches for each name.
     fn normalize_by_search(node: &SchemaNode, value: &mut Value) {
         match (&node.ty, value) {
-            (Type::Object(link), Value::Object(map)) => {
-                let Layout::Fields(members) = layout(link) else { return };
+            (Type::Object(definition_ref), Value::Object(map)) => {
+                let Layout::Fields(members) = layout(definition_ref) else { return };
                 map.retain(|name, value| {
                     let Some(member) = members.iter().find(|m| m.name == name) else { return true };
                     normalize_by_search(member.node, value);
@@ -124,11 +124,11 @@ mod tests {
             let is_zero = self.below(2) == 0;
             match &node.ty {
                 _ if self.below(20) == 0 => Value::Null,
-                Type::Object(link) if depth > 0 => {
-                    let fields = link.definition().fields.iter().filter(|_| self.below(3) == 0);
-                    let chosen: Vec<_> = fields.collect();
+                Type::Object(definition_ref) if depth > 0 => {
+                    let fields = definition_ref.definition().fields.iter().filter(|_| self.below(3) == 0);
+                    let chosen_fields: Vec<_> = fields.collect();
                     let mut map: Map<String, Value> =
-                        chosen.iter().map(|f| (f.name.to_string(), self.value(&f.node, depth - 1))).collect();
+                        chosen_fields.iter().map(|f| (f.name.to_string(), self.value(&f.node, depth - 1))).collect();
                     if is_zero {
                         map.insert("mUnknown".to_owned(), json!(0));
                     }

@@ -33,7 +33,7 @@ pub const NODE_SELECTOR: &str = "kybern.io/node-selector";
 pub struct ServedClass {
     /// The name of the IngressClass.
     pub name: SmolStr,
-    nodes: Selector,
+    node_selector: Selector,
 }
 
 impl ServedClass {
@@ -46,15 +46,15 @@ impl ServedClass {
         if view.spec.controller != CONTROLLER {
             return Ok(None);
         }
-        let nodes = match view.metadata.annotations.unwrap_or_default().get(NODE_SELECTOR) {
+        let node_selector = match view.metadata.annotations.unwrap_or_default().get(NODE_SELECTOR) {
             Some(text) => Selector::parse(text).map_err(|e| format!("annotation {NODE_SELECTOR}: {e}"))?,
             None => Selector::everything(),
         };
-        Ok(Some(Self { name: object.metadata.name.clone(), nodes }))
+        Ok(Some(Self { name: object.metadata.name.clone(), node_selector }))
     }
     /// True when the node serves the class.
     pub fn is_served_by(&self, node: &ObjectMeta) -> bool {
-        node.label(NODE_LABEL) != Some("false") && self.nodes.matches(node)
+        node.label(NODE_LABEL) != Some("false") && self.node_selector.matches(node)
     }
 }
 

@@ -82,11 +82,11 @@ impl HostOwnership {
         if host.is_empty() {
             return true;
         }
-        let holder = self.hosts.entry(host.clone()).or_insert_with(|| claimant.clone());
-        if holder.namespace != claimant.namespace {
-            conflicts.push(format!("host {host:?} belongs to Ingress {}, which is older", holder.key));
+        let owner = self.hosts.entry(host.clone()).or_insert_with(|| claimant.clone());
+        if owner.namespace != claimant.namespace {
+            conflicts.push(format!("host {host:?} belongs to Ingress {}, which is older", owner.key));
         }
-        holder.namespace == claimant.namespace
+        owner.namespace == claimant.namespace
     }
 
     fn claim_path(&mut self, host: &SmolStr, path: &Path, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
@@ -97,11 +97,11 @@ impl HostOwnership {
             }
             Entry::Occupied(entry) => {
                 let host_suffix = if host.is_empty() { String::new() } else { format!(" of host {host:?}") };
-                let (path, holder) = (&path.path, &entry.get().key);
-                conflicts.push(if *holder == claimant.key {
+                let (path, owner_key) = (&path.path, &entry.get().key);
+                conflicts.push(if *owner_key == claimant.key {
                     format!("path {path:?}{host_suffix} is listed more than once; only the first entry is used")
                 } else {
-                    format!("path {path:?}{host_suffix} belongs to Ingress {holder}, which is older")
+                    format!("path {path:?}{host_suffix} belongs to Ingress {owner_key}, which is older")
                 });
                 false
             }

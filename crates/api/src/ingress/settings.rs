@@ -77,12 +77,12 @@ impl Settings {
     pub fn read(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());
         // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
-        let native = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
-        let aliases = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
-        let aliases = aliases.filter(|(_, name, _)| {
+        let kybern_annotations = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
+        let nginx_annotations = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
+        let nginx_annotations = nginx_annotations.filter(|(_, name, _)| {
             NGINX_COMPATIBLE.contains(name) && !annotations.contains_key(&format!("{PREFIX}{name}"))
         });
-        for (key, name, value) in native.chain(aliases) {
+        for (key, name, value) in kybern_annotations.chain(nginx_annotations) {
             if let Err(reason) = settings.set(name, value) {
                 problems.push(format!("annotation {key}={value:?}: {reason}"));
             }
@@ -130,7 +130,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
 /// Parses a size in the notation of ingress-nginx (`8m`, powers of two) or of Kubernetes (`8Mi`); 0 means no
 /// limit.
 fn parse_size(text: &str) -> Result<Option<u64>, String> {
-    let invalid = || "must be a size such as 8m or 8Mi, or 0 for no limit".to_owned();
+    let invalid_size_error = || "must be a size such as 8m or 8Mi, or 0 for no limit".to_owned();
     let (number, shift) = match text.char_indices().next_back() {
         Some((index, 'k' | 'K')) => (&text[..index], 10),
         Some((index, 'm' | 'M')) => (&text[..index], 20),
@@ -138,10 +138,10 @@ fn parse_size(text: &str) -> Result<Option<u64>, String> {
         _ => (text, 0),
     };
     let bytes = match number.parse::<u64>() {
-        Ok(n) => n.checked_mul(1 << shift).ok_or_else(invalid)?,
+        Ok(n) => n.checked_mul(1 << shift).ok_or_else(invalid_size_error)?,
         Err(_) => {
-            let quantity: Quantity = text.parse().map_err(|_| invalid())?;
-            u64::try_from(quantity.value()).map_err(|_| invalid())?
+            let quantity: Quantity = text.parse().map_err(|_| invalid_size_error())?;
+            u64::try_from(quantity.value()).map_err(|_| invalid_size_error())?
         }
     };
     Ok((bytes > 0).then_some(bytes))

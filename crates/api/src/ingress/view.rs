@@ -120,12 +120,12 @@ impl Ingress {
         let view: View = object.deserialize()?;
         let annotations = view.metadata.annotations.unwrap_or_default();
         let spec = view.spec;
-        let legacy = || annotations.get(LEGACY_CLASS_ANNOTATION).map(SmolStr::new).unwrap_or_default();
+        let legacy_class = || annotations.get(LEGACY_CLASS_ANNOTATION).map(SmolStr::new).unwrap_or_default();
         Ok(Self {
             namespace: object.metadata.namespace.clone(),
             name: object.metadata.name.clone(),
             created: object.metadata.creation_timestamp,
-            class: spec.ingress_class_name.filter(|c| !c.is_empty()).unwrap_or_else(legacy),
+            class: spec.ingress_class_name.filter(|c| !c.is_empty()).unwrap_or_else(legacy_class),
             rules: spec.rules.unwrap_or_default().into_iter().map(rule).collect(),
             default: spec.default_backend.and_then(|b| b.into_backend()),
             tls: spec.tls.unwrap_or_default().into_iter().map(tls).collect(),
@@ -234,19 +234,19 @@ impl BackendView {
     }
 }
 
-fn rule(view: RuleView) -> Rule {
+fn rule_from_view(view: RuleView) -> Rule {
     let paths = view.http.unwrap_or_default().paths.into_iter().map(|p| Path {
         kind: p.path_type,
         path: if p.path.is_empty() { "/".to_owned() } else { p.path },
         backend: p.backend.into_backend(),
     });
-    Rule { host: lower(&view.host), paths: paths.collect() }
+    Rule { host: lowercase_host(&view.host), paths: paths.collect() }
 }
 
 fn tls(view: TlsView) -> Tls {
-    Tls { hosts: view.hosts.unwrap_or_default().iter().map(lower).collect(), secret: view.secret_name }
+    Tls { hosts: view.hosts.unwrap_or_default().iter().map(lowercase_host).collect(), secret: view.secret_name }
 }
 
-fn lower(host: &SmolStr) -> SmolStr {
+fn lowercase_host(host: &SmolStr) -> SmolStr {
     host.to_ascii_lowercase().into()
 }

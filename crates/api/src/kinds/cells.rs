@@ -60,8 +60,8 @@ pub(crate) fn pairs(map: Option<&Value>) -> Value {
 pub(crate) fn selector(label_selector: Option<&Value>) -> Value {
     match Selector::from_object(label_selector) {
         Err(_) => "<error>".into(),
-        Ok(s) => {
-            let text = s.to_string();
+        Ok(parsed_selector) => {
+            let text = parsed_selector.to_string();
             if text.is_empty() { NONE.into() } else { text.into() }
         }
     }
@@ -96,14 +96,18 @@ pub(crate) fn condition_is_true(obj: &Value, condition_type: &str) -> bool {
 pub(crate) fn access_modes(modes: &[Value]) -> Value {
     const ABBREVIATIONS: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
-    let has = |mode: &str| modes.iter().any(|m| m == mode);
-    joined(ABBREVIATIONS.iter().filter(|(mode, _)| has(mode)).map(|(_, short)| *short), ",", "")
+    let has_mode = |mode: &str| modes.iter().any(|m| m == mode);
+    joined(ABBREVIATIONS.iter().filter(|(mode, _)| has_mode(mode)).map(|(_, abbreviation)| *abbreviation), ",", "")
 }
 
 /// Returns the IP addresses and hostnames in `status.loadBalancer.ingress`, sorted and without duplicates.
 pub(crate) fn ingress_addresses(obj: &Value) -> std::collections::BTreeSet<&str> {
-    let ingress = tree::list(obj, "status.loadBalancer.ingress").iter();
-    ingress
-        .map(|i| if tree::text(i, "ip").is_empty() { tree::text(i, "hostname") } else { tree::text(i, "ip") })
+    let entries = tree::list(obj, "status.loadBalancer.ingress").iter();
+    entries
+        .map(
+            |entry| {
+                if tree::text(entry, "ip").is_empty() { tree::text(entry, "hostname") } else { tree::text(entry, "ip") }
+            },
+        )
         .collect()
 }

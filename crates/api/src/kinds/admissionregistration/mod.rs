@@ -25,9 +25,11 @@ pub(super) fn kind_defs() -> Vec<KindDef> {
 
 /// Returns the column that shows a policy's `paramKind`.
 fn param_kind_column() -> Column {
-    computed("ParamKind", "ParamKind specifies the kind of resources used to parameterize this policy", |v| {
-        match tree::at(v.obj, "spec.paramKind") {
-            Some(p) => format!("{}/{}", tree::text(p, "apiVersion"), tree::text(p, "kind")).into(),
+    computed("ParamKind", "ParamKind specifies the kind of resources used to parameterize this policy", |input| {
+        match tree::at(input.obj, "spec.paramKind") {
+            Some(param_kind) => {
+                format!("{}/{}", tree::text(param_kind, "apiVersion"), tree::text(param_kind, "kind")).into()
+            }
             None => cells::UNSET.into(),
         }
     })
@@ -35,10 +37,10 @@ fn param_kind_column() -> Column {
 
 /// Returns the column that shows a binding's `paramRef`.
 fn param_ref_column() -> Column {
-    computed("ParamRef", "ParamRef indicates the param resource which sets the configuration param", |v| {
-        let Some(p) = tree::at(v.obj, "spec.paramRef") else { return cells::UNSET.into() };
-        match (tree::text(p, "namespace"), tree::text(p, "name")) {
-            (_, "") => cells::selector(p.get("selector")),
+    computed("ParamRef", "ParamRef indicates the param resource which sets the configuration param", |input| {
+        let Some(param_ref) = tree::at(input.obj, "spec.paramRef") else { return cells::UNSET.into() };
+        match (tree::text(param_ref, "namespace"), tree::text(param_ref, "name")) {
+            (_, "") => cells::selector(param_ref.get("selector")),
             ("", name) => format!("*/{name}").into(),
             (namespace, name) => format!("{namespace}/{name}").into(),
         }

@@ -14,7 +14,7 @@ pub(super) fn kind_def() -> KindDef {
             computed(
                 "Mutations",
                 "Mutation indicates the number of mutations rules defined in this configuration",
-                |v| cells::length(v, "spec.mutations"),
+                |input| cells::length(input, "spec.mutations"),
             )
             .typed("integer"),
             super::param_kind_column(),

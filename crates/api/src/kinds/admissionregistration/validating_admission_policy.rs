@@ -20,7 +20,7 @@ pub(super) fn kind_def() -> KindDef {
         computed(
             "Validations",
             "Validations indicates the number of validation rules defined in this configuration",
-            |v| cells::length(v, "spec.validations"),
+            |input| cells::length(input, "spec.validations"),
         )
         .typed("integer"),
         super::param_kind_column(),

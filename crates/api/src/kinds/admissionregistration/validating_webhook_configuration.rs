@@ -16,8 +16,8 @@ pub(super) fn kind_def() -> KindDef {
     .requires_resource_version()
     .columns([
         name(),
-        computed("Webhooks", "Webhooks indicates the number of webhooks registered in this configuration", |v| {
-            cells::length(v, "webhooks")
+        computed("Webhooks", "Webhooks indicates the number of webhooks registered in this configuration", |input| {
+            cells::length(input, "webhooks")
         })
         .typed("integer"),
         age(),

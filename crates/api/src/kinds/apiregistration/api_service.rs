@@ -21,17 +21,22 @@ pub(super) fn kind_def() -> KindDef {
         .name_rule(NameRule::Path)
         .columns([
             name(),
-            computed("Service", "The reference to the service that hosts this API endpoint.", |v| {
-                match tree::at(v.obj, "spec.service").filter(|service| !service.is_null()) {
-                    Some(s) => format!("{}/{}", tree::text(s, "namespace"), tree::text(s, "name")).into(),
-                    None => "Local".into(),
-                }
+            computed("Service", "The reference to the service that hosts this API endpoint.", |input| match tree::at(
+                input.obj,
+                "spec.service",
+            )
+            .filter(|service| !service.is_null())
+            {
+                Some(service) => format!("{}/{}", tree::text(service, "namespace"), tree::text(service, "name")).into(),
+                None => "Local".into(),
             }),
-            computed("Available", "Whether this service is available.", |v| {
-                match cells::condition(v.obj, "Available") {
+            computed("Available", "Whether this service is available.", |input| {
+                match cells::condition(input.obj, "Available") {
                     None => "Unknown".into(),
-                    Some(c) if tree::text(c, "status") == "True" => "True".into(),
-                    Some(c) => format!("{} ({})", tree::text(c, "status"), tree::text(c, "reason")).into(),
+                    Some(condition) if tree::text(condition, "status") == "True" => "True".into(),
+                    Some(condition) => {
+                        format!("{} ({})", tree::text(condition, "status"), tree::text(condition, "reason")).into()
+                    }
                 }
             }),
             age(),

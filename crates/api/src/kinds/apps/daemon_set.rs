@@ -25,8 +25,8 @@ pub(super) fn kind_def() -> KindDef {
             count("Ready", "status.numberReady"),
             count("Up-to-date", "status.updatedNumberScheduled"),
             count("Available", "status.numberAvailable"),
-            computed("Node Selector", ".spec.template.spec.nodeSelector", |v| {
-                cells::pairs(tree::at(v.obj, "spec.template.spec.nodeSelector"))
+            computed("Node Selector", ".spec.template.spec.nodeSelector", |input| {
+                cells::pairs(tree::at(input.obj, "spec.template.spec.nodeSelector"))
             }),
             age(),
             containers,
@@ -49,10 +49,10 @@ impl Strategy for DaemonSet {
         if let Some(strategy) = tree::object_or_insert(spec, "updateStrategy") {
             tree::set_default(strategy, "type", "RollingUpdate");
             if tree::text(strategy, "type") == "RollingUpdate"
-                && let Some(rolling) = tree::object_or_insert(strategy, "rollingUpdate")
+                && let Some(rolling_update) = tree::object_or_insert(strategy, "rollingUpdate")
             {
-                tree::set_if_absent(rolling, "maxUnavailable", 1);
-                tree::set_if_absent(rolling, "maxSurge", 0);
+                tree::set_if_absent(rolling_update, "maxUnavailable", 1);
+                tree::set_if_absent(rolling_update, "maxSurge", 0);
             }
         }
         if let Some(template) = spec.get_mut("template") {
@@ -68,8 +68,8 @@ impl Strategy for DaemonSet {
         let generation = match old {
             None => template_generation(obj).unwrap_or(1),
             Some(old) => {
-                let changed = tree::at(obj, "spec.template") != tree::at(old, "spec.template");
-                template_generation(old).unwrap_or(1).saturating_add(changed.into())
+                let is_template_changed = tree::at(obj, "spec.template") != tree::at(old, "spec.template");
+                template_generation(old).unwrap_or(1).saturating_add(is_template_changed.into())
             }
         };
         if let Some(annotations) =
@@ -98,15 +98,15 @@ impl Strategy for DaemonSet {
     }
 }
 
-fn validate_rolling_update(rolling: &Field<'_, '_>, out: &mut Causes) {
-    let (unavailable, surge) = (rolling.field("maxUnavailable"), rolling.field("maxSurge"));
-    validate::int_or_percent(&unavailable, out);
-    validate::int_or_percent(&surge, out);
-    validate::percent_up_to_100(&unavailable, out);
-    validate::percent_up_to_100(&surge, out);
-    match (validate::is_zero_int_or_percent(&unavailable), validate::is_zero_int_or_percent(&surge)) {
-        (false, false) => surge.invalid("may not be set when maxUnavailable is non-zero", out),
-        (true, true) => unavailable.required("cannot be 0 when maxSurge is 0", out),
+fn validate_rolling_update(rolling_update: &Field<'_, '_>, out: &mut Causes) {
+    let (max_unavailable, max_surge) = (rolling_update.field("maxUnavailable"), rolling_update.field("maxSurge"));
+    validate::int_or_percent(&max_unavailable, out);
+    validate::int_or_percent(&max_surge, out);
+    validate::percent_up_to_100(&max_unavailable, out);
+    validate::percent_up_to_100(&max_surge, out);
+    match (validate::is_zero_int_or_percent(&max_unavailable), validate::is_zero_int_or_percent(&max_surge)) {
+        (false, false) => max_surge.invalid("may not be set when maxUnavailable is non-zero", out),
+        (true, true) => max_unavailable.required("cannot be 0 when maxSurge is 0", out),
         _ => {}
     }
 }

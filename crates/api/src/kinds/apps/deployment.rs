@@ -45,10 +45,10 @@ impl Strategy for Deployment {
         if let Some(strategy) = tree::object_or_insert(spec, "strategy") {
             tree::set_default(strategy, "type", "RollingUpdate");
             if tree::text(strategy, "type") == "RollingUpdate"
-                && let Some(rolling) = tree::object_or_insert(strategy, "rollingUpdate")
+                && let Some(rolling_update) = tree::object_or_insert(strategy, "rollingUpdate")
             {
-                tree::set_if_absent(rolling, "maxUnavailable", "25%");
-                tree::set_if_absent(rolling, "maxSurge", "25%");
+                tree::set_if_absent(rolling_update, "maxUnavailable", "25%");
+                tree::set_if_absent(rolling_update, "maxSurge", "25%");
             }
         }
         if let Some(template) = spec.get_mut("template") {
@@ -100,20 +100,20 @@ const ROLLING_UPDATE_STRUCT: GoStruct =
     GoStruct(&[("maxUnavailable", "MaxUnavailable", GoType::Number), ("maxSurge", "MaxSurge", GoType::Number)]);
 
 fn validate_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
-    let (strategy_type, rolling) = (strategy.field("type"), strategy.field("rollingUpdate"));
+    let (strategy_type, rolling_update) = (strategy.field("type"), strategy.field("rollingUpdate"));
     if !matches!(strategy_type.text(), "Recreate" | "RollingUpdate") {
         strategy.unsupported_struct(&UPDATE_STRATEGY_STRUCT, ["Recreate", "RollingUpdate"], out);
     }
-    if strategy_type.text() == "Recreate" && rolling.is_present() {
-        rolling.forbidden("may not be specified when strategy `type` is 'Recreate'", out);
+    if strategy_type.text() == "Recreate" && rolling_update.is_present() {
+        rolling_update.forbidden("may not be specified when strategy `type` is 'Recreate'", out);
     }
-    if strategy_type.text() == "RollingUpdate" && rolling.is_present() {
-        let (unavailable, surge) = (rolling.field("maxUnavailable"), rolling.field("maxSurge"));
-        validate::int_or_percent(&unavailable, out);
-        validate::int_or_percent(&surge, out);
-        if validate::is_zero_int_or_percent(&unavailable) && validate::is_zero_int_or_percent(&surge) {
-            unavailable.invalid("may not be 0 when `maxSurge` is 0", out);
+    if strategy_type.text() == "RollingUpdate" && rolling_update.is_present() {
+        let (max_unavailable, max_surge) = (rolling_update.field("maxUnavailable"), rolling_update.field("maxSurge"));
+        validate::int_or_percent(&max_unavailable, out);
+        validate::int_or_percent(&max_surge, out);
+        if validate::is_zero_int_or_percent(&max_unavailable) && validate::is_zero_int_or_percent(&max_surge) {
+            max_unavailable.invalid("may not be 0 when `maxSurge` is 0", out);
         }
-        validate::percent_up_to_100(&unavailable, out);
+        validate::percent_up_to_100(&max_unavailable, out);
     }
 }

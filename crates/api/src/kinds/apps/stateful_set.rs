@@ -51,8 +51,8 @@ impl Strategy for StatefulSet {
         const FIELD: &str = "maxUnavailable";
         const PARENT_PATH: &str = "spec.updateStrategy.rollingUpdate";
         let was_set = old.and_then(|old| tree::at(old, PARENT_PATH)?.get(FIELD)).is_some();
-        if let Some(rolling) = tree::at_mut(obj, PARENT_PATH).filter(|_| !was_set) {
-            tree::remove(rolling, FIELD);
+        if let Some(rolling_update) = tree::at_mut(obj, PARENT_PATH).filter(|_| !was_set) {
+            tree::remove(rolling_update, FIELD);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
@@ -94,21 +94,25 @@ const ROLLING_UPDATE_STRUCT: GoStruct =
     GoStruct(&[("partition", "Partition", GoType::Number), ("maxUnavailable", "MaxUnavailable", GoType::Nullable)]);
 
 fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
-    let rolling = strategy.field("rollingUpdate");
+    let rolling_update = strategy.field("rollingUpdate");
     match strategy.field("type").text() {
         "" => strategy.required("", out),
-        "OnDelete" if rolling.is_present() => {
-            rolling.invalid_struct(&ROLLING_UPDATE_STRUCT, "only allowed for updateStrategy 'RollingUpdate'", out);
+        "OnDelete" if rolling_update.is_present() => {
+            rolling_update.invalid_struct(
+                &ROLLING_UPDATE_STRUCT,
+                "only allowed for updateStrategy 'RollingUpdate'",
+                out,
+            );
         }
-        "RollingUpdate" if rolling.is_present() => {
-            rolling.field("partition").not_negative(out);
-            let unavailable = rolling.field("maxUnavailable");
-            if unavailable.is_present() {
-                validate::int_or_percent(&unavailable, out);
-                validate::percent_up_to_100(&unavailable, out);
+        "RollingUpdate" if rolling_update.is_present() => {
+            rolling_update.field("partition").not_negative(out);
+            let max_unavailable = rolling_update.field("maxUnavailable");
+            if max_unavailable.is_present() {
+                validate::int_or_percent(&max_unavailable, out);
+                validate::percent_up_to_100(&max_unavailable, out);
             }
-            if validate::is_zero_int_or_percent(&unavailable) {
-                unavailable.invalid("cannot be 0", out);
+            if validate::is_zero_int_or_percent(&max_unavailable) {
+                max_unavailable.invalid("cannot be 0", out);
             }
         }
         "OnDelete" | "RollingUpdate" => {}
@@ -154,9 +158,9 @@ fn set_update_strategy_defaults(strategy: &mut Value) {
     let is_rolling_update = tree::text(strategy, "type") == "RollingUpdate";
     if is_rolling_update
         && (is_type_defaulted || strategy.get("rollingUpdate").is_some())
-        && let Some(rolling) = tree::object_or_insert(strategy, "rollingUpdate")
+        && let Some(rolling_update) = tree::object_or_insert(strategy, "rollingUpdate")
     {
-        tree::set_if_absent(rolling, "partition", 0);
+        tree::set_if_absent(rolling_update, "partition", 0);
     }
 }
 

@@ -16,13 +16,13 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            computed("Reference", ".spec.scaleTargetRef", |v| {
-                let target = |key: &str| tree::text(v.obj, &format!("spec.scaleTargetRef.{key}")).to_owned();
+            computed("Reference", ".spec.scaleTargetRef", |input| {
+                let target = |key: &str| tree::text(input.obj, &format!("spec.scaleTargetRef.{key}")).to_owned();
                 format!("{}/{}", target("kind"), target("name")).into()
             }),
-            computed("Targets", ".spec.metrics", |v| targets_cell(v.obj)),
-            computed("MinPods", ".spec.minReplicas", |v| {
-                scalar_to_string(tree::at(v.obj, "spec.minReplicas")).map_or(cells::UNSET.into(), Value::from)
+            computed("Targets", ".spec.metrics", |input| targets_cell(input.obj)),
+            computed("MinPods", ".spec.minReplicas", |input| {
+                scalar_to_string(tree::at(input.obj, "spec.minReplicas")).map_or(cells::UNSET.into(), Value::from)
             }),
             field("MaxPods", "string", "spec.maxReplicas", 0),
             field("Replicas", "string", "status.currentReplicas", 0),
@@ -35,8 +35,9 @@ pub(super) fn kind_def() -> KindDef {
 /// Returns the Targets cell: `current/target` for the first two metrics, followed by the number of remaining metrics.
 fn targets_cell(obj: &Value) -> Value {
     let metrics = tree::list(obj, "spec.metrics");
-    let current = tree::list(obj, "status.currentMetrics");
-    let descriptions: Vec<String> = metrics.iter().enumerate().map(|(i, m)| format_metric(m, current.get(i))).collect();
+    let current_metrics = tree::list(obj, "status.currentMetrics");
+    let descriptions: Vec<String> =
+        metrics.iter().enumerate().map(|(i, m)| format_metric(m, current_metrics.get(i))).collect();
     let cell = cells::joined(descriptions.iter().take(2).map(String::as_str), ", ", cells::NONE);
     match (&cell, descriptions.len()) {
         (Value::String(text), 3..) => format!("{text} + {} more...", descriptions.len() - 2).into(),
@@ -47,7 +48,7 @@ fn targets_cell(obj: &Value) -> Value {
 /// Formats one metric as `current/target`. The metric's type determines which field holds its details: for example,
 /// `containerResource` for the type `ContainerResource`.
 fn format_metric(metric: &Value, current: Option<&Value>) -> String {
-    let source = match tree::text(metric, "type") {
+    let source_field = match tree::text(metric, "type") {
         "Resource" => "resource",
         "ContainerResource" => "containerResource",
         "Pods" => "pods",
@@ -55,15 +56,19 @@ fn format_metric(metric: &Value, current: Option<&Value>) -> String {
         "External" => "external",
         _ => return "<unknown type>".to_owned(),
     };
-    let has_resource_name = matches!(source, "resource" | "containerResource");
-    let prefix =
-        if has_resource_name { format!("{}: ", tree::text(metric, &format!("{source}.name"))) } else { String::new() };
-    let has_average_suffix = matches!(source, "external" | "object");
+    let has_resource_name = matches!(source_field, "resource" | "containerResource");
+    let prefix = if has_resource_name {
+        format!("{}: ", tree::text(metric, &format!("{source_field}.name")))
+    } else {
+        String::new()
+    };
+    let has_average_suffix = matches!(source_field, "external" | "object");
     for (key, unit) in
         [("averageUtilization", "%"), ("averageValue", if has_average_suffix { " (avg)" } else { "" }), ("value", "")]
     {
-        if let Some(target_value) = scalar_to_string(tree::at(metric, &format!("{source}.target.{key}"))) {
-            let current_value = current.and_then(|c| scalar_to_string(tree::at(c, &format!("{source}.current.{key}"))));
+        if let Some(target_value) = scalar_to_string(tree::at(metric, &format!("{source_field}.target.{key}"))) {
+            let current_value =
+                current.and_then(|c| scalar_to_string(tree::at(c, &format!("{source_field}.current.{key}"))));
             let current_value = current_value.map_or_else(
                 || cells::UNKNOWN.to_owned(),
                 |number| if unit == "%" { format!("{number}%") } else { number },
@@ -117,16 +122,16 @@ impl Strategy for HorizontalPodAutoscaler {
 }
 
 fn set_behavior_defaults(behavior: &mut Value) {
-    let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
-    let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-    if let Some(up) = tree::object_or_insert(behavior, "scaleUp") {
-        tree::set_if_absent(up, "stabilizationWindowSeconds", 0);
-        tree::set_if_absent(up, "selectPolicy", "Max");
-        tree::set_if_absent(up, "policies", json!([pods, percent]));
+    let percent_policy = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
+    let pods_policy = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
+    if let Some(scale_up) = tree::object_or_insert(behavior, "scaleUp") {
+        tree::set_if_absent(scale_up, "stabilizationWindowSeconds", 0);
+        tree::set_if_absent(scale_up, "selectPolicy", "Max");
+        tree::set_if_absent(scale_up, "policies", json!([pods_policy, percent_policy]));
     }
-    if let Some(down) = tree::object_or_insert(behavior, "scaleDown") {
-        tree::set_if_absent(down, "selectPolicy", "Max");
-        tree::set_if_absent(down, "policies", json!([percent]));
+    if let Some(scale_down) = tree::object_or_insert(behavior, "scaleDown") {
+        tree::set_if_absent(scale_down, "selectPolicy", "Max");
+        tree::set_if_absent(scale_down, "policies", json!([percent_policy]));
     }
 }
 

@@ -33,8 +33,9 @@ pub(super) fn from_stored(obj: &mut Value) {
 /// Converts v1 to v2.
 pub(super) fn to_stored(obj: &mut Value) {
     for (annotation, path) in ANNOTATION_FIELDS {
-        let encoded = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
-        let Some(value) = encoded.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str::<Value>(t).ok())
+        let annotation_value = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
+        let Some(value) =
+            annotation_value.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str::<Value>(t).ok())
         else {
             continue;
         };
@@ -52,46 +53,49 @@ pub(super) fn to_stored(obj: &mut Value) {
         "spec",
         "targetCPUUtilizationPercentage",
         "metrics",
-        |n| json!({"type": "Utilization", "averageUtilization": n}),
+        |utilization| json!({"type": "Utilization", "averageUtilization": utilization}),
     );
     cpu_field_to_metric(
         obj,
         "status",
         "currentCPUUtilizationPercentage",
         "currentMetrics",
-        |n| json!({"averageUtilization": n}),
+        |utilization| json!({"averageUtilization": utilization}),
     );
 }
 
 /// Returns the name of the field that holds a metric's utilization: `target` in the list `metrics`, and `current` in
 /// the list `currentMetrics`.
-fn utilization_field(list: &str) -> &'static str {
-    if list == "metrics" { "target" } else { "current" }
+fn utilization_field(list_name: &str) -> &'static str {
+    if list_name == "metrics" { "target" } else { "current" }
 }
 
 /// Moves the CPU utilization from the v2 metric list at `path` to the v1 field `key` in `parent`. `value_field` names
 /// the metric's field that holds the utilization.
 fn cpu_metric_to_field(obj: &mut Value, path: &str, value_field: &str, parent: &str, key: &str) {
-    let utilization = |m: &Value| {
-        let is_cpu = tree::text(m, "type") == "Resource" && tree::text(m, "resource.name") == "cpu";
-        is_cpu.then(|| tree::int(m, &format!("resource.{value_field}.averageUtilization"))).flatten()
+    let cpu_utilization = |metric: &Value| {
+        let is_cpu = tree::text(metric, "type") == "Resource" && tree::text(metric, "resource.name") == "cpu";
+        is_cpu.then(|| tree::int(metric, &format!("resource.{value_field}.averageUtilization"))).flatten()
     };
     let Some(Value::Array(metrics)) = tree::at_mut(obj, path) else { return };
-    let Some((index, value)) = metrics.iter().enumerate().find_map(|(i, m)| Some((i, utilization(m)?))) else { return };
+    let Some((index, value)) = metrics.iter().enumerate().find_map(|(i, metric)| Some((i, cpu_utilization(metric)?)))
+    else {
+        return;
+    };
     metrics.remove(index);
     if let Some(parent) = tree::object_or_insert(obj, parent) {
         tree::set_if_absent(parent, key, value);
     }
 }
 
-/// Moves the CPU utilization from the v1 field `key` in `parent` to the start of the v2 metric list named `list`.
+/// Moves the CPU utilization from the v1 field `key` in `parent` to the start of the v2 metric list named `list_name`.
 /// `wrap` converts the percentage to the metric's `target` or `current` object.
-fn cpu_field_to_metric(obj: &mut Value, parent: &str, key: &str, list: &str, wrap: fn(i64) -> Value) {
+fn cpu_field_to_metric(obj: &mut Value, parent: &str, key: &str, list_name: &str, wrap: fn(i64) -> Value) {
     let Some(parent) = tree::at_mut(obj, parent) else { return };
     let Some(value) = tree::remove(parent, key).and_then(|v| v.as_i64()) else { return };
-    let metric = json!({"type": "Resource", "resource": {"name": "cpu", utilization_field(list): wrap(value)}});
-    tree::set_if_absent(parent, list, Value::Array(Vec::new()));
-    if let Some(Value::Array(metrics)) = parent.get_mut(list) {
+    let metric = json!({"type": "Resource", "resource": {"name": "cpu", utilization_field(list_name): wrap(value)}});
+    tree::set_if_absent(parent, list_name, Value::Array(Vec::new()));
+    if let Some(Value::Array(metrics)) = parent.get_mut(list_name) {
         metrics.insert(0, metric);
     }
 }

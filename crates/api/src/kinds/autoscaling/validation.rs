@@ -36,11 +36,11 @@ pub(super) fn spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &m
     }
     let target = spec.field("scaleTargetRef");
     validate_reference(&target, out);
-    let version = target.field("apiVersion");
+    let api_version = target.field("apiVersion");
     if !is_target_type_unchanged
-        && let Err(reason) = validate_target_version(version.text(), target.field("kind").text())
+        && let Err(reason) = validate_target_version(api_version.text(), target.field("kind").text())
     {
-        version.invalid_value(&version.text().into(), &reason, out);
+        api_version.invalid_value(&api_version.text().into(), &reason, out);
     }
     for metric in spec.field("metrics").items() {
         validate_metric(&metric, out);
@@ -59,11 +59,11 @@ pub(super) fn spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &m
 ///
 /// # Errors
 /// Returns the validation message if the version lacks a required group or has more than one slash.
-fn validate_target_version(version: &str, kind: &str) -> Result<(), String> {
-    if version.matches('/').count() > 1 {
-        return Err(format!("unexpected GroupVersion string: {version}"));
+fn validate_target_version(api_version: &str, kind: &str) -> Result<(), String> {
+    if api_version.matches('/').count() > 1 {
+        return Err(format!("unexpected GroupVersion string: {api_version}"));
     }
-    let has_group = version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
+    let has_group = api_version.split_once('/').is_some_and(|(group, _)| !group.is_empty());
     if has_group || kind == "ReplicationController" {
         Ok(())
     } else {
@@ -130,24 +130,24 @@ fn validate_metric_source(source: &Field<'_, '_>, source_name: &str, out: &mut C
 }
 
 fn validate_custom_metric_target(source: &Field<'_, '_>, source_name: &str, target: &Field<'_, '_>, out: &mut Causes) {
-    let (value, average) = (target.field("value"), target.field("averageValue"));
+    let (value, average_value) = (target.field("value"), target.field("averageValue"));
     if source_name == "pods" {
-        if quantity(&average).is_none_or(|q| q <= Quantity::ZERO) {
-            average.required("must specify a positive target averageValue", out);
+        if quantity(&average_value).is_none_or(|q| q <= Quantity::ZERO) {
+            average_value.required("must specify a positive target averageValue", out);
         }
         return;
     }
     if source_name == "object" {
         validate_reference(&source.field("describedObject"), out);
     }
-    if !value.is_present() && !average.is_present() {
+    if !value.is_present() && !average_value.is_present() {
         let message = match source_name {
             "object" => "must set either a target value or averageValue",
             _ => "must set either a target value for metric or a per-pod target",
         };
-        if source_name == "object" { average.required(message, out) } else { value.required(message, out) }
+        if source_name == "object" { average_value.required(message, out) } else { value.required(message, out) }
     }
-    if source_name == "external" && value.is_present() && average.is_present() {
+    if source_name == "external" && value.is_present() && average_value.is_present() {
         value.forbidden("may not set both a target value for metric and a per-pod target", out);
     }
 }

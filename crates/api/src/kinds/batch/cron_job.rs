@@ -20,27 +20,29 @@ pub(super) fn kind_def() -> KindDef {
             name(),
             text("Schedule", "spec.schedule"),
             text_or("Timezone", "spec.timeZone", cells::NONE),
-            computed("Suspend", ".spec.suspend", |v| match tree::at(v.obj, "spec.suspend").and_then(Value::as_bool) {
-                None => cells::UNSET.into(),
-                Some(true) => "True".into(),
-                Some(false) => "False".into(),
+            computed("Suspend", ".spec.suspend", |input| {
+                match tree::at(input.obj, "spec.suspend").and_then(Value::as_bool) {
+                    None => cells::UNSET.into(),
+                    Some(true) => "True".into(),
+                    Some(false) => "False".into(),
+                }
             })
             .typed("boolean"),
-            computed("Active", ".status.active", |v| cells::length(v, "status.active")).typed("integer"),
-            computed_with_age("Last Schedule", ".status.lastScheduleTime", |v| {
-                cells::age_at(v, "status.lastScheduleTime", cells::NONE)
+            computed("Active", ".status.active", |input| cells::length(input, "status.active")).typed("integer"),
+            computed_with_age("Last Schedule", ".status.lastScheduleTime", |input| {
+                cells::age_at(input, "status.lastScheduleTime", cells::NONE)
             }),
             age(),
-            computed("Containers", "Names of each container in the template.", |v| {
-                cells::join_field(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "name", "")
+            computed("Containers", "Names of each container in the template.", |input| {
+                cells::join_field(tree::list(input.obj, "spec.jobTemplate.spec.template.spec.containers"), "name", "")
             })
             .wide(),
-            computed("Images", "Images referenced by each container in the template.", |v| {
-                cells::join_field(tree::list(v.obj, "spec.jobTemplate.spec.template.spec.containers"), "image", "")
+            computed("Images", "Images referenced by each container in the template.", |input| {
+                cells::join_field(tree::list(input.obj, "spec.jobTemplate.spec.template.spec.containers"), "image", "")
             })
             .wide(),
-            computed("Selector", ".spec.jobTemplate.spec.selector", |v| {
-                cells::selector(tree::at(v.obj, "spec.jobTemplate.spec.selector"))
+            computed("Selector", ".spec.jobTemplate.spec.selector", |input| {
+                cells::selector(tree::at(input.obj, "spec.jobTemplate.spec.selector"))
             })
             .wide(),
         ])
@@ -130,12 +132,12 @@ fn validate_time_zone(zone: &Field<'_, '_>, out: &mut Causes) {
 fn validate_job_template(template: &Field<'_, '_>, out: &mut Causes) {
     let spec = template.field("spec");
     job_spec::validate(&spec, out);
-    let (selector, manual) = (spec.field("selector"), spec.field("manualSelector"));
+    let (selector, manual_selector) = (spec.field("selector"), spec.field("manualSelector"));
     if selector.is_present() {
         selector.invalid("`selector` will be auto-generated", out);
     }
-    if manual.flag() {
-        manual.unsupported(&["nil", "false"], out);
+    if manual_selector.flag() {
+        manual_selector.unsupported(&["nil", "false"], out);
     }
 }
 

@@ -23,8 +23,8 @@ pub(super) fn kind_def() -> KindDef {
         .selectable_field_from("status.successful", "status.succeeded")
         .columns([
             name(),
-            computed("Status", "Status of the job.", |v| status_cell(v).into()),
-            computed("Completions", ".status.succeeded", |v| completions_cell(v.obj)),
+            computed("Status", "Status of the job.", |input| status_cell(input).into()),
+            computed("Completions", ".status.succeeded", |input| completions_cell(input.obj)),
             computed_with_age("Duration", "Time required to complete the job.", duration_cell),
             age(),
             containers,
@@ -105,8 +105,8 @@ impl Strategy for Job {
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::from_iter(super::name_warning(obj, old));
         let exceeds = |path: &str, limit: i64| tree::int(obj, path).is_some_and(|n| n > limit);
-        let indexed = tree::text(obj, "spec.completionMode") == "Indexed";
-        if indexed && exceeds("spec.completions", 100_000) && exceeds("spec.parallelism", 10_000) {
+        let is_indexed = tree::text(obj, "spec.completionMode") == "Indexed";
+        if is_indexed && exceeds("spec.completions", 100_000) && exceeds("spec.parallelism", 10_000) {
             warnings.push("In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail".to_owned());
         }
         warnings
@@ -156,7 +156,7 @@ fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
     let template = spec.field("template");
     let template_metadata = template.field("metadata");
     let labels = template_metadata.field("labels");
-    let mut expected = serde_json::Map::new();
+    let mut expected_labels = serde_json::Map::new();
     for (keys, value) in [(UID_LABELS, uid), (NAME_LABELS, name)] {
         for key in keys {
             let label = labels.entry(key);
@@ -166,11 +166,11 @@ fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
             } else if label.text() != value.text() {
                 label.invalid_value(labels.value, &message, out);
             }
-            expected.insert(key.to_owned(), value.text().into());
+            expected_labels.insert(key.to_owned(), value.text().into());
         }
     }
     let selector = spec.field("selector");
-    if Selector::from_object(Some(selector.value)).is_ok_and(|s| !s.matches(&Value::Object(expected))) {
+    if Selector::from_object(Some(selector.value)).is_ok_and(|s| !s.matches(&Value::Object(expected_labels))) {
         selector.invalid("`selector` not auto-generated", out);
     }
 }
@@ -181,8 +181,8 @@ fn validate_selector(spec: &Field<'_, '_>, out: &mut Causes) {
         selector.required("", out);
     }
     validate_label_selector(&selector, out);
-    if let Ok(parsed) = Selector::from_object(Some(selector.value)) {
-        validate_template_labels(spec, &parsed, out);
+    if let Ok(parsed_selector) = Selector::from_object(Some(selector.value)) {
+        validate_template_labels(spec, &parsed_selector, out);
     }
 }
 

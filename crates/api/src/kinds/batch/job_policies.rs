@@ -18,7 +18,7 @@ fn require_supported_value(field: &Field<'_, '_>, supported: &[&str], out: &mut 
     if field.is_set() {
         field.optional_one_of(supported, out);
     } else {
-        let quoted_values: Vec<String> = supported.iter().map(|w| format!("{w:?}")).collect();
+        let quoted_values: Vec<String> = supported.iter().map(|value| format!("{value:?}")).collect();
         field.required(&format!("valid values: [{}]", quoted_values.join(" ")), out);
     }
 }
@@ -28,7 +28,7 @@ pub(super) fn validate_failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '
     if rules.len() > RULES_MAX {
         rules.too_many(RULES_MAX, out);
     }
-    let names = container_names(spec);
+    let known_containers = container_names(spec);
     for rule in rules.items() {
         let action = rule.field("action");
         if action.text() == "FailIndex" && !spec.field("backoffLimitPerIndex").is_present() {
@@ -37,7 +37,7 @@ pub(super) fn validate_failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '
         require_supported_value(&action, &ACTIONS, out);
         let (codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
         if codes.is_present() {
-            validate_exit_codes(&codes, &names, out);
+            validate_exit_codes(&codes, &known_containers, out);
         }
         validate_pod_conditions(&conditions, out);
         match (codes.is_present(), !conditions.is_empty()) {
@@ -58,8 +58,9 @@ fn container_names<'v>(spec: &Field<'_, 'v>) -> HashSet<&'v str> {
     lists.into_iter().flat_map(containers_in).map(|c| crate::tree::text(c, "name")).collect()
 }
 
-fn validate_exit_codes(codes: &Field<'_, '_>, containers: &HashSet<&str>, out: &mut Causes) {
-    let (operator, container, values) = (codes.field("operator"), codes.field("containerName"), codes.field("values"));
+fn validate_exit_codes(on_exit_codes: &Field<'_, '_>, containers: &HashSet<&str>, out: &mut Causes) {
+    let (operator, container, values) =
+        (on_exit_codes.field("operator"), on_exit_codes.field("containerName"), on_exit_codes.field("values"));
     require_supported_value(&operator, &["In", "NotIn"], out);
     if container.is_present() && !containers.contains(container.text()) {
         container.invalid("must be one of the container or initContainer names in the pod template", out);

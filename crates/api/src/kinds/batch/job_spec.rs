@@ -63,8 +63,8 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     ] {
         spec.field(key).not_negative(out);
     }
-    let (limit_per_index, max_failed) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
-    if max_failed.is_present() && !limit_per_index.is_present() {
+    let (limit_per_index, max_failed_indexes) = (spec.field("backoffLimitPerIndex"), spec.field("maxFailedIndexes"));
+    if max_failed_indexes.is_present() && !limit_per_index.is_present() {
         limit_per_index.required("when maxFailedIndexes is specified", out);
     }
     validate_managed_by(&spec.field("managedBy"), out);
@@ -72,7 +72,7 @@ pub(super) fn validate(spec: &Field<'_, '_>, out: &mut Causes) {
     if is_indexed(spec) {
         validate_indexed_job(spec, out);
     } else {
-        for field in [limit_per_index, max_failed].iter().filter(|f| f.is_present()) {
+        for field in [limit_per_index, max_failed_indexes].iter().filter(|f| f.is_present()) {
             field.invalid("requires indexed completion mode", out);
         }
     }
@@ -98,7 +98,7 @@ fn validate_managed_by(managed_by: &Field<'_, '_>, out: &mut Causes) {
 
 fn validate_indexed_job(spec: &Field<'_, '_>, out: &mut Causes) {
     let (completions, parallelism) = (spec.field("completions"), spec.field("parallelism"));
-    let max_failed = spec.field("maxFailedIndexes");
+    let max_failed_indexes = spec.field("maxFailedIndexes");
     let exceeds = |field: &Field<'_, '_>, limit: i64| field.int().is_some_and(|n| n > limit);
     if !completions.is_present() {
         completions.required("when completion mode is Indexed", out);
@@ -107,17 +107,18 @@ fn validate_indexed_job(spec: &Field<'_, '_>, out: &mut Causes) {
         let message = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
         parallelism.invalid(&message, out);
     }
-    if completions.int().is_some_and(|n| exceeds(&max_failed, n)) {
-        max_failed.invalid("must be less than or equal to completions", out);
+    if completions.int().is_some_and(|n| exceeds(&max_failed_indexes, n)) {
+        max_failed_indexes.invalid("must be less than or equal to completions", out);
     }
-    if exceeds(&max_failed, FAILED_INDEXES_MAX) {
-        max_failed.invalid(&format!("must be less than or equal to {FAILED_INDEXES_MAX}"), out);
+    if exceeds(&max_failed_indexes, FAILED_INDEXES_MAX) {
+        max_failed_indexes.invalid(&format!("must be less than or equal to {FAILED_INDEXES_MAX}"), out);
     }
     if exceeds(&completions, COMPLETIONS_SOFT_MAX) && spec.field("backoffLimitPerIndex").is_present() {
-        if !max_failed.is_present() {
-            max_failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"), out);
+        if !max_failed_indexes.is_present() {
+            max_failed_indexes
+                .required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"), out);
         }
-        for field in [&parallelism, &max_failed].into_iter().filter(|f| exceeds(f, HIGH_COMPLETIONS_LIMIT)) {
+        for field in [&parallelism, &max_failed_indexes].into_iter().filter(|f| exceeds(f, HIGH_COMPLETIONS_LIMIT)) {
             let message = format!(
                 "must be less than or equal to {HIGH_COMPLETIONS_LIMIT} when completions are above {COMPLETIONS_SOFT_MAX} and used with backoff limit per index"
             );
@@ -133,17 +134,17 @@ const SUCCESS_RULE_STRUCT: GoStruct = GoStruct(&[
 ]);
 
 fn validate_policies(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (failure, success) = (spec.field("podFailurePolicy"), spec.field("successPolicy"));
-    if failure.is_present() {
-        validate_failure_policy(spec, &failure, out);
+    let (failure_policy, success_policy) = (spec.field("podFailurePolicy"), spec.field("successPolicy"));
+    if failure_policy.is_present() {
+        validate_failure_policy(spec, &failure_policy, out);
     }
-    if success.is_present() {
+    if success_policy.is_present() {
         if is_indexed(spec) {
-            validate_success_policy(spec, &success, out);
+            validate_success_policy(spec, &success_policy, out);
         } else {
-            success.invalid_struct(&SUCCESS_POLICY_STRUCT, "requires indexed completion mode", out);
+            success_policy.invalid_struct(&SUCCESS_POLICY_STRUCT, "requires indexed completion mode", out);
         }
     }
-    let supported: &[&str] = if failure.is_present() { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
+    let supported: &[&str] = if failure_policy.is_present() { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
     spec.field("podReplacementPolicy").optional_one_of(supported, out);
 }

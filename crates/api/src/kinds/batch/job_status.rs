@@ -39,14 +39,14 @@ fn validate_uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
 
 fn validate_conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let conditions = status.field("conditions");
-    let complete = has_condition(job, "Complete");
-    if complete && has_condition(job, "Failed") {
+    let is_complete = has_condition(job, "Complete");
+    if is_complete && has_condition(job, "Failed") {
         conditions.invalid_without_value("cannot set Complete=True and Failed=true conditions", out);
     }
-    if complete && has_condition(job, "FailureTarget") {
+    if is_complete && has_condition(job, "FailureTarget") {
         conditions.invalid_without_value("cannot set Complete=True and FailureTarget=true conditions", out);
     }
-    if complete && !has_condition(job, "SuccessCriteriaMet") {
+    if is_complete && !has_condition(job, "SuccessCriteriaMet") {
         conditions.invalid_without_value(
             "cannot set Complete=True condition without the SuccessCriteriaMet=true condition",
             out,
@@ -58,26 +58,28 @@ fn validate_conditions(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Ca
     }
     if has_condition(job, "SuccessCriteriaMet") && (has_condition(job, "Failed") || has_condition(job, "FailureTarget"))
     {
-        let other = if has_condition(job, "Failed") { "Failed" } else { "FailureTarget" };
-        conditions
-            .invalid_without_value(&format!("cannot set SuccessCriteriaMet=True and {other}=true conditions"), out);
+        let failure_condition = if has_condition(job, "Failed") { "Failed" } else { "FailureTarget" };
+        conditions.invalid_without_value(
+            &format!("cannot set SuccessCriteriaMet=True and {failure_condition}=true conditions"),
+            out,
+        );
     }
 }
 
 fn validate_timestamps(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let (start, end) = (status.field("startTime"), status.field("completionTime"));
-    let complete = has_condition(job, "Complete");
-    if end.is_present() && !complete {
+    let is_complete = has_condition(job, "Complete");
+    if end.is_present() && !is_complete {
         end.invalid("cannot set completionTime when there is no Complete=True condition", out);
     }
-    if !end.is_present() && complete {
+    if !end.is_present() && is_complete {
         end.required("completionTime is required for Complete jobs", out);
     }
     let parse_time = |field: &Field<'_, '_>| time::parse_value(Some(field.value));
     if parse_time(&end).zip(parse_time(&start)).is_some_and(|(end, start)| end < start) {
         end.invalid("completionTime cannot be set before startTime", out);
     }
-    if !start.is_present() && (complete || has_condition(job, "Failed")) {
+    if !start.is_present() && (is_complete || has_condition(job, "Failed")) {
         start.required("startTime is required for finished job", out);
     }
 }
@@ -92,29 +94,33 @@ fn validate_finished_job(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut 
             field.invalid(&format!("{key}>0 is invalid for finished job"), out);
         }
     }
-    let uncounted = status.field("uncountedTerminatedPods");
-    if !uncounted.field("succeeded").is_empty() || !uncounted.field("failed").is_empty() {
-        uncounted.invalid("uncountedTerminatedPods needs to be empty for finished job", out);
+    let uncounted_pods = status.field("uncountedTerminatedPods");
+    if !uncounted_pods.field("succeeded").is_empty() || !uncounted_pods.field("failed").is_empty() {
+        uncounted_pods.invalid("uncountedTerminatedPods needs to be empty for finished job", out);
     }
 }
 
 fn validate_indexes(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Causes) {
     let spec = job.field("spec");
     let completions = spec.field("completions").int().unwrap_or_default();
-    let (completed, failed) = (status.field("completedIndexes"), status.field("failedIndexes"));
-    if completed.is_set() && !is_indexed(&spec) {
-        return completed.invalid("cannot set non-empty completedIndexes when non-indexed completion mode", out);
+    let (completed_indexes, failed_indexes) = (status.field("completedIndexes"), status.field("failedIndexes"));
+    if completed_indexes.is_set() && !is_indexed(&spec) {
+        return completed_indexes
+            .invalid("cannot set non-empty completedIndexes when non-indexed completion mode", out);
     }
-    if failed.is_present() && !spec.field("backoffLimitPerIndex").is_present() {
-        return failed.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null", out);
+    if failed_indexes.is_present() && !spec.field("backoffLimitPerIndex").is_present() {
+        return failed_indexes.invalid("cannot set non-null failedIndexes when backoffLimitPerIndex is null", out);
     }
     let parse_indexes = |field: &Field<'_, '_>, name: &str, out: &mut Causes| {
         Indexes::parse(field.text(), completions)
             .map_err(|reason| field.invalid(&format!("error parsing {name}: {reason}"), out))
             .unwrap_or_default()
     };
-    let index_sets = [parse_indexes(&completed, "completedIndexes", out), parse_indexes(&failed, "failedIndexes", out)];
+    let index_sets = [
+        parse_indexes(&completed_indexes, "completedIndexes", out),
+        parse_indexes(&failed_indexes, "failedIndexes", out),
+    ];
     if !index_sets[0].intersection(&index_sets[1]).is_empty() {
-        failed.invalid("failedIndexes and completedIndexes overlap", out);
+        failed_indexes.invalid("failedIndexes and completedIndexes overlap", out);
     }
 }

@@ -80,9 +80,9 @@ fn copy_node_affinity(spec: &mut Value, new_spec: &Value) {
     }
 }
 
-fn copy_container_resources(spec: &mut Value, new_spec: &Value, list: &str) {
-    let mut new_containers = tree::list(new_spec, list).iter();
-    tree::for_each(spec, list, |container| {
+fn copy_container_resources(spec: &mut Value, new_spec: &Value, list_name: &str) {
+    let mut new_containers = tree::list(new_spec, list_name).iter();
+    tree::for_each(spec, list_name, |container| {
         if let Some(new_container) = new_containers.next() {
             tree::copy(container, new_container, "resources");
         }

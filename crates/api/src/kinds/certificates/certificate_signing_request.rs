@@ -26,11 +26,11 @@ pub(super) fn kind_def() -> KindDef {
             age(),
             text_or("SignerName", "spec.signerName", cells::NONE),
             text("Requestor", "spec.username").described(".spec.request"),
-            computed("RequestedDuration", ".spec.expirationSeconds", |v| {
-                tree::int(v.obj, "spec.expirationSeconds")
-                    .map_or(cells::NONE.into(), |s| time::human_duration(s).into())
+            computed("RequestedDuration", ".spec.expirationSeconds", |input| {
+                tree::int(input.obj, "spec.expirationSeconds")
+                    .map_or(cells::NONE.into(), |seconds| time::human_duration(seconds).into())
             }),
-            computed("Condition", ".status.conditions", |v| condition_cell(v.obj)),
+            computed("Condition", ".status.conditions", |input| condition_cell(input.obj)),
         ])
         .strategy(&CertificateSigningRequest)
         .build()
@@ -45,9 +45,9 @@ fn condition_cell(obj: &Value) -> Value {
     } else {
         "Pending"
     };
-    let failed = if has_condition("Failed") { ",Failed" } else { "" };
-    let issued = if tree::text(obj, "status.certificate").is_empty() { "" } else { ",Issued" };
-    format!("{decision}{failed}{issued}").into()
+    let failed_suffix = if has_condition("Failed") { ",Failed" } else { "" };
+    let issued_suffix = if tree::text(obj, "status.certificate").is_empty() { "" } else { ",Issued" };
+    format!("{decision}{failed_suffix}{issued_suffix}").into()
 }
 
 struct CertificateSigningRequest;
@@ -99,10 +99,10 @@ impl Strategy for CertificateSigningRequest {
             ("groups", json!(user.groups)),
             ("extra", json!(user.extra)),
         ] {
-            let empty = value.as_str().is_some_and(str::is_empty)
+            let is_empty = value.as_str().is_some_and(str::is_empty)
                 || value.as_array().is_some_and(Vec::is_empty)
                 || value.as_object().is_some_and(serde_json::Map::is_empty);
-            if empty {
+            if is_empty {
                 spec.remove(key)
             } else {
                 spec.insert(key.to_owned(), value)
@@ -163,11 +163,11 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         seen.check(&usage, out);
     }
     let signer = spec.field("signerName");
-    let well_formed = signer
+    let is_signer_well_formed = signer
         .text()
         .split_once('/')
         .is_some_and(|(domain, path)| names::subdomain(domain).is_empty() && domain.contains('.') && !path.is_empty());
-    if signer.require(out) && !well_formed {
+    if signer.require(out) && !is_signer_well_formed {
         signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", out);
     }
     let expiration = spec.field("expirationSeconds");
@@ -182,10 +182,10 @@ fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Caus
     let status = root.field("status");
     let conditions = status.field("conditions");
     for condition in conditions.items() {
-        let (condition_type, state) = (condition.field("type"), condition.field("status"));
+        let (condition_type, condition_status) = (condition.field("type"), condition.field("status"));
         condition_type.require(out);
-        if matches!(condition_type.text(), "Approved" | "Denied" | "Failed") && state.text() != "True" {
-            state.unsupported(&["True"], out);
+        if matches!(condition_type.text(), "Approved" | "Denied" | "Failed") && condition_status.text() != "True" {
+            condition_status.unsupported(&["True"], out);
         }
     }
     let has_condition = |condition_type: &str| cells::condition(root.value, condition_type).is_some();
@@ -225,13 +225,13 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 
 /// Returns the new conditions with each Approved or Denied condition replaced by its stored version. If the update adds
 /// or removes such a condition, ignores the new conditions and returns the stored ones.
-fn restore_decisions(mut new_conditions: Vec<Value>, stored: &[Value]) -> Vec<Value> {
+fn restore_decisions(mut new_conditions: Vec<Value>, stored_conditions: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
         let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
-        let old_decisions: Vec<&Value> = stored.iter().filter(|c| is_decision(c)).collect();
+        let old_decisions: Vec<&Value> = stored_conditions.iter().filter(|c| is_decision(c)).collect();
         let new_decisions: Vec<&mut Value> = new_conditions.iter_mut().filter(|c| is_decision(c)).collect();
         if new_decisions.len() != old_decisions.len() {
-            return stored.to_vec();
+            return stored_conditions.to_vec();
         }
         new_decisions
             .into_iter()
@@ -267,11 +267,11 @@ mod tests {
             let ctx = Context { def, subresource, now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
             let mut obj = json!({ "spec": {}, "status": status });
             CertificateSigningRequest.prepare(&ctx, &mut obj, Some(&json!({"spec": {}})));
-            let types: Vec<String> = tree::list(&obj, "status.conditions")
+            let condition_summaries: Vec<String> = tree::list(&obj, "status.conditions")
                 .iter()
                 .map(|c| format!("{} since {}", tree::text(c, "type"), tree::text(c, "lastTransitionTime")))
                 .collect();
-            (types, tree::text(&obj, "status.certificate").to_owned())
+            (condition_summaries, tree::text(&obj, "status.certificate").to_owned())
         };
         let both_conditions =
             ["Approved", "Failed"].map(|condition_type| format!("{condition_type} since 1970-01-01T00:00:00Z"));

@@ -12,13 +12,15 @@ pub(super) fn kind_def() -> KindDef {
         .verbs(&["get", "list"])
         .columns([
             name(),
-            computed("Status", "Status of the component conditions", |v| match healthy_condition(v.obj) {
+            computed("Status", "Status of the component conditions", |input| match healthy_condition(input.obj) {
                 None => "Unknown".into(),
                 Some(c) if tree::text(c, "status") == "True" => "Healthy".into(),
                 Some(_) => "Unhealthy".into(),
             }),
-            computed("Message", "Message of the component conditions", |v| healthy_condition_field(v.obj, "message")),
-            computed("Error", "Error of the component conditions", |v| healthy_condition_field(v.obj, "error")),
+            computed("Message", "Message of the component conditions", |input| {
+                healthy_condition_field(input.obj, "message")
+            }),
+            computed("Error", "Error of the component conditions", |input| healthy_condition_field(input.obj, "error")),
         ])
         .stored_only()
         .deprecated("v1 ComponentStatus is deprecated in v1.19+")

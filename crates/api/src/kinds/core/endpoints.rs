@@ -14,7 +14,7 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["ep"])
         .create_on_update()
         .deprecated("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
-        .columns([name(), computed("Endpoints", ".subsets", |v| endpoints_cell(v.obj)), age()])
+        .columns([name(), computed("Endpoints", ".subsets", |input| endpoints_cell(input.obj)), age()])
         .strategy(&Endpoints)
         .build()
 }

@@ -23,8 +23,8 @@ pub(super) fn repack_subsets(obj: &mut Value) {
     let address_count =
         |subset: &Value| ADDRESS_LISTS.iter().map(|(list, _)| tree::list(subset, list).len()).sum::<usize>();
     let pair_count = |subset: &Value| address_count(subset) * tree::list(subset, "ports").len().max(1);
-    let valid = !subsets.is_empty() && subsets.iter().all(|subset| address_count(subset) > 0);
-    if !valid || subsets.iter().map(pair_count).sum::<usize>() > PAIRS_MAX {
+    let are_subsets_valid = !subsets.is_empty() && subsets.iter().all(|subset| address_count(subset) > 0);
+    if !are_subsets_valid || subsets.iter().map(pair_count).sum::<usize>() > PAIRS_MAX {
         return;
     }
     let packed: Vec<Value> = group_ports(addresses_by_port(subsets))
@@ -66,8 +66,8 @@ fn group_ports<'a>(ports: Vec<(&'a Value, Addresses<'a>)>) -> Vec<(Vec<&'a Value
     let mut group_indexes: HashMap<Vec<(AddressKey<'a>, bool)>, usize> = HashMap::new();
     let mut groups: Vec<(Vec<&Value>, Addresses<'_>)> = Vec::new();
     for (port, addresses) in ports {
-        let members = addresses.iter().map(|(key, (_, ready))| (*key, *ready)).collect();
-        let index = *group_indexes.entry(members).or_insert_with(|| {
+        let address_set = addresses.iter().map(|(key, (_, ready))| (*key, *ready)).collect();
+        let index = *group_indexes.entry(address_set).or_insert_with(|| {
             groups.push((Vec::new(), addresses));
             groups.len() - 1
         });
@@ -77,19 +77,19 @@ fn group_ports<'a>(ports: Vec<(&'a Value, Addresses<'a>)>) -> Vec<(Vec<&'a Value
 }
 
 fn build_subset(ports: &[&Value], addresses: &Addresses<'_>) -> Value {
-    let mut out = Map::new();
+    let mut subset = Map::new();
     for (list, is_ready) in ADDRESS_LISTS {
-        let members = addresses.values().filter(|(_, ready)| *ready == is_ready);
-        let members: Vec<Value> = members.map(|(address, _)| (*address).clone()).collect();
-        if !members.is_empty() {
-            out.insert(list.to_owned(), members.into());
+        let list_addresses = addresses.values().filter(|(_, ready)| *ready == is_ready);
+        let list_addresses: Vec<Value> = list_addresses.map(|(address, _)| (*address).clone()).collect();
+        if !list_addresses.is_empty() {
+            subset.insert(list.to_owned(), list_addresses.into());
         }
     }
     let ports: Vec<Value> = ports.iter().filter(|port| !port.is_null()).map(|port| (*port).clone()).collect();
     if !ports.is_empty() {
-        out.insert("ports".to_owned(), ports.into());
+        subset.insert("ports".to_owned(), ports.into());
     }
-    out.into()
+    subset.into()
 }
 
 #[cfg(test)]

@@ -55,7 +55,9 @@ impl Strategy for Event {
         let is_namespace_valid = match (object_namespace.text(), namespace) {
             ("", "default") => true,
             ("", "kube-system") => has_event_time,
-            (object_ns, event_ns) => object_ns == event_ns || (has_event_time && !object_ns.is_empty()),
+            (involved_namespace, event_namespace) => {
+                involved_namespace == event_namespace || (has_event_time && !involved_namespace.is_empty())
+            }
         };
         if !is_namespace_valid {
             object_namespace.invalid_value(&object_namespace.text().into(), "does not match event.namespace", out);
@@ -106,8 +108,8 @@ fn validate_create(event: &Field<'_, '_>, out: &mut Causes) {
     }
     let source = event.field("source");
     let has_source = source.field("component").is_set() || source.field("host").is_set();
-    let deprecated = ["firstTimestamp", "lastTimestamp", "count"].map(|key| event.field(key));
-    for field in deprecated.iter().filter(|field| field.is_present()).chain(has_source.then_some(&source)) {
+    let deprecated_fields = ["firstTimestamp", "lastTimestamp", "count"].map(|key| event.field(key));
+    for field in deprecated_fields.iter().filter(|field| field.is_present()).chain(has_source.then_some(&source)) {
         field.invalid_value(&"".into(), "needs to be unset", out);
     }
 }
@@ -174,12 +176,12 @@ mod tests {
             "type": "Normal", "eventTime": "2026-01-01T00:00:00.000000Z", "action": "a",
             "reportingComponent": "c", "reportingInstance": "i"});
         assert_eq!(invalid_fields("events.k8s.io", &new_style_event, None), [""; 0]);
-        let mut changed = new_style_event.clone();
-        changed["series"] = json!({"count": 1, "lastObservedTime": "2026-01-01T00:00:00.000000Z"});
-        changed["reason"] = "x".repeat(129).into();
-        assert_eq!(invalid_fields("", &changed, Some(&new_style_event)), ["reason"]);
+        let mut changed_event = new_style_event.clone();
+        changed_event["series"] = json!({"count": 1, "lastObservedTime": "2026-01-01T00:00:00.000000Z"});
+        changed_event["reason"] = "x".repeat(129).into();
+        assert_eq!(invalid_fields("", &changed_event, Some(&new_style_event)), ["reason"]);
         assert_eq!(
-            invalid_fields("events.k8s.io", &changed, Some(&new_style_event)),
+            invalid_fields("events.k8s.io", &changed_event, Some(&new_style_event)),
             ["reason", "series.count", "reason"]
         );
     }

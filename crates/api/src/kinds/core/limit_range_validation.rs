@@ -13,11 +13,11 @@ const STANDARD_LIMIT_TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "
 
 /// Validates `spec.limits`.
 pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
-    let mut types = Unique::default();
+    let mut seen_types = Unique::default();
     for limit in list.items() {
         let limit_type = limit.field("type");
         validate_limit_type(&limit_type, out);
-        types.check(&limit_type, out);
+        seen_types.check(&limit_type, out);
         validate_resource_lists(&limit, out);
         let resources: BTreeSet<&str> = RESOURCE_LISTS.iter().flat_map(|list| resource_names(&limit, list)).collect();
         resources.iter().for_each(|resource| validate_resource_bounds(&limit, resource, out));
@@ -80,11 +80,11 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
         ("default", min, "min", min, "default", default),
         ("default", max, "default", default, "max", max),
     ];
-    for (list, reported_value, low_name, low, high_name, high) in rules {
-        if let (Some(low), Some(high), Some(reported_value)) = (low, high, reported_value)
-            && low > high
+    for (list, reported_value, lower_name, lower, upper_name, upper) in rules {
+        if let (Some(lower), Some(upper), Some(reported_value)) = (lower, upper, reported_value)
+            && lower > upper
         {
-            let message = format!("{low_name} value {low} is greater than {high_name} value {high}");
+            let message = format!("{lower_name} value {lower} is greater than {upper_name} value {upper}");
             limit.field(list).entry(resource).invalid_value(&reported_value.to_string().into(), &message, out);
         }
     }

@@ -119,14 +119,14 @@ mod tests {
         assert!(Namespace.blocks_deletion(&namespace));
         Namespace.mark_terminating(&mut namespace);
         assert_eq!(namespace["status"]["phase"], "Terminating");
-        let mut changed = namespace.clone();
-        changed["spec"]["finalizers"] = json!([]);
-        Namespace.prepare(&ctx, &mut changed, Some(&namespace));
-        assert!(Namespace.blocks_deletion(&changed), "an ordinary write cannot change the finalizers");
-        let finalize = Context { subresource: "finalize", ..ctx };
-        changed["spec"]["finalizers"] = json!([]);
-        Namespace.prepare(&finalize, &mut changed, Some(&namespace));
-        assert!(!Namespace.blocks_deletion(&changed));
+        let mut updated_namespace = namespace.clone();
+        updated_namespace["spec"]["finalizers"] = json!([]);
+        Namespace.prepare(&ctx, &mut updated_namespace, Some(&namespace));
+        assert!(Namespace.blocks_deletion(&updated_namespace), "an ordinary write cannot change the finalizers");
+        let finalize_ctx = Context { subresource: "finalize", ..ctx };
+        updated_namespace["spec"]["finalizers"] = json!([]);
+        Namespace.prepare(&finalize_ctx, &mut updated_namespace, Some(&namespace));
+        assert!(!Namespace.blocks_deletion(&updated_namespace));
         assert!(Namespace.check_delete(&json!({"metadata": {"name": "default"}})).is_err());
     }
 

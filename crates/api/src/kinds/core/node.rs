@@ -19,12 +19,12 @@ pub(super) fn kind_def() -> KindDef {
         .selectable_field_or("spec.unschedulable", "false")
         .columns([
             name(),
-            computed("Status", "The status of the node", |v| status_cell(v.obj)),
-            computed("Roles", "The roles of the node", |v| roles_cell(v.obj)),
+            computed("Status", "The status of the node", |input| status_cell(input.obj)),
+            computed("Roles", "The roles of the node", |input| roles_cell(input.obj)),
             age(),
             text("Version", "status.nodeInfo.kubeletVersion"),
-            computed("Internal-IP", ".status.addresses", |v| address_cell(v.obj, "InternalIP")).wide(),
-            computed("External-IP", ".status.addresses", |v| address_cell(v.obj, "ExternalIP")).wide(),
+            computed("Internal-IP", ".status.addresses", |input| address_cell(input.obj, "InternalIP")).wide(),
+            computed("External-IP", ".status.addresses", |input| address_cell(input.obj, "ExternalIP")).wide(),
             text_or("OS-Image", "status.nodeInfo.osImage", cells::UNKNOWN).wide(),
             text_or("Kernel-Version", "status.nodeInfo.kernelVersion", cells::UNKNOWN).wide(),
             text_or("Container-Runtime", "status.nodeInfo.containerRuntimeVersion", cells::UNKNOWN).wide(),
@@ -34,13 +34,13 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 fn status_cell(obj: &Value) -> Value {
-    let ready = match cells::condition(obj, "Ready") {
+    let readiness = match cells::condition(obj, "Ready") {
         None => "Unknown",
         Some(c) if tree::text(c, "status") == "True" => "Ready",
         Some(_) => "NotReady",
     };
     let suffix = if tree::flag(obj, "spec.unschedulable") { ",SchedulingDisabled" } else { "" };
-    format!("{ready}{suffix}").into()
+    format!("{readiness}{suffix}").into()
 }
 
 fn roles_cell(obj: &Value) -> Value {
@@ -55,8 +55,8 @@ fn roles_cell(obj: &Value) -> Value {
 }
 
 fn address_cell(obj: &Value, address_type: &str) -> Value {
-    let found = tree::list(obj, "status.addresses").iter().find(|a| tree::text(a, "type") == address_type);
-    found.map_or(cells::NONE, |a| tree::text(a, "address")).into()
+    let address = tree::list(obj, "status.addresses").iter().find(|a| tree::text(a, "type") == address_type);
+    address.map_or(cells::NONE, |a| tree::text(a, "address")).into()
 }
 
 /// Sets `timeAdded` on NoExecute taints that lack it, because `tolerationSeconds` counts from that time. A taint that
@@ -100,7 +100,7 @@ impl Strategy for Node {
         let root = Field::root(obj);
         let spec = root.field("spec");
         validate::taints(&spec.field("taints"), out);
-        spec.field("podCIDRs").items().for_each(|range| validate::validate_cidr(&range, out));
+        spec.field("podCIDRs").items().for_each(|cidr| validate::validate_cidr(&cidr, out));
         let Some(old) = old else { return };
         let old = Field::root(old);
         let old = old.field("spec");

@@ -17,13 +17,15 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Capacity", "spec.capacity.storage").described(".spec.capacity"),
-            computed("Access Modes", ".spec.accessModes", |v| {
-                cells::access_modes(tree::list(v.obj, "spec.accessModes"))
+            computed("Access Modes", ".spec.accessModes", |input| {
+                cells::access_modes(tree::list(input.obj, "spec.accessModes"))
             }),
             text("Reclaim Policy", "spec.persistentVolumeReclaimPolicy"),
             computed("Status", ".status.phase", super::phase),
-            computed("Claim", ".spec.claimRef", |v| match tree::at(v.obj, "spec.claimRef") {
-                Some(c) => format!("{}/{}", tree::text(c, "namespace"), tree::text(c, "name")).into(),
+            computed("Claim", ".spec.claimRef", |input| match tree::at(input.obj, "spec.claimRef") {
+                Some(claim_ref) => {
+                    format!("{}/{}", tree::text(claim_ref, "namespace"), tree::text(claim_ref, "name")).into()
+                }
                 None => "".into(),
             }),
             computed("StorageClass", "StorageClass of the pv", super::storage_class),

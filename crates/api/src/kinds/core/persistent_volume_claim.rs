@@ -22,12 +22,12 @@ pub(super) fn kind_def() -> KindDef {
             name(),
             computed("Status", ".status.phase", super::phase),
             text("Volume", "spec.volumeName"),
-            computed("Capacity", ".status.capacity", |v| match is_bound(v) {
-                true => tree::text(v.obj, "status.capacity.storage").into(),
+            computed("Capacity", ".status.capacity", |input| match is_bound(input) {
+                true => tree::text(input.obj, "status.capacity.storage").into(),
                 false => "".into(),
             }),
-            computed("Access Modes", ".status.accessModes", |v| match is_bound(v) {
-                true => cells::access_modes(tree::list(v.obj, "status.accessModes")),
+            computed("Access Modes", ".status.accessModes", |input| match is_bound(input) {
+                true => cells::access_modes(tree::list(input.obj, "status.accessModes")),
                 false => "".into(),
             }),
             computed("StorageClass", "StorageClass of the pvc", super::storage_class),

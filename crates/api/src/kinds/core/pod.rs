@@ -168,13 +168,13 @@ fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'st
 
 fn validate_create(spec: &Field<'_, '_>, out: &mut Causes) {
     validate::pod(spec, out);
-    let ephemeral = spec.field("ephemeralContainers");
-    if !ephemeral.is_empty() {
-        ephemeral.forbidden("cannot be set on create", out);
+    let ephemeral_containers = spec.field("ephemeralContainers");
+    if !ephemeral_containers.is_empty() {
+        ephemeral_containers.forbidden("cannot be set on create", out);
     }
-    let node = spec.field("nodeName");
-    if !spec.field("schedulingGates").is_empty() && node.is_set() {
-        node.forbidden("cannot be set until all schedulingGates have been cleared", out);
+    let node_name = spec.field("nodeName");
+    if !spec.field("schedulingGates").is_empty() && node_name.is_set() {
+        node_name.forbidden("cannot be set until all schedulingGates have been cleared", out);
     }
 }
 

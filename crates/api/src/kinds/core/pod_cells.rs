@@ -13,25 +13,27 @@ use std::collections::HashSet;
 pub(super) fn columns() -> [Column; 9] {
     [
         name(),
-        computed("Ready", "The aggregate readiness state of this pod for accepting traffic.", |v| {
-            Summary::of(v).ready()
+        computed("Ready", "The aggregate readiness state of this pod for accepting traffic.", |input| {
+            Summary::of(input).ready_cell()
         }),
-        computed("Status", "The aggregate status of the containers in this pod.", |v| Summary::of(v).status.into()),
+        computed("Status", "The aggregate status of the containers in this pod.", |input| {
+            Summary::of(input).status.into()
+        }),
         computed_with_age(
             "Restarts",
             "The number of times the containers in this pod have been restarted and when the last container in this \
              pod has restarted.",
-            |v| Summary::of(v).restarts(),
+            |input| Summary::of(input).restarts_cell(),
         ),
         age(),
-        computed("IP", ".status.podIP", |v| match tree::list(v.obj, "status.podIPs").first() {
+        computed("IP", ".status.podIP", |input| match tree::list(input.obj, "status.podIPs").first() {
             Some(first) => tree::text(first, "ip").into(),
             None => cells::NONE.into(),
         })
         .wide(),
         text_or("Node", "spec.nodeName", cells::NONE).wide(),
         text_or("Nominated Node", "status.nominatedNodeName", cells::NONE).wide(),
-        computed("Readiness Gates", ".spec.readinessGates", |v| count_readiness_gates(v.obj)).wide(),
+        computed("Readiness Gates", ".spec.readinessGates", |input| count_readiness_gates(input.obj)).wide(),
     ]
 }
 
@@ -39,9 +41,9 @@ pub(super) fn columns() -> [Column; 9] {
 pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue> {
     let summary = Summary::of(input);
     let cell = |(i, column): (usize, &Column)| match i {
-        1 => CellValue::Fixed(summary.ready()),
+        1 => CellValue::Fixed(summary.ready_cell()),
         2 => CellValue::Fixed(summary.status.as_str().into()),
-        3 => summary.restarts(),
+        3 => summary.restarts_cell(),
         _ => column.cell.read(input),
     };
     columns.iter().enumerate().map(cell).collect()
@@ -109,7 +111,7 @@ impl Summary {
     /// started as a sidecar. Returns whether the pod is still initializing, and the sidecars' restarts.
     fn add_init_containers(&mut self, pod: &Value, sidecars: &HashSet<&str>) -> (bool, Restarts) {
         let mut sidecar_restarts = Restarts::default();
-        let total = tree::list(pod, "spec.initContainers").len();
+        let init_container_count = tree::list(pod, "spec.initContainers").len();
         for (i, container_status) in tree::list(pod, "status.initContainerStatuses").iter().enumerate() {
             self.restarts.add(container_status);
             let is_sidecar = sidecars.contains(tree::text(container_status, "name"));
@@ -125,11 +127,13 @@ impl Summary {
                 self.ready += usize::from(tree::flag(container_status, "ready"));
                 continue;
             }
-            let waiting = tree::text(container_status, "state.waiting.reason");
+            let waiting_reason = tree::text(container_status, "state.waiting.reason");
             self.status = match tree::at(container_status, "state.terminated") {
                 Some(terminated) => format!("Init:{}", termination_reason(terminated)),
-                None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
-                None => format!("Init:{i}/{total}"),
+                None if !waiting_reason.is_empty() && waiting_reason != "PodInitializing" => {
+                    format!("Init:{waiting_reason}")
+                }
+                None => format!("Init:{i}/{init_container_count}"),
             };
             return (true, sidecar_restarts);
         }
@@ -142,9 +146,9 @@ impl Summary {
         let mut is_any_running = false;
         for container_status in tree::list(pod, "status.containerStatuses").iter().rev() {
             self.restarts.add(container_status);
-            let waiting = tree::text(container_status, "state.waiting.reason");
-            if !waiting.is_empty() {
-                waiting.clone_into(&mut self.status);
+            let waiting_reason = tree::text(container_status, "state.waiting.reason");
+            if !waiting_reason.is_empty() {
+                waiting_reason.clone_into(&mut self.status);
             } else if let Some(terminated) = tree::at(container_status, "state.terminated") {
                 self.status = termination_reason(terminated);
             } else if tree::flag(container_status, "ready") && tree::at(container_status, "state.running").is_some() {
@@ -158,11 +162,11 @@ impl Summary {
         }
     }
 
-    fn ready(&self) -> Value {
+    fn ready_cell(&self) -> Value {
         format!("{}/{}", self.ready, self.total).into()
     }
 
-    fn restarts(&self) -> CellValue {
+    fn restarts_cell(&self) -> CellValue {
         let count = self.restarts.count;
         match self.restarts.last_finished_at {
             Some(since) if count > 0 => CellValue::WithAge { before: format!("{count} ("), since, after: " ago)" },
@@ -190,8 +194,8 @@ fn count_readiness_gates(pod: &Value) -> Value {
     let is_true = |condition_type: &str| {
         conditions.get(condition_type).is_some_and(|condition| tree::text(condition, "status") == "True")
     };
-    let satisfied = gates.iter().filter(|gate| is_true(tree::text(gate, "conditionType"))).count();
-    format!("{satisfied}/{}", gates.len()).into()
+    let satisfied_count = gates.iter().filter(|gate| is_true(tree::text(gate, "conditionType"))).count();
+    format!("{satisfied_count}/{}", gates.len()).into()
 }
 
 #[cfg(test)]
@@ -221,7 +225,7 @@ mod tests {
 
     #[test]
     fn cells_reflect_regular_container_statuses() {
-        let waiting = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "restartCount": 3,
+        let waiting_reason = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "restartCount": 3,
             "lastState": {"terminated": {"finishedAt": "1970-01-01T00:15:00Z"}}});
         let terminated = |t: Value| json!({"restartCount": 0, "state": {"terminated": t}});
         let status = |phase: &str, containers: Value| json!({"phase": phase, "containerStatuses": containers});
@@ -234,7 +238,7 @@ mod tests {
             ),
             (status("Running", json!([running(true)])), "1/1 Running 0"),
             (status("Running", json!([running(false)])), "0/1 Running 0"),
-            (status("Running", json!([waiting])), "0/1 CrashLoopBackOff 3 (100s ago)"),
+            (status("Running", json!([waiting_reason])), "0/1 CrashLoopBackOff 3 (100s ago)"),
             (status("Failed", json!([terminated(json!({"reason": "Error", "exitCode": 1}))])), "0/1 Error 0"),
             (status("Failed", json!([terminated(json!({"exitCode": 2}))])), "0/1 ExitCode:2 0"),
             (status("Failed", json!([terminated(json!({"signal": 9}))])), "0/1 Signal:9 0"),
@@ -248,15 +252,15 @@ mod tests {
     #[test]
     fn cells_reflect_init_container_statuses() {
         let spec = json!({"initContainers": [{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]});
-        let done = json!({"name": "i", "restartCount": 2, "state": {"terminated": {"exitCode": 0}}});
+        let succeeded_status = json!({"name": "i", "restartCount": 2, "state": {"terminated": {"exitCode": 0}}});
         let cases = [
             (json!([{"name": "i", "restartCount": 1, "state": {"running": {}}}]), "0/2 Init:0/2 1"),
             (json!([{"name": "i", "state": {"waiting": {"reason": "ErrImagePull"}}}]), "0/2 Init:ErrImagePull 0"),
             (json!([{"name": "i", "state": {"waiting": {"reason": "PodInitializing"}}}]), "0/2 Init:0/2 0"),
             (json!([{"name": "i", "state": {"terminated": {"exitCode": 3}}}]), "0/2 Init:ExitCode:3 0"),
-            (json!([done, {"name": "s", "state": {"running": {}}}]), "0/2 Init:1/2 2"),
+            (json!([succeeded_status, {"name": "s", "state": {"running": {}}}]), "0/2 Init:1/2 2"),
             (
-                json!([done, {"name": "s", "restartCount": 4, "started": true, "ready": true, "state": {"running": {}}}]),
+                json!([succeeded_status, {"name": "s", "restartCount": 4, "started": true, "ready": true, "state": {"running": {}}}]),
                 "1/2 Pending 4",
             ),
         ];

@@ -25,9 +25,9 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
     tree::for_each(spec, "topologySpreadConstraints", |constraint| merge_into_selector(constraint, &labels));
     for affinity_field in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = spec.get_mut("affinity").and_then(|a| a.get_mut(affinity_field)) else { continue };
-        for (list, path) in TERM_LISTS {
-            tree::for_each(affinity, list, |element| {
-                let term = if path.is_empty() { Some(element) } else { element.get_mut(path) };
+        for (list_name, term_field) in TERM_LISTS {
+            tree::for_each(affinity, list_name, |element| {
+                let term = if term_field.is_empty() { Some(element) } else { element.get_mut(term_field) };
                 if let Some(term) = term {
                     merge_into_selector(term, &labels);
                 }
@@ -40,8 +40,8 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
 /// selector is left unchanged, because it selects nothing regardless of those keys.
 fn merge_into_selector(term: &mut Value, labels: &Map<String, Value>) {
     let mut expressions = Vec::new();
-    for (keys, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
-        for key in tree::list(term, keys).iter().filter_map(Value::as_str) {
+    for (keys_field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
+        for key in tree::list(term, keys_field).iter().filter_map(Value::as_str) {
             if let Some(value) = labels.get(key) {
                 expressions.push(json!({"key": key, "operator": operator, "values": [value]}));
             }

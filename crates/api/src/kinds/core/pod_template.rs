@@ -15,14 +15,14 @@ pub(super) fn kind_def() -> KindDef {
         .pod_template("/template")
         .columns([
             name(),
-            computed("Containers", "Names of each container in the template.", |v| {
-                cells::join_field(tree::list(v.obj, "template.spec.containers"), "name", "")
+            computed("Containers", "Names of each container in the template.", |input| {
+                cells::join_field(tree::list(input.obj, "template.spec.containers"), "name", "")
             }),
-            computed("Images", "Images referenced by each container in the template.", |v| {
-                cells::join_field(tree::list(v.obj, "template.spec.containers"), "image", "")
+            computed("Images", "Images referenced by each container in the template.", |input| {
+                cells::join_field(tree::list(input.obj, "template.spec.containers"), "image", "")
             }),
-            computed("Pod Labels", "The labels for the pod template.", |v| {
-                cells::pairs(tree::at(v.obj, "template.metadata.labels"))
+            computed("Pod Labels", "The labels for the pod template.", |input| {
+                cells::pairs(tree::at(input.obj, "template.metadata.labels"))
             }),
         ])
         .strategy(&PodTemplate)

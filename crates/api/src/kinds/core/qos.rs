@@ -9,19 +9,23 @@ const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
 /// Returns Guaranteed if every container has CPU and memory limits that equal its requests, BestEffort if no container
 /// has requests or limits, and Burstable otherwise. If the pod has pod-level resources, only those count.
 pub(super) fn class(pod: &Value) -> &'static str {
-    let pod_level = tree::at(pod, "spec.resources");
+    let pod_level_resources = tree::at(pod, "spec.resources");
     let containers = ["spec.containers", "spec.initContainers"].into_iter().flat_map(|path| tree::list(pod, path));
-    let resources: Vec<Option<&Value>> = match pod_level {
+    let resources: Vec<Option<&Value>> = match pod_level_resources {
         Some(pod_resources) => vec![Some(pod_resources)],
         None => containers.map(|c| c.get("resources")).collect(),
     };
-    if resources.iter().all(|r| amounts(*r, "requests").chain(amounts(*r, "limits")).all(|a| a.is_none())) {
+    if resources.iter().all(|requirements| {
+        amounts(*requirements, "requests").chain(amounts(*requirements, "limits")).all(|a| a.is_none())
+    }) {
         return "BestEffort";
     }
-    let guaranteed = |r: &Option<&Value>| {
-        amounts(*r, "limits").zip(amounts(*r, "requests")).all(|(limit, request)| limit.is_some() && limit == request)
+    let is_guaranteed = |requirements: &Option<&Value>| {
+        amounts(*requirements, "limits")
+            .zip(amounts(*requirements, "requests"))
+            .all(|(limit, request)| limit.is_some() && limit == request)
     };
-    if resources.iter().all(guaranteed) { "Guaranteed" } else { "Burstable" }
+    if resources.iter().all(is_guaranteed) { "Guaranteed" } else { "Burstable" }
 }
 
 /// Returns the CPU and memory amounts from `list`, which is `requests` or `limits`. A zero amount is treated as

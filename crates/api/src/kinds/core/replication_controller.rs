@@ -30,8 +30,10 @@ pub(super) fn kind_def() -> KindDef {
             age(),
             containers,
             images,
-            computed("Selector", "Selector of the object's pods.", |v| cells::pairs(tree::at(v.obj, "spec.selector")))
-                .wide(),
+            computed("Selector", "Selector of the object's pods.", |input| {
+                cells::pairs(tree::at(input.obj, "spec.selector"))
+            })
+            .wide(),
         ])
         .strategy(&ReplicationController)
         .build()

@@ -19,13 +19,13 @@ pub(super) fn kind_def() -> KindDef {
             computed(
                 "Request",
                 "Request represents a minimum amount of cpu/memory that a container may consume.",
-                |v| usage_cell(v.obj, false),
+                |input| usage_cell(input.obj, false),
             ),
             computed(
                 "Limit",
                 "Limits control the maximum amount of cpu/memory that a container may use independent of contention on \
                  the node.",
-                |v| usage_cell(v.obj, true),
+                |input| usage_cell(input.obj, true),
             ),
             age(),
         ])

@@ -33,8 +33,9 @@ const SCOPES: [&str; 7] = [
 const CONFLICTING_SCOPES: [[&str; 2]; 2] = [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]];
 
 fn is_standard_resource(name: &str) -> bool {
-    let is_hugepages =
-        ["", "requests."].iter().any(|p| name.strip_prefix(p).is_some_and(|n| n.starts_with("hugepages-")));
+    let is_hugepages = ["", "requests."]
+        .iter()
+        .any(|prefix| name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with("hugepages-")));
     is_hugepages
         || OBJECT_COUNTS.contains(&name)
         || COMPUTE_RESOURCES.contains(&name)

@@ -13,7 +13,12 @@ pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Secret", "secrets")
         .encrypted()
         .selectable_field("type")
-        .columns([name(), text("Type", "type"), computed("Data", ".data", |v| cells::size(v, "data").into()), age()])
+        .columns([
+            name(),
+            text("Type", "type"),
+            computed("Data", ".data", |input| cells::size(input, "data").into()),
+            age(),
+        ])
         .strategy(&Secret)
         .build()
 }

@@ -20,12 +20,14 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Type", "spec.type"),
-            computed("Cluster-IP", ".spec.clusterIP", |v| cluster_ip_cell(v.obj)),
-            computed("External-IP", ".spec.externalIPs", |v| external_ip_cell(v.obj)),
-            computed("Port(s)", ".spec.ports", |v| ports_cell(v.obj)),
+            computed("Cluster-IP", ".spec.clusterIP", |input| cluster_ip_cell(input.obj)),
+            computed("External-IP", ".spec.externalIPs", |input| external_ip_cell(input.obj)),
+            computed("Port(s)", ".spec.ports", |input| ports_cell(input.obj)),
             age(),
-            computed("Selector", "Selector of the service's pods.", |v| cells::pairs(tree::at(v.obj, "spec.selector")))
-                .wide(),
+            computed("Selector", "Selector of the service's pods.", |input| {
+                cells::pairs(tree::at(input.obj, "spec.selector"))
+            })
+            .wide(),
         ])
         .strategy(&service_strategy::Service)
         .build()

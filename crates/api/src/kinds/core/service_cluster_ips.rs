@@ -19,14 +19,14 @@ const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 
 /// Synchronises `clusterIP` and `clusterIPs`, and assigns the IP families. Contradictory fields are left unchanged so
 /// that [`validate`] rejects them. `dual_stack` is true if the cluster has both families.
-pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_stack: bool) {
+pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, dual_stack: bool) {
     if !ServiceType::of(spec).has_cluster_ip {
         return;
     }
-    let old = old.unwrap_or(&Value::Null);
+    let old_spec = old_spec.unwrap_or(&Value::Null);
     normalize_cluster_ips(spec);
     // Enabling or disabling dual stack in the cluster does not by itself add or remove a service's secondary IP.
-    let is_unchanged = |key: &str| spec.get(key) == old.get(key);
+    let is_unchanged = |key: &str| spec.get(key) == old_spec.get(key);
     if tree::text(spec, POLICY) == PREFER_DUAL_STACK && [POLICY, CLUSTER_IPS, FAMILIES].into_iter().all(is_unchanged) {
         return;
     }
@@ -34,8 +34,8 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
     tree::set_if_absent(spec, POLICY, if allows_any_family { REQUIRE_DUAL_STACK } else { SINGLE_STACK });
     let is_single_stack = tree::text(spec, POLICY) == SINGLE_STACK;
     if is_single_stack {
-        trim_secondary(spec, old);
-    } else if shortened_lists(spec, old).next().is_some() {
+        trim_secondary(spec, old_spec);
+    } else if shortened_lists(spec, old_spec).next().is_some() {
         return;
     }
     let mut families = requested_families(spec);
@@ -55,11 +55,11 @@ pub(super) fn assign_ip_families(spec: &mut Value, old: Option<&Value>, dual_sta
 /// Derives `clusterIP` from `clusterIPs`, or vice versa.
 fn normalize_cluster_ips(spec: &mut Value) {
     let cluster_ip = tree::text(spec, "clusterIP").to_owned();
-    let first = tree::list(spec, CLUSTER_IPS).first().and_then(Value::as_str).unwrap_or_default().to_owned();
+    let first_ip = tree::list(spec, CLUSTER_IPS).first().and_then(Value::as_str).unwrap_or_default().to_owned();
     if !cluster_ip.is_empty() {
         tree::set_if_absent(spec, CLUSTER_IPS, vec![cluster_ip]);
-    } else if !first.is_empty() {
-        tree::set_default(spec, "clusterIP", first);
+    } else if !first_ip.is_empty() {
+        tree::set_default(spec, "clusterIP", first_ip);
     } else {
         // The API server later writes the allocated address to this list, so the list must exist.
         tree::set_if_absent(spec, CLUSTER_IPS, Vec::<Value>::new());
@@ -74,9 +74,9 @@ fn is_headless_without_selector(spec: &Value) -> bool {
 
 /// Removes the secondary IP and family from a SingleStack service. If the client changed `clusterIPs` or `ipFamilies`
 /// in the same update, that list is left as it is.
-fn trim_secondary(spec: &mut Value, old: &Value) {
+fn trim_secondary(spec: &mut Value, old_spec: &Value) {
     for key in [CLUSTER_IPS, FAMILIES] {
-        if spec.get(key) == old.get(key)
+        if spec.get(key) == old_spec.get(key)
             && let Some(list) = spec.get_mut(key).and_then(Value::as_array_mut)
         {
             list.truncate(1);
@@ -96,8 +96,8 @@ fn requested_families(spec: &Value) -> Vec<Value> {
 
 /// Checks whether the update shortens `clusterIPs` or `ipFamilies` from two items to one. For each list that it
 /// shortens, returns the noun for error messages: "cluster IP" or "IP family".
-fn shortened_lists(spec: &Value, old: &Value) -> impl Iterator<Item = &'static str> {
-    let is_shortened = |key: &str| tree::list(old, key).len() == 2 && tree::list(spec, key).len() == 1;
+fn shortened_lists(spec: &Value, old_spec: &Value) -> impl Iterator<Item = &'static str> {
+    let is_shortened = |key: &str| tree::list(old_spec, key).len() == 2 && tree::list(spec, key).len() == 1;
     let lists = [(CLUSTER_IPS, "cluster IP"), (FAMILIES, "IP family")];
     lists.map(|(key, description)| is_shortened(key).then_some(description)).into_iter().flatten()
 }
@@ -126,7 +126,7 @@ pub(super) fn cluster_ip_requests(spec: &Value) -> Vec<AllocationRequest> {
 }
 
 /// Validates the cluster IPs and families against each other, the cluster's configuration and the stored object.
-pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bool, out: &mut Causes) {
+pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, dual_stack: bool, out: &mut Causes) {
     let errors_before = out.len();
     validate_cluster_ips(spec, out);
     validate_ip_families(spec, out);
@@ -144,12 +144,12 @@ pub(super) fn validate(spec: &Field<'_, '_>, old: Option<&Value>, dual_stack: bo
             }
         }
     } else {
-        for description in shortened_lists(spec.value, old.unwrap_or(&Value::Null)) {
+        for description in shortened_lists(spec.value, old_spec.unwrap_or(&Value::Null)) {
             policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
     // Families that were assigned while the cluster was dual-stack remain valid.
-    let are_families_unchanged = old.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
+    let are_families_unchanged = old_spec.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
     if dual_stack || are_families_unchanged || is_headless_without_selector(spec.value) {
         return;
     }
@@ -208,8 +208,8 @@ fn validate_ip_families(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates an update. The primary IP and family are immutable. The secondary ones may be added or removed, but not
 /// changed.
-pub(super) fn validate_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
-    let (addresses, old_addresses) = (new.field(CLUSTER_IPS), old.field(CLUSTER_IPS));
+pub(super) fn validate_update(new: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mut Causes) {
+    let (addresses, old_addresses) = (new.field(CLUSTER_IPS), old_spec.field(CLUSTER_IPS));
     if addresses.is_empty() && !old_addresses.is_empty() {
         addresses.invalid("primary clusterIP can not be unset", out);
     }
@@ -218,10 +218,10 @@ pub(super) fn validate_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mu
     {
         address.invalid_value(addresses.value, "may not change once set", out);
     }
-    let (families, old_families) = (new.field(FAMILIES), old.field(FAMILIES));
-    let first = |f: &Field<'_, '_>| f.items().next().map(|f| f.text().to_owned());
-    if old.field("clusterIP").text() != HEADLESS
-        && first(&old_families).is_some_and(|old_family| first(&families) != Some(old_family))
+    let (families, old_families) = (new.field(FAMILIES), old_spec.field(FAMILIES));
+    let primary_family = |f: &Field<'_, '_>| f.items().next().map(|f| f.text().to_owned());
+    if old_spec.field("clusterIP").text() != HEADLESS
+        && primary_family(&old_families).is_some_and(|old_family| primary_family(&families) != Some(old_family))
     {
         families.invalid("primary family is immutable", out);
     }
@@ -235,13 +235,13 @@ mod tests {
     const BOTH_FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
 
     /// Returns the resulting spec, or the error messages.
-    fn assign_and_validate(mut spec: Value, old: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
+    fn assign_and_validate(mut spec: Value, old_spec: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
         tree::set_default(&mut spec, "type", "ClusterIP");
-        assign_ip_families(&mut spec, old, dual_stack);
+        assign_ip_families(&mut spec, old_spec, dual_stack);
         let mut out = Causes::new();
-        validate(&Field::root(&spec), old, dual_stack, &mut out);
-        if let Some(old) = old {
-            validate_update(&Field::root(&spec), &Field::root(old), &mut out);
+        validate(&Field::root(&spec), old_spec, dual_stack, &mut out);
+        if let Some(old_spec) = old_spec {
+            validate_update(&Field::root(&spec), &Field::root(old_spec), &mut out);
         }
         let format_cause = |c: &crate::error::Cause| format!("{}: {}", c.field, c.message);
         if out.is_empty() { Ok(spec) } else { Err(out.iter().map(format_cause).collect()) }
@@ -294,34 +294,49 @@ mod tests {
 
     #[test]
     fn changing_the_policy_adds_and_removes_the_secondary_ip() {
-        let single = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"], "ipFamilies": ["IPv4"],
+        let single_stack = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"], "ipFamilies": ["IPv4"],
             "ipFamilyPolicy": "SingleStack"});
         let with_field = |from: &Value, key: &str, value: Value| {
             let mut spec = from.clone();
             spec[key] = value;
             spec
         };
-        let upgraded = assign_and_validate(with_field(&single, POLICY, PREFER_DUAL_STACK.into()), Some(&single), true)
-            .expect("switching to dual stack is valid");
+        let upgraded =
+            assign_and_validate(with_field(&single_stack, POLICY, PREFER_DUAL_STACK.into()), Some(&single_stack), true)
+                .expect("switching to dual stack is valid");
         assert_eq!(
             (cluster_ip_requests(&upgraded).len(), cluster_ip_requests(&upgraded)[1].value.as_deref()),
             (2, None)
         );
-        let dual = with_field(&upgraded, CLUSTER_IPS, json!(["10.43.0.7", "fd43::7"]));
-        let downgraded = assign_and_validate(with_field(&dual, POLICY, SINGLE_STACK.into()), Some(&dual), true)
-            .expect("switching to single stack is valid");
-        assert_eq!((&downgraded[CLUSTER_IPS], &downgraded[FAMILIES]), (&single[CLUSTER_IPS], &single[FAMILIES]));
-        let errors = assign_and_validate(with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7"])), Some(&dual), true)
-            .expect_err("a removed secondary IP");
+        let dual_stack_spec = with_field(&upgraded, CLUSTER_IPS, json!(["10.43.0.7", "fd43::7"]));
+        let downgraded = assign_and_validate(
+            with_field(&dual_stack_spec, POLICY, SINGLE_STACK.into()),
+            Some(&dual_stack_spec),
+            true,
+        )
+        .expect("switching to single stack is valid");
+        assert_eq!(
+            (&downgraded[CLUSTER_IPS], &downgraded[FAMILIES]),
+            (&single_stack[CLUSTER_IPS], &single_stack[FAMILIES])
+        );
+        let errors = assign_and_validate(
+            with_field(&dual_stack_spec, CLUSTER_IPS, json!(["10.43.0.7"])),
+            Some(&dual_stack_spec),
+            true,
+        )
+        .expect_err("a removed secondary IP");
         assert!(errors[0].contains("must be 'SingleStack' to release the secondary cluster IP"), "{errors:?}");
-        let changed_ip = with_field(&dual, CLUSTER_IPS, json!(["10.43.0.7", "fd43::8"]));
+        let changed_ip = with_field(&dual_stack_spec, CLUSTER_IPS, json!(["10.43.0.7", "fd43::8"]));
         assert!(
-            assign_and_validate(changed_ip, Some(&dual), true).expect_err("a changed secondary IP")[0]
+            assign_and_validate(changed_ip, Some(&dual_stack_spec), true).expect_err("a changed secondary IP")[0]
                 .contains("may not change once set")
         );
         // If the cluster loses or gains a family, the service does not change.
-        assert_eq!(assign_and_validate(dual.clone(), Some(&dual), false).as_ref(), Ok(&dual));
-        let prefer_dual_stack = with_field(&single, POLICY, PREFER_DUAL_STACK.into());
+        assert_eq!(
+            assign_and_validate(dual_stack_spec.clone(), Some(&dual_stack_spec), false).as_ref(),
+            Ok(&dual_stack_spec)
+        );
+        let prefer_dual_stack = with_field(&single_stack, POLICY, PREFER_DUAL_STACK.into());
         assert_eq!(
             assign_and_validate(prefer_dual_stack.clone(), Some(&prefer_dual_stack), true).as_ref(),
             Ok(&prefer_dual_stack)

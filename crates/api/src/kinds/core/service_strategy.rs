@@ -68,7 +68,7 @@ impl Strategy for Service {
         }
     }
     fn usage(&self, def: &KindDef, obj: &Value) -> ResourceList {
-        let count = |n: usize| Quantity::from_int(i64::try_from(n).unwrap_or(i64::MAX));
+        let to_quantity = |n: usize| Quantity::from_int(i64::try_from(n).unwrap_or(i64::MAX));
         let spec = obj.get("spec").unwrap_or(&Value::Null);
         let ports = tree::list(spec, "ports");
         let service_type = ServiceType::of(spec);
@@ -80,9 +80,9 @@ impl Strategy for Service {
             _ => 0,
         };
         ResourceList::from([
-            (def.plural.clone(), count(1)),
-            ("services.loadbalancers".into(), count(usize::from(service_type.is_load_balancer))),
-            ("services.nodeports".into(), count(node_port_count)),
+            (def.plural.clone(), to_quantity(1)),
+            ("services.loadbalancers".into(), to_quantity(usize::from(service_type.is_load_balancer))),
+            ("services.nodeports".into(), to_quantity(node_port_count)),
         ])
     }
     fn usage_varies(&self) -> bool {
@@ -118,21 +118,21 @@ impl Strategy for Service {
     fn allocation_requests(&self, obj: &Value) -> Vec<AllocationRequest> {
         let Some(spec) = obj.get("spec") else { return Vec::new() };
         let service_type = ServiceType::of(spec);
-        let mut out = service_cluster_ips::cluster_ip_requests(spec);
+        let mut requests = service_cluster_ips::cluster_ip_requests(spec);
         if service_type.has_node_ports {
             let allocate_all = tree::at(spec, "allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
-            out.extend(node_port_requests(spec, allocate_all || !service_type.is_load_balancer));
+            requests.extend(node_port_requests(spec, allocate_all || !service_type.is_load_balancer));
         }
         if needs_health_check(spec) {
             let number = tree::int(spec, HEALTH_CHECK_PORT).filter(|n| *n != 0);
-            out.push(AllocationRequest {
+            requests.push(AllocationRequest {
                 pool: Pool::NodePort,
                 class: "TCP".into(),
                 value: number.map(|n| format_smolstr!("{n}")),
                 pointers: vec![format!("/spec/{HEALTH_CHECK_PORT}")],
             });
         }
-        out
+        requests
     }
     /// Returns false, because Kubernetes does not maintain `metadata.generation` for Services.
     fn tracks_generation(&self, _def: &crate::kind::KindDef) -> bool {
@@ -189,8 +189,8 @@ fn set_session_affinity_defaults(spec: &mut Value) {
 
 fn set_port_defaults(port: &mut Value) {
     tree::set_default(port, "protocol", "TCP");
-    let unset = port.get("targetPort").is_none_or(|t| tree::is_unset(Some(t)) || t.as_i64() == Some(0));
-    if unset && let Some(number) = port.get("port").cloned() {
+    let is_target_port_unset = port.get("targetPort").is_none_or(|t| tree::is_unset(Some(t)) || t.as_i64() == Some(0));
+    if is_target_port_unset && let Some(number) = port.get("port").cloned() {
         tree::remove(port, "targetPort");
         tree::set_if_absent(port, "targetPort", number);
     }
@@ -363,7 +363,7 @@ mod tests {
             Service
                 .allocation_requests(&new_service(spec))
                 .into_iter()
-                .map(|s| (s.pool, s.value.map(|v| v.to_string())))
+                .map(|request| (request.pool, request.value.map(|v| v.to_string())))
                 .collect()
         };
         let ports = json!([{"port": 80}]);
@@ -379,11 +379,11 @@ mod tests {
         let without_node_ports =
             json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports});
         assert_eq!(allocations(without_node_ports.clone()), [(Pool::ServiceAddress, None)]);
-        let mut local = without_node_ports;
-        local["externalTrafficPolicy"] = "Local".into();
-        assert_eq!(allocations(local.clone()), [(Pool::ServiceAddress, None), (Pool::NodePort, None)]);
-        local["healthCheckNodePort"] = 30081.into();
-        assert_eq!(allocations(local)[1], (Pool::NodePort, Some("30081".into())));
+        let mut local_policy_spec = without_node_ports;
+        local_policy_spec["externalTrafficPolicy"] = "Local".into();
+        assert_eq!(allocations(local_policy_spec.clone()), [(Pool::ServiceAddress, None), (Pool::NodePort, None)]);
+        local_policy_spec["healthCheckNodePort"] = 30081.into();
+        assert_eq!(allocations(local_policy_spec)[1], (Pool::NodePort, Some("30081".into())));
     }
 
     #[test]
