@@ -36,10 +36,10 @@ impl Indexes {
                 ));
             }
             let start = parse_index(bounds[0], completions)?;
-            if let Some(previous) = previous_end.filter(|l| *l >= start) {
+            if let Some(previous) = previous_end.filter(|end| *end >= start) {
                 return Err(order_error(previous, start));
             }
-            let end = bounds.get(1).map_or(Ok(start), |l| parse_index(l, completions))?;
+            let end = bounds.get(1).map_or(Ok(start), |bound| parse_index(bound, completions))?;
             if bounds.len() == 2 && start >= end {
                 return Err(order_error(start, end));
             }

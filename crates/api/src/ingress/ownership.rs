@@ -15,7 +15,7 @@ use std::collections::hash_map::Entry;
 pub struct HostOwnership {
     hosts: HashMap<SmolStr, Owner>,
     paths: HashMap<(SmolStr, PathType, String), Owner>,
-    default: Option<Owner>,
+    default_backend: Option<Owner>,
 }
 
 #[derive(Debug, Clone)]
@@ -66,11 +66,9 @@ impl HostOwnership {
             }
         }
         if ingress.default.is_some() && ingress.rules.is_empty() {
-            match &self.default {
-                Some(holder) => {
-                    accepted.conflicts.push(format!("the default backend belongs to Ingress {}", holder.key))
-                }
-                None => (self.default, accepted.is_default) = (Some(claimant), true),
+            match &self.default_backend {
+                Some(owner) => accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key)),
+                None => (self.default_backend, accepted.is_default) = (Some(claimant), true),
             }
         }
         accepted.conflicts.sort();

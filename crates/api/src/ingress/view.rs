@@ -126,9 +126,9 @@ impl Ingress {
             name: object.metadata.name.clone(),
             created: object.metadata.creation_timestamp,
             class: spec.ingress_class_name.filter(|c| !c.is_empty()).unwrap_or_else(legacy_class),
-            rules: spec.rules.unwrap_or_default().into_iter().map(rule).collect(),
+            rules: spec.rules.unwrap_or_default().into_iter().map(rule_from_view).collect(),
             default: spec.default_backend.and_then(|b| b.into_backend()),
-            tls: spec.tls.unwrap_or_default().into_iter().map(tls).collect(),
+            tls: spec.tls.unwrap_or_default().into_iter().map(tls_from_view).collect(),
             annotations,
         })
     }
@@ -243,7 +243,7 @@ fn rule_from_view(view: RuleView) -> Rule {
     Rule { host: lowercase_host(&view.host), paths: paths.collect() }
 }
 
-fn tls(view: TlsView) -> Tls {
+fn tls_from_view(view: TlsView) -> Tls {
     Tls { hosts: view.hosts.unwrap_or_default().iter().map(lowercase_host).collect(), secret: view.secret_name }
 }
 

@@ -102,12 +102,12 @@ impl Strategy for Node {
         validate::taints(&spec.field("taints"), out);
         spec.field("podCIDRs").items().for_each(|cidr| validate::validate_cidr(&cidr, out));
         let Some(old) = old else { return };
-        let old = Field::root(old);
-        let old = old.field("spec");
-        for (field, name) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
-            let (new, old) = (spec.field(field), old.field(field));
-            if old.is_present() && new.value != old.value {
-                new.forbidden(&format!("node updates may not change {name} except from \"\" to valid"), out);
+        let old_root = Field::root(old);
+        let old_spec = old_root.field("spec");
+        for (key, name_in_error) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
+            let (field, old_field) = (spec.field(key), old_spec.field(key));
+            if old_field.is_present() && field.value != old_field.value {
+                field.forbidden(&format!("node updates may not change {name_in_error} except from \"\" to valid"), out);
             }
         }
     }

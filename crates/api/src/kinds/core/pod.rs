@@ -76,8 +76,8 @@ impl Strategy for Pod {
         let root = Field::root(obj);
         let spec = root.field("spec");
         let Some(old_pod) = old else { return validate_create(&spec, out) };
-        let old = Field::root(old_pod);
-        let old = old.field("spec");
+        let old_root = Field::root(old_pod);
+        let old_spec = old_root.field("spec");
         if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
             // As in Kubernetes, no other error is reported along with this one.
             out.clear();
@@ -87,17 +87,17 @@ impl Strategy for Pod {
             "status" | "binding" => {}
             "ephemeralcontainers" => {
                 validate::pod(&spec, out);
-                validate::pod_ephemeral_containers(&spec, &old, out);
+                validate::pod_ephemeral_containers(&spec, &old_spec, out);
             }
             "resize" => {
                 validate::pod(&spec, out);
                 validate_qos_class_unchanged(&spec, qos::class(obj), obj, out);
-                validate::pod_resize(&spec, &old, out);
+                validate::pod_resize(&spec, &old_spec, out);
             }
-            _ if spec.value == old.value => {}
+            _ if spec.value == old_spec.value => {}
             _ => {
                 validate::pod(&spec, out);
-                validate::pod_update(&spec, &old, out);
+                validate::pod_update(&spec, &old_spec, out);
             }
         }
     }

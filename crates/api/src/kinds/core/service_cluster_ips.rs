@@ -219,7 +219,7 @@ pub(super) fn validate_update(new: &Field<'_, '_>, old_spec: &Field<'_, '_>, out
         address.invalid_value(addresses.value, "may not change once set", out);
     }
     let (families, old_families) = (new.field(FAMILIES), old_spec.field(FAMILIES));
-    let primary_family = |f: &Field<'_, '_>| f.items().next().map(|f| f.text().to_owned());
+    let primary_family = |list: &Field<'_, '_>| list.items().next().map(|family| family.text().to_owned());
     if old_spec.field("clusterIP").text() != HEADLESS
         && primary_family(&old_families).is_some_and(|old_family| primary_family(&families) != Some(old_family))
     {
