@@ -105,6 +105,7 @@ impl Indexes {
     pub fn first_missing(&self, count: usize, completions: u32) -> Vec<u32> {
         let mut missing = Vec::new();
         let mut candidate = 0;
+        // The extra interval makes the loop also collect the indexes between the last interval and `completions`.
         for (first, last) in self.0.iter().copied().chain([(completions, completions)]) {
             let remaining = count - missing.len();
             missing.extend((candidate..first.min(completions)).take(remaining));

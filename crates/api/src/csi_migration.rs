@@ -196,12 +196,12 @@ fn gce_location(volume: &PersistentVolume) -> Result<String, String> {
         return Ok(format!("zones/{zones}"));
     }
     let region_of_zone = |zone: &str| match zone.split('-').collect::<Vec<_>>()[..] {
-        [area, region_of_zone, _] => Ok(format!("{area}-{region_of_zone}")),
+        [area, region, _] => Ok(format!("{area}-{region}")),
         _ => Err(format!("failed to get region from zones: zone in unexpected format: {zone}")),
     };
     let regions = zones.split(ZONE_SEPARATOR).map(region_of_zone).collect::<Result<BTreeSet<_>, _>>()?;
     match regions.first() {
-        Some(region_of_zone) if regions.len() == 1 => Ok(format!("regions/{region_of_zone}")),
+        Some(region) if regions.len() == 1 => Ok(format!("regions/{region}")),
         _ => Err(format!("failed to get region from zones: {zones} are in several regions")),
     }
 }
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn drivers_get_the_handles_and_attributes_that_they_expect() {
         let empty = || json!({});
-        let zone_labels = |zone_labels: &str| json!({"topology.kubernetes.io/zone": zone_labels});
+        let zone_labels = |zone: &str| json!({"topology.kubernetes.io/zone": zone});
         let gce_spec = || json!({"gcePersistentDisk": {"pdName": "d", "fsType": "ext4"}});
         let gce_csi_source = |location: &str| {
             let handle = format!("projects/UNSPECIFIED/{location}/disks/d");

@@ -34,6 +34,7 @@ impl Clock for SystemClock {
 #[derive(Debug)]
 pub struct FixedClock {
     start: Instant,
+    /// The wall-clock time, and the time that has elapsed since `start`.
     state: std::sync::Mutex<(jiff::Timestamp, Duration)>,
 }
 

@@ -135,8 +135,8 @@ impl Status {
     }
     /// Creates a 500 InternalError.
     pub fn internal(message: impl Into<String>) -> Self {
-        let m: String = message.into();
-        Self::new(Reason::InternalError, format!("Internal error occurred: {m}"))
+        let message: String = message.into();
+        Self::new(Reason::InternalError, format!("Internal error occurred: {message}"))
     }
     /// Creates a 401 Unauthorized.
     pub fn unauthorized() -> Self {

@@ -52,8 +52,9 @@ pub fn parse(key: &str) -> Option<EtcdKey<'_>> {
     let path = key.strip_prefix(ROOT)?;
     let (first, rest) = path.split_once('/')?;
     let rest_split = rest.split_once('/');
+    // A built-in resource's path has one segment (`pods`) or two (`services/specs`), so try both.
     let two_segment_split =
-        rest_split.and_then(|(rest_split, object)| Some((path.get(..first.len() + 1 + rest_split.len())?, object)));
+        rest_split.and_then(|(second, object)| Some((path.get(..first.len() + 1 + second.len())?, object)));
     for (path, object) in [Some((first, rest)), two_segment_split].into_iter().flatten() {
         if let Some(def) = BY_PATH.get(path) {
             return Some(EtcdKey { group: &def.group, plural: &def.plural, object });

@@ -61,8 +61,8 @@ impl<T: Clone> ExpiringCache<T> {
         entries.get(&key_hash(key)).filter(|entry| entry.expires_at > now).map(|entry| entry.value.clone())
     }
 
-    /// Caches a value for `ttl_seconds`, but for at least one second, because the request that triggered the external call
-    /// must still find the value.
+    /// Caches a value for `ttl_seconds`, but for at least one second, because the request that triggered the external
+    /// call must still find the value.
     pub fn insert(&self, key: &[u8], value: T, now: i64, ttl_seconds: i64) {
         let expires_at = now.saturating_add(ttl_seconds.max(1));
         let mut entries = self.0.write().unwrap_or_else(PoisonError::into_inner);

@@ -56,7 +56,8 @@ pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Fin
     }
 }
 
-/// Checks a field or list item, and prepends `segment` to the paths of its problems.
+/// Checks a field or list item, and prepends `segment` to the paths of its problems. `is_index` is true for a list
+/// item.
 fn check_child(node: &SchemaNode, value: &Value, segment: &str, is_index: bool, findings: &mut Findings) {
     let first_problem = findings.problems.len();
     check(node, value, findings);

@@ -83,7 +83,8 @@ impl<'de> Visitor<'de> for Untyped<'_> {
             let first_problem = findings.problems.len();
             let item = access.next_element_seed(Untyped(findings))?;
             if findings.problems.len() > first_problem {
-                findings.prefix_paths(first_problem, &format!("[{}]", items.len()), true);
+                let is_index = true;
+                findings.prefix_paths(first_problem, &format!("[{}]", items.len()), is_index);
             }
             match item {
                 Some(item) => items.push(item),
@@ -113,7 +114,8 @@ pub(super) fn read_member<'de, A: MapAccess<'de>>(
     let first_problem = findings.problems.len();
     let value = access.next_value_seed(Untyped(findings))?;
     if findings.problems.len() > first_problem {
-        findings.prefix_paths(first_problem, &key, false);
+        let is_index = false;
+        findings.prefix_paths(first_problem, &key, is_index);
     }
     map.insert(key, value);
     Ok(())

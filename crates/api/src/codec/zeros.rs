@@ -130,6 +130,7 @@ mod tests {
                     let mut map: Map<String, Value> =
                         chosen_fields.iter().map(|f| (f.name.to_string(), self.value(&f.node, depth - 1))).collect();
                     if is_zero {
+                        // An undeclared field, with a name that sorts between the declared ones.
                         map.insert("mUnknown".to_owned(), json!(0));
                     }
                     map.into()

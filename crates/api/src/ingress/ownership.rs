@@ -89,8 +89,8 @@ impl HostOwnership {
 
     fn claim_path(&mut self, host: &SmolStr, path: &Path, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
         match self.paths.entry((host.clone(), path.kind, path.path.clone())) {
-            Entry::Vacant(free) => {
-                free.insert(claimant.clone());
+            Entry::Vacant(entry) => {
+                entry.insert(claimant.clone());
                 true
             }
             Entry::Occupied(entry) => {

@@ -104,10 +104,9 @@ pub(crate) fn access_modes(modes: &[Value]) -> Value {
 pub(crate) fn ingress_addresses(obj: &Value) -> std::collections::BTreeSet<&str> {
     let entries = tree::list(obj, "status.loadBalancer.ingress").iter();
     entries
-        .map(
-            |entry| {
-                if tree::text(entry, "ip").is_empty() { tree::text(entry, "hostname") } else { tree::text(entry, "ip") }
-            },
-        )
+        .map(|entry| {
+            let ip = tree::text(entry, "ip");
+            if ip.is_empty() { tree::text(entry, "hostname") } else { ip }
+        })
         .collect()
 }

@@ -21,14 +21,14 @@ pub(super) fn kind_def() -> KindDef {
         .name_rule(NameRule::Path)
         .columns([
             name(),
-            computed("Service", "The reference to the service that hosts this API endpoint.", |input| match tree::at(
-                input.obj,
-                "spec.service",
-            )
-            .filter(|service| !service.is_null())
-            {
-                Some(service) => format!("{}/{}", tree::text(service, "namespace"), tree::text(service, "name")).into(),
-                None => "Local".into(),
+            computed("Service", "The reference to the service that hosts this API endpoint.", |input| {
+                let service = tree::at(input.obj, "spec.service").filter(|service| !service.is_null());
+                match service {
+                    Some(service) => {
+                        format!("{}/{}", tree::text(service, "namespace"), tree::text(service, "name")).into()
+                    }
+                    None => "Local".into(),
+                }
             }),
             computed("Available", "Whether this service is available.", |input| {
                 match cells::condition(input.obj, "Available") {

@@ -121,7 +121,11 @@ impl Strategy for Job {
     }
 }
 
-const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+/// The UID label that a generated selector matches.
+const SELECTOR_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+/// The legacy and the current pod label that hold the job's UID.
+const UID_LABELS: [&str; 2] = ["controller-uid", SELECTOR_UID_LABEL];
+/// The legacy and the current pod label that hold the job's name.
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
 /// Generates the selector for a job without `manualSelector`. Adds the job's UID and name to the template's labels, and
@@ -132,7 +136,7 @@ fn generate_selector(obj: &mut Value) {
     if let Some(labels) =
         tree::object_or_insert(spec, "selector").and_then(|s| tree::object_or_insert(s, "matchLabels"))
     {
-        tree::set_if_absent(labels, UID_LABELS[1], uid.as_str());
+        tree::set_if_absent(labels, SELECTOR_UID_LABEL, uid.as_str());
     }
     let metadata = tree::object_or_insert(spec, "template").and_then(|t| tree::object_or_insert(t, "metadata"));
     if let Some(labels) = metadata.and_then(|m| tree::object_or_insert(m, "labels")) {

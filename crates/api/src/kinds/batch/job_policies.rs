@@ -35,12 +35,12 @@ pub(super) fn validate_failure_policy(spec: &Field<'_, '_>, policy: &Field<'_, '
             action.invalid("requires the backoffLimitPerIndex to be set", out);
         }
         require_supported_value(&action, &ACTIONS, out);
-        let (codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
-        if codes.is_present() {
-            validate_exit_codes(&codes, &known_containers, out);
+        let (on_exit_codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
+        if on_exit_codes.is_present() {
+            validate_exit_codes(&on_exit_codes, &known_containers, out);
         }
         validate_pod_conditions(&conditions, out);
-        match (codes.is_present(), !conditions.is_empty()) {
+        match (on_exit_codes.is_present(), !conditions.is_empty()) {
             (true, true) => {
                 rule.invalid_without_value("specifying both OnExitCodes and OnPodConditions is not supported", out);
             }

@@ -116,11 +116,9 @@ fn validate_indexes(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Cause
             .map_err(|reason| field.invalid(&format!("error parsing {name}: {reason}"), out))
             .unwrap_or_default()
     };
-    let index_sets = [
-        parse_indexes(&completed_indexes, "completedIndexes", out),
-        parse_indexes(&failed_indexes, "failedIndexes", out),
-    ];
-    if !index_sets[0].intersection(&index_sets[1]).is_empty() {
+    let completed_set = parse_indexes(&completed_indexes, "completedIndexes", out);
+    let failed_set = parse_indexes(&failed_indexes, "failedIndexes", out);
+    if !completed_set.intersection(&failed_set).is_empty() {
         failed_indexes.invalid("failedIndexes and completedIndexes overlap", out);
     }
 }

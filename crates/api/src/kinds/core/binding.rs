@@ -21,6 +21,7 @@ impl Strategy for Binding {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let target = root.field("target");
+        // `<empty>` is in the list because Kubernetes' error message names it as a supported value.
         target.field("kind").optional_one_of(&["Node", "<empty>"], out);
         target.field("name").require(out);
     }

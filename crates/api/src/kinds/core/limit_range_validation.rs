@@ -72,6 +72,8 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
     let quantity_in = |list: &str| quantity(&limit.field(list).entry(resource));
     let (min, max, default, request) =
         (quantity_in("min"), quantity_in("max"), quantity_in("default"), quantity_in("defaultRequest"));
+    // Each rule has the list and the value that an error reports, then the names and values of two amounts. The first
+    // amount must not exceed the second.
     let rules = [
         ("min", min, "min", min, "max", max),
         ("defaultRequest", request, "min", min, "default request", request),

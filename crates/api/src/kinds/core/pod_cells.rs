@@ -9,6 +9,11 @@ use crate::tree;
 use serde_json::Value;
 use std::collections::HashSet;
 
+// The positions in `columns()` of the columns that depend on the container statuses.
+const READY_COLUMN: usize = 1;
+const STATUS_COLUMN: usize = 2;
+const RESTARTS_COLUMN: usize = 3;
+
 /// Returns the columns. Each column can compute its own cell, but [`cells()`] is faster for a whole row.
 pub(super) fn columns() -> [Column; 9] {
     [
@@ -41,9 +46,9 @@ pub(super) fn columns() -> [Column; 9] {
 pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue> {
     let summary = Summary::of(input);
     let cell = |(i, column): (usize, &Column)| match i {
-        1 => CellValue::Fixed(summary.ready_cell()),
-        2 => CellValue::Fixed(summary.status.as_str().into()),
-        3 => summary.restarts_cell(),
+        READY_COLUMN => CellValue::Fixed(summary.ready_cell()),
+        STATUS_COLUMN => CellValue::Fixed(summary.status.as_str().into()),
+        RESTARTS_COLUMN => summary.restarts_cell(),
         _ => column.cell.read(input),
     };
     columns.iter().enumerate().map(cell).collect()
@@ -216,7 +221,7 @@ mod tests {
             Timestamp::from_second(1000).expect("a time"),
         );
         let text = |i: usize| cells[i].value_at(now).as_str().unwrap_or_default().to_owned();
-        format!("{} {} {}", text(1), text(2), text(3))
+        format!("{} {} {}", text(READY_COLUMN), text(STATUS_COLUMN), text(RESTARTS_COLUMN))
     }
 
     fn running(ready: bool) -> Value {
@@ -225,7 +230,7 @@ mod tests {
 
     #[test]
     fn cells_reflect_regular_container_statuses() {
-        let waiting_reason = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "restartCount": 3,
+        let waiting_status = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "restartCount": 3,
             "lastState": {"terminated": {"finishedAt": "1970-01-01T00:15:00Z"}}});
         let terminated = |t: Value| json!({"restartCount": 0, "state": {"terminated": t}});
         let status = |phase: &str, containers: Value| json!({"phase": phase, "containerStatuses": containers});
@@ -238,7 +243,7 @@ mod tests {
             ),
             (status("Running", json!([running(true)])), "1/1 Running 0"),
             (status("Running", json!([running(false)])), "0/1 Running 0"),
-            (status("Running", json!([waiting_reason])), "0/1 CrashLoopBackOff 3 (100s ago)"),
+            (status("Running", json!([waiting_status])), "0/1 CrashLoopBackOff 3 (100s ago)"),
             (status("Failed", json!([terminated(json!({"reason": "Error", "exitCode": 1}))])), "0/1 Error 0"),
             (status("Failed", json!([terminated(json!({"exitCode": 2}))])), "0/1 ExitCode:2 0"),
             (status("Failed", json!([terminated(json!({"signal": 9}))])), "0/1 Signal:9 0"),
@@ -260,7 +265,8 @@ mod tests {
             (json!([{"name": "i", "state": {"terminated": {"exitCode": 3}}}]), "0/2 Init:ExitCode:3 0"),
             (json!([succeeded_status, {"name": "s", "state": {"running": {}}}]), "0/2 Init:1/2 2"),
             (
-                json!([succeeded_status, {"name": "s", "restartCount": 4, "started": true, "ready": true, "state": {"running": {}}}]),
+                json!([succeeded_status, {"name": "s", "restartCount": 4, "started": true, "ready": true,
+                    "state": {"running": {}}}]),
                 "1/2 Pending 4",
             ),
         ];

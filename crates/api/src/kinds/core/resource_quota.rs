@@ -19,13 +19,19 @@ pub(super) fn kind_def() -> KindDef {
             computed(
                 "Request",
                 "Request represents a minimum amount of cpu/memory that a container may consume.",
-                |input| usage_cell(input.obj, false),
+                |input| {
+                    let show_limits = false;
+                    usage_cell(input.obj, show_limits)
+                },
             ),
             computed(
                 "Limit",
                 "Limits control the maximum amount of cpu/memory that a container may use independent of contention on \
                  the node.",
-                |input| usage_cell(input.obj, true),
+                |input| {
+                    let show_limits = true;
+                    usage_cell(input.obj, show_limits)
+                },
             ),
             age(),
         ])

@@ -42,7 +42,9 @@ pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, dua
     if families.is_empty() {
         families.push(IpFamily::V4.as_str().into());
     }
-    if let ([primary], false, true) = (families.as_slice(), is_single_stack, dual_stack || allows_any_family)
+    let may_add_secondary = !is_single_stack && (dual_stack || allows_any_family);
+    if may_add_secondary
+        && let [primary] = families.as_slice()
         && let Some(family) = primary.as_str().and_then(IpFamily::from_name)
     {
         families.push(family.other().as_str().into());
@@ -208,8 +210,8 @@ fn validate_ip_families(spec: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates an update. The primary IP and family are immutable. The secondary ones may be added or removed, but not
 /// changed.
-pub(super) fn validate_update(new: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mut Causes) {
-    let (addresses, old_addresses) = (new.field(CLUSTER_IPS), old_spec.field(CLUSTER_IPS));
+pub(super) fn validate_update(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mut Causes) {
+    let (addresses, old_addresses) = (spec.field(CLUSTER_IPS), old_spec.field(CLUSTER_IPS));
     if addresses.is_empty() && !old_addresses.is_empty() {
         addresses.invalid("primary clusterIP can not be unset", out);
     }
@@ -218,7 +220,7 @@ pub(super) fn validate_update(new: &Field<'_, '_>, old_spec: &Field<'_, '_>, out
     {
         address.invalid_value(addresses.value, "may not change once set", out);
     }
-    let (families, old_families) = (new.field(FAMILIES), old_spec.field(FAMILIES));
+    let (families, old_families) = (spec.field(FAMILIES), old_spec.field(FAMILIES));
     let primary_family = |list: &Field<'_, '_>| list.items().next().map(|family| family.text().to_owned());
     if old_spec.field("clusterIP").text() != HEADLESS
         && primary_family(&old_families).is_some_and(|old_family| primary_family(&families) != Some(old_family))
@@ -294,8 +296,8 @@ mod tests {
 
     #[test]
     fn changing_the_policy_adds_and_removes_the_secondary_ip() {
-        let single_stack = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"], "ipFamilies": ["IPv4"],
-            "ipFamilyPolicy": "SingleStack"});
+        let single_stack = json!({"type": "ClusterIP", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7"],
+            "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack"});
         let with_field = |from: &Value, key: &str, value: Value| {
             let mut spec = from.clone();
             spec[key] = value;
