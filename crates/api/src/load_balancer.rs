@@ -99,7 +99,10 @@ impl Pools {
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut pools, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, text) in data {
-            let entries = text.split([',', '\n']).map(str::trim).filter(|w| !w.is_empty() && !w.starts_with('#'));
+            let entries = text
+                .split([',', '\n'])
+                .map(str::trim)
+                .filter(|entry_text| !entry_text.is_empty() && !entry_text.starts_with('#'));
             let mut ranges = Vec::new();
             for entry in entries {
                 match AddressRange::parse(entry) {

@@ -11,10 +11,12 @@ pub const NO_EXECUTE: &str = "NoExecute";
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let effect_matches = toleration.effect.as_deref().filter(|e| !e.is_empty()).is_none_or(|e| e == taint.effect);
     let key = toleration.key.as_deref().filter(|k| !k.is_empty());
-    let exists = toleration.operator.as_deref() == Some("Exists");
-    let value_matches =
-        || exists || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
-    effect_matches && key.map_or(exists, |k| k == taint.key && value_matches())
+    let is_exists_operator = toleration.operator.as_deref() == Some("Exists");
+    let value_matches = || {
+        is_exists_operator
+            || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default()
+    };
+    effect_matches && key.map_or(is_exists_operator, |k| k == taint.key && value_matches())
 }
 
 /// Returns the first taint that has one of `effects` and is not matched by any toleration.
@@ -58,14 +60,14 @@ pub fn matches_node_selector_term<'n>(
 
 fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let listed = value.is_some_and(|v| values.iter().any(|w| w == v));
+    let is_listed = value.is_some_and(|v| values.iter().any(|candidate| candidate == v));
     let compare = |test: fn(i64, i64) -> bool| {
-        let bound = values.first().and_then(|w| w.parse().ok());
+        let bound = values.first().and_then(|candidate| candidate.parse().ok());
         matches!((value.and_then(|v| v.parse().ok()), bound), (Some(actual), Some(bound)) if test(actual, bound))
     };
     match requirement.operator.as_str() {
-        "In" => listed,
-        "NotIn" => !listed,
+        "In" => is_listed,
+        "NotIn" => !is_listed,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
         "Gt" => compare(|actual, bound| actual > bound),
@@ -115,7 +117,7 @@ mod tests {
     #[test]
     fn node_selectors_and_affinity_terms_match_node_labels_and_names() {
         let label = |key: &str| (key == "zone").then_some("a");
-        let fits = |s: serde_json::Value| matches_node_affinity(&spec(s), "n1", label);
+        let fits = |pod_spec: serde_json::Value| matches_node_affinity(&spec(pod_spec), "n1", label);
         let affinity = |terms: serde_json::Value| {
             json!({"containers": [], "affinity": {"nodeAffinity": {
                 "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}})

@@ -302,8 +302,8 @@ pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Defi
 }
 
 /// Parses a type in the notation of the built-in table, such as `s` (a string) or `[i` (a list of 32-bit integers).
-pub(crate) fn type_of(word: &str) -> Type {
-    table::type_of(word, &|name| definition_index(name))
+pub(crate) fn type_of(notation: &str) -> Type {
+    table::type_of(notation, &|name| definition_index(name))
 }
 
 fn definition_index(name: &str) -> Option<u16> {

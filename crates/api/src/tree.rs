@@ -57,11 +57,11 @@ pub fn list<'a>(tree: &'a Value, path: &str) -> &'a [Value] {
 
 /// Indexes the items of a list by the string at `path`. If several items have the same string, the first one wins.
 pub fn index_by<'a>(items: &'a [Value], path: &str) -> HashMap<&'a str, &'a Value> {
-    let mut found = HashMap::with_capacity(items.len());
+    let mut index = HashMap::with_capacity(items.len());
     for item in items {
-        found.entry(text(item, path)).or_insert(item);
+        index.entry(text(item, path)).or_insert(item);
     }
-    found
+    index
 }
 
 /// Returns the entries of the object at a path; empty when absent.
@@ -172,8 +172,8 @@ mod tests {
     fn pointer_agrees_with_serde_json() {
         let tree = json!({"a": {"b": [1, {"c": 2}], "": 3, "d/e": 4, "f~g": 5, "0": 6}, "": {"": 7}, "h": "text"});
         let pointers = ["", "/", "//", "a", "/a", "/a/", "/a/b", "/a/b/1/c", "/a/b/01/c", "/a/b/+1", "/a/b/2"];
-        let more = ["/a/0", "/a/d~1e", "/a/f~0g", "/a/d/e", "/h/0", "/x/y", "/a/b/", "/a/b/x"];
-        for path in pointers.into_iter().chain(more) {
+        let more_pointers = ["/a/0", "/a/d~1e", "/a/f~0g", "/a/d/e", "/h/0", "/x/y", "/a/b/", "/a/b/x"];
+        for path in pointers.into_iter().chain(more_pointers) {
             assert_eq!(pointer(&tree, path), tree.pointer(path), "{path:?}");
         }
     }

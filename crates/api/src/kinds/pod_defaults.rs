@@ -137,12 +137,12 @@ fn set_container_defaults(container: &mut Value) {
     // Typed clients such as client-go always send this field. Setting it here ensures that a template still equals the
     // stored one after such a client has read it and written it back, as `kubectl rollout undo` does.
     set_if_absent(container, "resources", Map::new());
-    for_each(container, "ports", |p| set_default(p, "protocol", "TCP"));
-    for_each(container, "env", |e| {
-        if let Some(from) = e.get_mut("valueFrom") {
-            set_field_ref_defaults(from);
-            if let Some(key) = from.get_mut("fileKeyRef") {
-                set_if_absent(key, "optional", false);
+    for_each(container, "ports", |probe| set_default(probe, "protocol", "TCP"));
+    for_each(container, "env", |variable| {
+        if let Some(value_from) = variable.get_mut("valueFrom") {
+            set_field_ref_defaults(value_from);
+            if let Some(file_key_ref) = value_from.get_mut("fileKeyRef") {
+                set_if_absent(file_key_ref, "optional", false);
             }
         }
     });
@@ -152,8 +152,8 @@ fn set_container_defaults(container: &mut Value) {
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(p) = container.get_mut(name) {
-            set_probe_defaults(p);
+        if let Some(probe) = container.get_mut(name) {
+            set_probe_defaults(probe);
         }
     }
     for hook in ["lifecycle.postStart", "lifecycle.preStop"] {
@@ -175,9 +175,9 @@ fn set_probe_defaults(probe: &mut Value) {
 }
 
 fn set_http_get_defaults(handler: &mut Value) {
-    if let Some(get) = handler.get_mut("httpGet") {
-        set_default(get, "path", "/");
-        set_default(get, "scheme", "HTTP");
+    if let Some(http_get) = handler.get_mut("httpGet") {
+        set_default(http_get, "path", "/");
+        set_default(http_get, "scheme", "HTTP");
     }
 }
 
@@ -235,18 +235,18 @@ pub(super) fn round_to_milli(list: &mut Value) {
 
 fn fill_requests_from_limits(resources: &mut Value) {
     let requests = at(resources, "requests").and_then(Value::as_object);
-    let missing: Vec<(String, Value)> = at(resources, "limits")
+    let missing_requests: Vec<(String, Value)> = at(resources, "limits")
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
         .filter(|(name, _)| requests.is_none_or(|r| !r.contains_key(*name)))
         .map(|(name, limit)| (name.clone(), limit.clone()))
         .collect();
-    if missing.is_empty() {
+    if missing_requests.is_empty() {
         return;
     }
     if let Some(Value::Object(requests)) = object_or_insert(resources, "requests") {
-        requests.extend(missing);
+        requests.extend(missing_requests);
     }
 }
 
@@ -255,17 +255,17 @@ const SOURCES_WITH_MODE: [&str; 4] = ["secret", "configMap", "downwardAPI", "pro
 
 fn set_volume_defaults(volume: &mut Value) {
     let Some(map) = volume.as_object() else { return };
-    if map.iter().all(|(key, source)| key == "name" || source.is_null()) {
+    if map.iter().all(|(key, source_type)| key == "name" || source_type.is_null()) {
         set_if_absent(volume, "emptyDir", Map::new());
         return;
     }
-    for source in SOURCES_WITH_MODE {
-        if let Some(s) = volume.get_mut(source) {
-            set_if_absent(s, "defaultMode", DEFAULT_FILE_MODE);
+    for source_type in SOURCES_WITH_MODE {
+        if let Some(volume_source) = volume.get_mut(source_type) {
+            set_if_absent(volume_source, "defaultMode", DEFAULT_FILE_MODE);
         }
     }
-    if let Some(downward) = volume.get_mut("downwardAPI") {
-        for_each(downward, "items", set_field_ref_defaults);
+    if let Some(downward_api) = volume.get_mut("downwardAPI") {
+        for_each(downward_api, "items", set_field_ref_defaults);
     }
     if let Some(projected) = volume.get_mut("projected") {
         for_each(projected, "sources", set_projection_defaults);
@@ -283,8 +283,8 @@ fn set_projection_defaults(source: &mut Value) {
     if let Some(token) = source.get_mut("serviceAccountToken") {
         set_default_if_zero(token, "expirationSeconds", 3600);
     }
-    if let Some(downward) = source.get_mut("downwardAPI") {
-        for_each(downward, "items", set_field_ref_defaults);
+    if let Some(downward_api) = source.get_mut("downwardAPI") {
+        for_each(downward_api, "items", set_field_ref_defaults);
     }
 }
 
@@ -301,16 +301,16 @@ pub(crate) fn storage_source(parent: &mut Value) {
         ("scaleIO", "storageMode", "ThinProvisioned"),
         ("scaleIO", "fsType", "xfs"),
     ];
-    for (source, field, value) in DEFAULTS {
-        if let Some(s) = parent.get_mut(source) {
-            set_if_absent(s, field, value);
+    for (source_type, field, value) in DEFAULTS {
+        if let Some(volume_source) = parent.get_mut(source_type) {
+            set_if_absent(volume_source, field, value);
         }
     }
     if let Some(disk) = parent.get_mut("azureDisk") {
         set_if_absent(disk, "readOnly", false);
     }
-    if let Some(path) = parent.get_mut("hostPath") {
-        set_if_absent(path, "type", "");
+    if let Some(host_path) = parent.get_mut("hostPath") {
+        set_if_absent(host_path, "type", "");
     }
 }
 

@@ -40,10 +40,10 @@ pub(super) fn selector_column() -> Column {
 
 /// Validates the status of a ReplicaSet or ReplicationController.
 pub(super) fn validate_replica_status(status: &Field<'_, '_>, out: &mut Causes) {
-    let counts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
+    let subset_counts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
     validate::non_negative_counts(status, &["replicas"], out);
-    validate::non_negative_counts(status, &counts, out);
+    validate::non_negative_counts(status, &subset_counts, out);
     validate::non_negative_counts(status, &["terminatingReplicas", "observedGeneration"], out);
-    validate::reject_counts_above(status, &counts, "replicas", "status.replicas", out);
+    validate::reject_counts_above(status, &subset_counts, "replicas", "status.replicas", out);
     validate::reject_counts_above(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
 }

@@ -29,11 +29,13 @@ fn is_lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
-/// True if the first and last bytes satisfy `edge` and all bytes satisfy `inner`. False for an empty string.
-fn matches_bytes(text: &str, edge: impl Fn(u8) -> bool, inner: impl Fn(u8) -> bool) -> bool {
+/// True if the first and last bytes satisfy `is_valid_edge` and all bytes satisfy `is_valid_byte`. False for an empty string.
+fn matches_bytes(text: &str, is_valid_edge: impl Fn(u8) -> bool, is_valid_byte: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {
-        (Some(&first), Some(&last)) => edge(first) && edge(last) && bytes.iter().all(|&b| inner(b)),
+        (Some(&first), Some(&last)) => {
+            is_valid_edge(first) && is_valid_edge(last) && bytes.iter().all(|&b| is_valid_byte(b))
+        }
         _ => false,
     }
 }
@@ -222,15 +224,20 @@ mod tests {
     #[test]
     fn formats_accept_valid_and_reject_invalid_names() {
         type Check = fn(&str) -> Problems;
-        let long = "a".repeat(64);
+        let too_long_label = "a".repeat(64);
         let cases: &[(&str, Check, &[&str], &[&str])] = &[
-            ("label", label, &["a", "a-b", "0a"], &["", "-a", "a-", "a.b", "A", &long]),
-            ("subdomain", subdomain, &["a.b", "a-1.b", &long], &["", "a..b", ".a", "a.-b", "a_b", "é"]),
+            ("label", label, &["a", "a-b", "0a"], &["", "-a", "a-", "a.b", "A", &too_long_label]),
+            ("subdomain", subdomain, &["a.b", "a-1.b", &too_long_label], &["", "a..b", ".a", "a.-b", "a_b", "é"]),
             ("search", search_domain, &["a.b", "_tcp.a_b"], &["", "a..b", "-a", "a_", "A"]),
             ("1035", label_1035, &["a-1"], &["1a", "", "a-"]),
             ("path", path_segment, &["system:node", "..."], &[".", "..", "a/b", "a%b"]),
-            ("qualified", qualified_name, &["a", "x.io/A_b.c"], &["", "/a", "x/", "a/b/c", "X.io/a", "-a", &long]),
-            ("label value", label_value, &["", "A.b_c-d"], &["-", "a b", "a-", &long]),
+            (
+                "qualified",
+                qualified_name,
+                &["a", "x.io/A_b.c"],
+                &["", "/a", "x/", "a/b/c", "X.io/a", "-a", &too_long_label],
+            ),
+            ("label value", label_value, &["", "A.b_c-d"], &["-", "a b", "a-", &too_long_label]),
             ("config key", config_key, &[".a", "a..b", "A_b-c"], &["", ".", "..", "..a", "a/b"]),
             ("env", env_name, &["A", "a b", "1.x-y"], &["", "a=b", "a\tb", "ü"]),
             ("port name", port_name, &["http", "a-1"], &["", "1", "a--b", "-a", "A", "abcdefghijklmnop"]),

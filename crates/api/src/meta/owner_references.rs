@@ -57,19 +57,19 @@ pub(crate) fn dedup_owner_references(obj: &mut Value) -> Option<String> {
     if owners.len() < 2 {
         return None;
     }
-    let (mut seen, mut dropped) = (HashSet::with_capacity(owners.len()), Vec::new());
+    let (mut seen, mut duplicate_uids) = (HashSet::with_capacity(owners.len()), Vec::new());
     owners.retain(|owner| {
         let is_new = seen.insert(owner.clone());
         if !is_new {
-            dropped.push(tree::text(owner, "uid").to_owned());
+            duplicate_uids.push(tree::text(owner, "uid").to_owned());
         }
         is_new
     });
-    (!dropped.is_empty()).then(|| {
+    (!duplicate_uids.is_empty()).then(|| {
         format!(
             ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, \
              and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
-            dropped.join(", ")
+            duplicate_uids.join(", ")
         )
     })
 }
@@ -110,9 +110,9 @@ mod tests {
             out
         };
         assert_eq!((causes_for_controllers(1).len(), causes_for_controllers(3).len()), (0, 2));
-        let text =
+        let expected_message =
             "Only one reference can have Controller set to true. Found \"true\" in references for Pod/p0 and Pod/p2";
-        assert!(causes_for_controllers(3)[1].message.ends_with(text));
+        assert!(causes_for_controllers(3)[1].message.ends_with(expected_message));
         assert_eq!(
             causes_for_controllers(30_000).len(),
             1,

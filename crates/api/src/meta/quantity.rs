@@ -176,10 +176,10 @@ fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
         b'+' => (false, &text[1..]),
         _ => (false, text),
     };
-    let digits = |s: &str| s.bytes().take_while(u8::is_ascii_digit).count();
-    let (whole, rest) = rest.split_at(digits(rest));
+    let count_digits = |s: &str| s.bytes().take_while(u8::is_ascii_digit).count();
+    let (whole, rest) = rest.split_at(count_digits(rest));
     let (fraction, suffix) = match rest.strip_prefix('.') {
-        Some(rest) => rest.split_at(digits(rest)),
+        Some(rest) => rest.split_at(count_digits(rest)),
         None => ("", rest),
     };
     (!whole.is_empty() || !fraction.is_empty()).then_some((negative, whole, fraction, suffix))
@@ -195,12 +195,12 @@ fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
     let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| i128::from(digit - b'0'));
     let digit_count = whole.len() + fraction.len();
     // The number of digits before the decimal point after the conversion to units of 10⁻⁹.
-    let point = (whole.len() + 9).saturating_add_signed(exponent);
-    let integer = digits().take(point).fold(0_i128, |number, digit| (number * 10 + digit).min(MAX));
-    let trailing_zeros = point.saturating_sub(digit_count).min(MAX_DIGITS) as u32;
+    let point_position = (whole.len() + 9).saturating_add_signed(exponent);
+    let integer = digits().take(point_position).fold(0_i128, |number, digit| (number * 10 + digit).min(MAX));
+    let trailing_zeros = point_position.saturating_sub(digit_count).min(MAX_DIGITS) as u32;
     // Multiply the digits after the point by `factor`, from right to left, as in long multiplication.
     let (mut carry, mut has_remainder) = (0_i128, false);
-    for digit in digits().rev().take(digit_count.saturating_sub(point)) {
+    for digit in digits().rev().take(digit_count.saturating_sub(point_position)) {
         let product = digit * factor + carry;
         has_remainder |= product % 10 != 0;
         carry = product / 10;
@@ -304,17 +304,17 @@ mod tests {
 
     #[test]
     fn values_round_up_and_compare_across_formats() {
-        let q = |s: &str| s.parse::<Quantity>().expect("a quantity");
-        assert_eq!(q("1Mi").value(), 1 << 20);
-        assert_eq!(q("1500m").value(), 2);
-        assert_eq!(q("1.0001").milli(), 1001);
-        assert_eq!(q("-1500m").value(), -1);
-        assert!(q("1Ki") > q("1k"));
-        assert_eq!(q("1000m"), q("1"));
-        assert_eq!((q("1Gi") + q("512Mi")).to_string(), "1536Mi");
-        assert_eq!((q("1") - q("250m")).to_string(), "750m");
-        assert_eq!([q("100m"), q("200m")].into_iter().sum::<Quantity>().to_string(), "300m");
-        assert_eq!(q("1u").rounded_to_milli().to_string(), "1m");
+        let quantity = |s: &str| s.parse::<Quantity>().expect("a quantity");
+        assert_eq!(quantity("1Mi").value(), 1 << 20);
+        assert_eq!(quantity("1500m").value(), 2);
+        assert_eq!(quantity("1.0001").milli(), 1001);
+        assert_eq!(quantity("-1500m").value(), -1);
+        assert!(quantity("1Ki") > quantity("1k"));
+        assert_eq!(quantity("1000m"), quantity("1"));
+        assert_eq!((quantity("1Gi") + quantity("512Mi")).to_string(), "1536Mi");
+        assert_eq!((quantity("1") - quantity("250m")).to_string(), "750m");
+        assert_eq!([quantity("100m"), quantity("200m")].into_iter().sum::<Quantity>().to_string(), "300m");
+        assert_eq!(quantity("1u").rounded_to_milli().to_string(), "1m");
     }
 
     #[test]

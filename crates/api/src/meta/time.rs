@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 
 /// Formats seconds since the epoch as RFC 3339 with whole seconds, `2026-01-02T03:04:05Z`.
-pub fn from_epoch_seconds(epoch: i64) -> String {
-    Timestamp::from_second(epoch).map(|t| t.to_string()).unwrap_or_default()
+pub fn from_epoch_seconds(seconds: i64) -> String {
+    Timestamp::from_second(seconds).map(|t| t.to_string()).unwrap_or_default()
 }
 
 /// Formats a Kubernetes `Time`, which has whole seconds.
@@ -45,8 +45,12 @@ pub fn human_duration(seconds: i64) -> String {
     const DAY: i64 = 24 * HOUR;
     const YEAR: i64 = 365 * DAY;
     let in_two_units = |large: i64, large_suffix: &str, small: i64, small_suffix: &str| {
-        let (a, b) = (seconds / large, seconds % large / small);
-        if b == 0 { format!("{a}{large_suffix}") } else { format!("{a}{large_suffix}{b}{small_suffix}") }
+        let (large_count, small_count) = (seconds / large, seconds % large / small);
+        if small_count == 0 {
+            format!("{large_count}{large_suffix}")
+        } else {
+            format!("{large_count}{large_suffix}{small_count}{small_suffix}")
+        }
     };
     match seconds {
         ..=-2 => "<invalid>".to_owned(),
@@ -92,14 +96,15 @@ pub fn go_duration(text: &str) -> Result<i64, String> {
     while !rest.is_empty() {
         let (whole, after) = split_digits(rest);
         let (fraction, after) = after.strip_prefix('.').map_or(("", after), split_digits);
-        let (unit, next) = after.split_at(after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len()));
+        let (unit, after_unit) =
+            after.split_at(after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len()));
         total += match UNITS.iter().find(|(name, _)| *name == unit) {
             _ if whole.is_empty() && fraction.is_empty() => return Err(invalid()),
             Some((_, nanoseconds)) => in_nanoseconds(whole, fraction, *nanoseconds).ok_or_else(invalid)?,
             None if unit.is_empty() => return Err(format!("time: missing unit in duration \"{text}\"")),
             None => return Err(format!("time: unknown unit \"{unit}\" in duration \"{text}\"")),
         };
-        rest = next;
+        rest = after_unit;
     }
     i64::try_from(if text.starts_with('-') { -total } else { total }).map_err(|_| invalid())
 }

@@ -109,9 +109,10 @@ fn forbid_new_finalizers(finalizers: &Field<'_, '_>, old_meta: &Field<'_, '_>, o
     }
     let old_finalizers = old_meta.field("finalizers");
     let old_finalizers: HashSet<&str> = old_finalizers.items().map(|f| f.text()).collect();
-    let new: BTreeSet<&str> = finalizers.items().map(|f| f.text()).filter(|f| !old_finalizers.contains(f)).collect();
-    if !new.is_empty() {
-        let list = new.iter().map(|f| format!("{f:?}")).collect::<Vec<_>>().join(", ");
+    let new_finalizers: BTreeSet<&str> =
+        finalizers.items().map(|f| f.text()).filter(|f| !old_finalizers.contains(f)).collect();
+    if !new_finalizers.is_empty() {
+        let list = new_finalizers.iter().map(|f| format!("{f:?}")).collect::<Vec<_>>().join(", ");
         let text = "no new finalizers can be added if the object is being deleted, found new finalizers";
         finalizers.forbidden(&format!("{text} []string{{{list}}}"), out);
     }

@@ -71,8 +71,8 @@ pub fn to_counter(name: &str, amount: Quantity) -> i64 {
 }
 
 /// Converts the integer in which quota usage is tracked back to an amount, with the same suffix style as `example`.
-pub fn from_counter(name: &str, count: i64, example: Quantity) -> Quantity {
-    let amount = if is_cpu(name) { Quantity::from_milli(count) } else { Quantity::from_int(count) };
+pub fn from_counter(name: &str, counter: i64, example: Quantity) -> Quantity {
+    let amount = if is_cpu(name) { Quantity::from_milli(counter) } else { Quantity::from_int(counter) };
     amount.formatted_like(example)
 }
 

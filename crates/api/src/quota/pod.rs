@@ -72,19 +72,19 @@ pub fn peak_container_resources(spec: &Value, list_name: &str) -> ResourceList {
     let resources_of = |c: &Value| declared_resources(c, list_name);
     let mut sum = ResourceList::new();
     tree::list(spec, "containers").iter().for_each(|c| add(&mut sum, &resources_of(c)));
-    let (mut sidecars, mut peak) = (ResourceList::new(), ResourceList::new());
-    for init in tree::list(spec, "initContainers") {
-        if tree::text(init, "restartPolicy") == "Always" {
-            add(&mut sidecars, &resources_of(init));
-            raise_to_at_least(&mut peak, &sidecars);
+    let (mut sidecar_sum, mut init_peak) = (ResourceList::new(), ResourceList::new());
+    for init_container in tree::list(spec, "initContainers") {
+        if tree::text(init_container, "restartPolicy") == "Always" {
+            add(&mut sidecar_sum, &resources_of(init_container));
+            raise_to_at_least(&mut init_peak, &sidecar_sum);
         } else {
-            let mut with_sidecars = sidecars.clone();
-            add(&mut with_sidecars, &resources_of(init));
-            raise_to_at_least(&mut peak, &with_sidecars);
+            let mut with_sidecars = sidecar_sum.clone();
+            add(&mut with_sidecars, &resources_of(init_container));
+            raise_to_at_least(&mut init_peak, &with_sidecars);
         }
     }
-    add(&mut sum, &sidecars);
-    raise_to_at_least(&mut sum, &peak);
+    add(&mut sum, &sidecar_sum);
+    raise_to_at_least(&mut sum, &init_peak);
     sum
 }
 

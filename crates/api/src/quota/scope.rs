@@ -46,12 +46,12 @@ impl Scope {
     }
     /// True if `value` satisfies the operator. An empty string counts as no value.
     pub fn matches(&self, value: &str) -> bool {
-        let listed = self.values.iter().any(|v| v == value);
+        let is_listed = self.values.iter().any(|v| v == value);
         match self.operator {
             Operator::Exists => !value.is_empty(),
             Operator::DoesNotExist => value.is_empty(),
-            Operator::In => !value.is_empty() && listed,
-            Operator::NotIn => !listed,
+            Operator::In => !value.is_empty() && is_listed,
+            Operator::NotIn => !is_listed,
         }
     }
 }

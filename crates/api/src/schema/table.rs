@@ -91,10 +91,10 @@ fn parse_field(body: &'static str, names: &[&str]) -> Field {
             ("ma", _) => rules.atomic = true,
             ("mg", _) => rules.granular = true,
             ("ps", strategies) => {
-                for s in strategies.split(',') {
-                    rules.patch.merge |= s == "merge";
-                    rules.patch.retain_keys |= s == "retainKeys";
-                    rules.patch.replace |= s == "replace";
+                for strategy in strategies.split(',') {
+                    rules.patch.merge |= strategy == "merge";
+                    rules.patch.retain_keys |= strategy == "retainKeys";
+                    rules.patch.replace |= strategy == "replace";
                 }
             }
             ("pk", key) => rules.patch.merge_key = Some(SmolStr::new_static(key)),
@@ -106,9 +106,9 @@ fn parse_field(body: &'static str, names: &[&str]) -> Field {
 }
 
 /// Parses a type in the table's notation; `find_definition` returns the index of a named definition.
-pub(super) fn type_of(word: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
+pub(super) fn type_of(notation: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
     let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, find_definition)));
-    match word.split_at_checked(1) {
+    match notation.split_at_checked(1) {
         Some(("s", _)) => Type::String,
         Some(("i", _)) => Type::Int32,
         Some(("l", _)) => Type::Int64,

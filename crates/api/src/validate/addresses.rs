@@ -29,14 +29,14 @@ pub fn validate_cidr(range: &Field<'_, '_>, out: &mut Causes) {
 /// Validates the IP addresses and hostnames in `status.loadBalancer.ingress`.
 pub fn validate_load_balancer_status(list: &Field<'_, '_>, out: &mut Causes) {
     for entry in list.items() {
-        let (address, name) = (entry.field("ip"), entry.field("hostname"));
+        let (address, hostname) = (entry.field("ip"), entry.field("hostname"));
         if address.is_set() {
             validate_ip(&address, out);
         }
-        if name.is_set() {
-            name.invalid_each(names::subdomain(name.text()), out);
-            if name.text().parse::<IpAddr>().is_ok() {
-                name.invalid(MUST_BE_DNS_NAME, out);
+        if hostname.is_set() {
+            hostname.invalid_each(names::subdomain(hostname.text()), out);
+            if hostname.text().parse::<IpAddr>().is_ok() {
+                hostname.invalid(MUST_BE_DNS_NAME, out);
             }
         }
     }

@@ -33,66 +33,68 @@ pub(super) struct PodContext<'v> {
     pub(super) host_users: bool,
 }
 
-/// Validates a container, reporting errors in the same order as Kubernetes. `names` collects the container names seen
+/// Validates a container, reporting errors in the same order as Kubernetes. `seen_names` collects the container names seen
 /// so far, to detect duplicates.
 pub(super) fn container<'v>(
-    c: &Field<'_, 'v>,
+    container: &Field<'_, 'v>,
     container_type: ContainerType,
     pod: &PodContext<'v>,
-    names: &mut Unique<'v>,
+    seen_names: &mut Unique<'v>,
     out: &mut Causes,
 ) {
-    validate_common_fields(c, pod, out);
+    validate_common_fields(container, pod, out);
     match container_type {
         ContainerType::Regular => {
-            names.check(&c.field("name"), out);
-            probes::hooks_and_probes(c, pod.grace_period, out);
-            restart::restart_policy(c, out);
+            seen_names.check(&container.field("name"), out);
+            probes::hooks_and_probes(container, pod.grace_period, out);
+            restart::restart_policy(container, out);
         }
         ContainerType::Init => {
-            let is_sidecar = c.field("restartPolicy").text() == "Always";
-            restart::restart_policy(c, out);
-            names.check(&c.field("name"), out);
-            validate_host_ports(c, &mut HashSet::new(), out);
+            let is_sidecar = container.field("restartPolicy").text() == "Always";
+            restart::restart_policy(container, out);
+            seen_names.check(&container.field("name"), out);
+            validate_host_ports(container, &mut HashSet::new(), out);
             if is_sidecar {
-                return probes::hooks_and_probes(c, pod.grace_period, out);
+                return probes::hooks_and_probes(container, pod.grace_period, out);
             }
             for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
-                if c.field(key).is_present() {
-                    c.field(key).forbidden("may not be set for init containers without restartPolicy=Always", out);
+                if container.field(key).is_present() {
+                    container
+                        .field(key)
+                        .forbidden("may not be set for init containers without restartPolicy=Always", out);
                 }
             }
         }
         ContainerType::Ephemeral => {
-            validate_image_whitespace(c, out);
-            names.check(&c.field("name"), out);
+            validate_image_whitespace(container, out);
+            seen_names.check(&container.field("name"), out);
         }
     }
 }
 
 /// Validates the fields that all containers have.
-fn validate_common_fields(c: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Causes) {
-    c.field("name").require_valid(names::label, out);
-    c.field("image").require(out);
-    c.field("terminationMessagePolicy").one_of(&["File", "FallbackToLogsOnError"], out);
-    validate_ports(&c.field("ports"), out);
-    env::env(&c.field("env"), out);
-    env::env_from(&c.field("envFrom"), out);
-    mounts::mounts(c, &pod.volumes, out);
-    c.field("imagePullPolicy").one_of(&["Always", "IfNotPresent", "Never"], out);
-    let resources = c.field("resources");
+fn validate_common_fields(container: &Field<'_, '_>, pod: &PodContext<'_>, out: &mut Causes) {
+    container.field("name").require_valid(names::label, out);
+    container.field("image").require(out);
+    container.field("terminationMessagePolicy").one_of(&["File", "FallbackToLogsOnError"], out);
+    validate_ports(&container.field("ports"), out);
+    env::env(&container.field("env"), out);
+    env::env_from(&container.field("envFrom"), out);
+    mounts::mounts(container, &pod.volumes, out);
+    container.field("imagePullPolicy").one_of(&["Always", "IfNotPresent", "Never"], out);
+    let resources = container.field("resources");
     quantities::container_resources(&resources, out);
     resource_claims::container_claims(&resources.field("claims"), &pod.claims, out);
-    validate_resize_policies(&c.field("resizePolicy"), pod.never_restarts, out);
-    let context = c.field("securityContext");
-    if context.is_present() {
-        security::container(&context, pod.host_users, out);
+    validate_resize_policies(&container.field("resizePolicy"), pod.never_restarts, out);
+    let security_context = container.field("securityContext");
+    if security_context.is_present() {
+        security::container(&security_context, pod.host_users, out);
     }
 }
 
 /// Rejects leading and trailing whitespace in the image name. Pod templates are exempt from this check.
-pub(super) fn validate_image_whitespace(c: &Field<'_, '_>, out: &mut Causes) {
-    let image = c.field("image");
+pub(super) fn validate_image_whitespace(container: &Field<'_, '_>, out: &mut Causes) {
+    let image = container.field("image");
     if image.text().trim() != image.text() {
         image.invalid("must not have leading or trailing whitespace", out);
     }
@@ -113,19 +115,19 @@ const FORBIDDEN_EPHEMERAL_FIELDS: [&str; 9] = [
 
 /// Checks the rules that apply only to ephemeral containers. `targets` holds the names of the regular and init
 /// containers.
-pub(super) fn validate_ephemeral(c: &Field<'_, '_>, targets: &HashSet<&str>, out: &mut Causes) {
+pub(super) fn validate_ephemeral(container: &Field<'_, '_>, targets: &HashSet<&str>, out: &mut Causes) {
     const MESSAGE: &str = "cannot be set for an Ephemeral Container";
-    let target = c.field("targetContainerName");
+    let target = container.field("targetContainerName");
     if target.is_set() && !targets.contains(target.text()) {
         target.not_found(out);
     }
-    for field in FORBIDDEN_EPHEMERAL_FIELDS.iter().map(|key| c.field(key)).filter(Field::is_set) {
+    for field in FORBIDDEN_EPHEMERAL_FIELDS.iter().map(|key| container.field(key)).filter(Field::is_set) {
         let is_empty = matches!(field.value, Value::Array(_) | Value::Object(_)) && field.is_empty();
         if !is_empty {
             field.forbidden(MESSAGE, out);
         }
     }
-    for mount in c.field("volumeMounts").items() {
+    for mount in container.field("volumeMounts").items() {
         for path in ["subPath", "subPathExpr"].iter().map(|key| mount.field(key)).filter(Field::is_set) {
             path.forbidden(MESSAGE, out);
         }
@@ -154,8 +156,8 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Rejects duplicate host ports: ports with the same protocol, host IP and number.
-pub(super) fn validate_host_ports(c: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
-    for port in c.field("ports").items() {
+pub(super) fn validate_host_ports(container: &Field<'_, '_>, seen: &mut HashSet<String>, out: &mut Causes) {
+    for port in container.field("ports").items() {
         let host_port = port.field("hostPort");
         let Some(number) = host_port.int().filter(|number| *number != 0) else { continue };
         let key = format!("{}/{}/{number}", port.field("protocol").text(), port.field("hostIP").text());

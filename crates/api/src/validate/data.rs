@@ -57,8 +57,8 @@ pub fn immutable_data(new: &Field<'_, '_>, old: &Field<'_, '_>, maps: &[&str], o
     }
     for name in maps {
         let (new, old) = (new.field(name), old.field(name));
-        let same = new.value == old.value || (new.is_empty() && old.is_empty());
-        if !same {
+        let is_unchanged = new.value == old.value || (new.is_empty() && old.is_empty());
+        if !is_unchanged {
             new.forbidden(MESSAGE, out);
         }
     }

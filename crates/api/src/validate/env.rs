@@ -57,16 +57,16 @@ fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes
 pub(super) fn env_from(sources: &Field<'_, '_>, out: &mut Causes) {
     for source in sources.items() {
         source.field("prefix").valid_if_present(names::env_name, out);
-        let mut count = 0;
+        let mut reference_count = 0;
         for key in ["configMapRef", "secretRef"] {
             let reference = source.field(key);
             if reference.is_present() {
                 reference.field("name").require_valid(names::subdomain, out);
-                count += 1;
+                reference_count += 1;
             }
         }
         // Kubernetes reports the error on the list, not on the item.
-        match count {
+        match reference_count {
             0 => sources.invalid_value(&"".into(), "must specify one of: `configMapRef` or `secretRef`", out),
             1 => {}
             _ => sources.invalid_value(&"".into(), "may not have more than one field specified at a time", out),

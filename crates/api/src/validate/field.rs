@@ -41,7 +41,7 @@ const CAUSES_MAX: usize = 1000;
 const CAUSES_BYTES_MAX: usize = 1 << 20;
 
 /// The zero values that Kubernetes prints for a missing string or number whose Go type is not a pointer.
-static EMPTY: Value = Value::String(String::new());
+static EMPTY_STRING: Value = Value::String(String::new());
 static ZERO: LazyLock<Value> = LazyLock::new(|| 0.into());
 
 impl<'p, 'v> Field<'p, 'v> {
@@ -62,7 +62,7 @@ impl<'p, 'v> Field<'p, 'v> {
     }
     /// Returns this field, with an empty string as its value if it is missing.
     pub fn or_empty(&self) -> Self {
-        if self.is_present() { *self } else { Self { value: &EMPTY, ..*self } }
+        if self.is_present() { *self } else { Self { value: &EMPTY_STRING, ..*self } }
     }
     /// Returns this field, with 0 as its value if it is missing.
     pub fn or_zero(&self) -> Self {

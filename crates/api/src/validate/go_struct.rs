@@ -51,9 +51,9 @@ impl Field<'_, '_> {
     }
     /// Adds `Unsupported value: STRUCT: supported values: "a", "b"`.
     pub fn unsupported_struct(&self, layout: &'static GoStruct, supported: [&str; 2], out: &mut Causes) {
-        let [a, b] = supported;
+        let [first, second] = supported;
         let value = StructDisplay(self.value, layout);
-        let message = format_args!("Unsupported value: {value}: supported values: {a:?}, {b:?}");
+        let message = format_args!("Unsupported value: {value}: supported values: {first:?}, {second:?}");
         self.report("FieldValueNotSupported", message, out);
     }
 }

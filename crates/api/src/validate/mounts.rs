@@ -9,8 +9,8 @@ use std::collections::HashSet;
 /// unique.
 pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
     let (mounts, devices) = (container.field("volumeMounts"), container.field("volumeDevices"));
-    let context = container.field("securityContext");
-    let privileged = context.field("privileged").flag();
+    let security_context = container.field("securityContext");
+    let privileged = security_context.field("privileged").flag();
     let (device_names, device_paths) = (field_values(&devices, "name"), field_values(&devices, "devicePath"));
     let mut paths = HashSet::new();
     for mount in mounts.items() {
@@ -44,20 +44,20 @@ fn field_values<'v>(list: &Field<'_, 'v>, key: &str) -> HashSet<&'v str> {
 /// Validates the optional fields of a mount. Kubernetes reports most of these errors on the list, without the item's
 /// index.
 fn validate_mount_options(mounts: &Field<'_, '_>, mount: &Field<'_, '_>, privileged: bool, out: &mut Causes) {
-    let field_and_error_location = |key| (mount.field(key), mounts.field(key));
+    let actual_and_reported_field = |key| (mount.field(key), mounts.field(key));
     let ((path, reported_path), (expression, reported_expression)) =
-        (field_and_error_location("subPath"), field_and_error_location("subPathExpr"));
+        (actual_and_reported_field("subPath"), actual_and_reported_field("subPathExpr"));
     validate_descending_path(&reported_path.with_value(path.value), out);
     if path.is_set() && expression.is_set() {
         expression.invalid("subPathExpr and subPath are mutually exclusive", out);
     }
     validate_descending_path(&reported_expression.with_value(expression.value), out);
-    let (propagation, reported_field) = field_and_error_location("mountPropagation");
+    let (propagation, reported_field) = actual_and_reported_field("mountPropagation");
     reported_field.with_value(propagation.value).optional_one_of(&["Bidirectional", "HostToContainer", "None"], out);
     if propagation.text() == "Bidirectional" && !privileged {
         reported_field.forbidden("Bidirectional mount propagation is available only to privileged containers", out);
     }
-    let (recursive, reported_field) = field_and_error_location("recursiveReadOnly");
+    let (recursive, reported_field) = actual_and_reported_field("recursiveReadOnly");
     reported_field.with_value(recursive.value).optional_one_of(&["Disabled", "Enabled", "IfPossible"], out);
     if matches!(recursive.text(), "Enabled" | "IfPossible") {
         if !mount.field("readOnly").flag() {
@@ -79,10 +79,10 @@ fn validate_block_devices(devices: &Field<'_, '_>, mounts: &Field<'_, '_>, volum
         }
         match volumes.get(name.text()) {
             None => name.not_found(out),
-            Some(source)
+            Some(volume)
                 if ["persistentVolumeClaim", "ephemeral"]
                     .iter()
-                    .all(|source_type| source.get(source_type).is_none()) =>
+                    .all(|source_type| volume.get(source_type).is_none()) =>
             {
                 let text = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
                 name.invalid(text, out);

@@ -85,13 +85,13 @@ fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     if regular.is_empty() {
         regular.required("", out);
     }
-    let (mut names, mut ports) = (Unique::default(), HashSet::new());
-    regular.items().for_each(|c| container(&c, ContainerType::Regular, &context, &mut names, out));
-    regular.items().for_each(|c| container::validate_host_ports(&c, &mut ports, out));
-    init.items().for_each(|c| container(&c, ContainerType::Init, &context, &mut names, out));
+    let (mut seen_names, mut seen_host_ports) = (Unique::default(), HashSet::new());
+    regular.items().for_each(|c| container(&c, ContainerType::Regular, &context, &mut seen_names, out));
+    regular.items().for_each(|c| container::validate_host_ports(&c, &mut seen_host_ports, out));
+    init.items().for_each(|c| container(&c, ContainerType::Init, &context, &mut seen_names, out));
     let targets: HashSet<&str> = regular.items().chain(init.items()).map(|c| c.field("name").text()).collect();
     for c in ephemeral.items() {
-        container(&c, ContainerType::Ephemeral, &context, &mut names, out);
+        container(&c, ContainerType::Ephemeral, &context, &mut seen_names, out);
         container::validate_ephemeral(&c, &targets, out);
     }
 }
@@ -130,8 +130,8 @@ fn validate_dns(spec: &Field<'_, '_>, out: &mut Causes) {
     if searches.len() > DNS_SEARCHES_MAX {
         searches.invalid(&format!("must not have more than {DNS_SEARCHES_MAX} search paths"), out);
     }
-    let length = searches.items().map(|s| s.text().len() + 1).sum::<usize>().saturating_sub(1);
-    if length > DNS_SEARCH_BYTES_MAX {
+    let search_list_length = searches.items().map(|s| s.text().len() + 1).sum::<usize>().saturating_sub(1);
+    if search_list_length > DNS_SEARCH_BYTES_MAX {
         let text =
             format!("must not have more than {DNS_SEARCH_BYTES_MAX} characters (including spaces) in the search list");
         searches.invalid(&text, out);

@@ -21,9 +21,9 @@ pub fn pod_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         if new.field(list).len() != old.field(list).len() {
             return new.field(list).forbidden("pod updates may not add or remove containers", out);
         }
-        for c in new.field(list).items() {
-            c.field("image").require(out);
-            validate_image_whitespace(&c, out);
+        for container in new.field(list).items() {
+            container.field("image").require(out);
+            validate_image_whitespace(&container, out);
         }
     }
     let errors_before = out.len();
@@ -152,7 +152,9 @@ fn format_diff(new: &Value, old: &Value) -> String {
 
 fn validate_deadline_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     match (new.int(), old.int()) {
-        (Some(n), Some(o)) if n > o => new.invalid("must be less than or equal to previous value", out),
+        (Some(new_seconds), Some(old_seconds)) if new_seconds > old_seconds => {
+            new.invalid("must be less than or equal to previous value", out)
+        }
         (None, Some(_)) => new.invalid("must not update from a positive integer to nil value", out),
         _ => {}
     }
@@ -163,13 +165,13 @@ fn validate_tolerations_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &m
     if new.value == old.value {
         return;
     }
-    let without_seconds = |t: Field<'_, '_>| {
-        let mut t = t.value.clone();
-        tree::remove(&mut t, "tolerationSeconds");
-        t
+    let without_seconds = |toleration: Field<'_, '_>| {
+        let mut toleration = toleration.value.clone();
+        tree::remove(&mut toleration, "tolerationSeconds");
+        toleration
     };
     let new_tolerations: HashSet<Value> = new.items().map(without_seconds).collect();
-    if !old.items().map(without_seconds).all(|t| new_tolerations.contains(&t)) {
+    if !old.items().map(without_seconds).all(|toleration| new_tolerations.contains(&toleration)) {
         return new.forbidden("existing toleration can not be modified except its tolerationSeconds", out);
     }
     scheduling::tolerations(new, out);
@@ -188,14 +190,15 @@ fn validate_scheduling_gates_update(new: &Field<'_, '_>, old: &Field<'_, '_>, ou
 /// Validates an update to the `ephemeralcontainers` subresource. Containers may be added, but not changed or removed.
 pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     let (list, old_list) = (new.field("ephemeralContainers"), old.field("ephemeralContainers"));
-    let new_by_name: HashMap<&str, Field<'_, '_>> = list.items().map(|c| (tree::text(c.value, "name"), c)).collect();
+    let new_by_name: HashMap<&str, Field<'_, '_>> =
+        list.items().map(|container| (tree::text(container.value, "name"), container)).collect();
     for old_container in old_list.items() {
         let name = tree::text(old_container.value, "name");
         match new_by_name.get(name) {
             None => list.forbidden(&format!("existing ephemeral containers \"{name}\" may not be removed\n"), out),
-            Some(c) if c.value != old_container.value => {
+            Some(container) if container.value != old_container.value => {
                 let text = format!("existing ephemeral containers \"{name}\" may not be changed\n");
-                list.forbidden(&format!("{text}{}", format_diff(c.value, old_container.value)), out);
+                list.forbidden(&format!("{text}{}", format_diff(container.value, old_container.value)), out);
             }
             Some(_) => {}
         }
@@ -203,7 +206,7 @@ pub fn pod_ephemeral_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &
 }
 
 /// The resources that a resize may change.
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Validates an update to the `resize` subresource. It may change only the CPU and memory requests and limits of the
 /// pod and its containers. Existing values may be changed, but not removed.
@@ -218,17 +221,24 @@ pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
     }
     for list in ["initContainers", "containers"] {
         let (containers, old_containers) = (new.field(list), old.field(list));
-        for (c, old_container) in containers.items().zip(old_containers.items()) {
-            validate_resources_not_removed(&c.field("resources"), &old_container.field("resources"), "resource", out);
+        for (container, old_container) in containers.items().zip(old_containers.items()) {
+            validate_resources_not_removed(
+                &container.field("resources"),
+                &old_container.field("resources"),
+                "resource",
+                out,
+            );
         }
     }
     for list in ["containers", "initContainers"] {
         let (containers, old_containers) = (new.field(list), old.field(list));
-        for (c, old_container) in containers.items().zip(old_containers.items()) {
-            if c.value == old_container.value || without_resizable(c.value) == without_resizable(old_container.value) {
+        for (container, old_container) in containers.items().zip(old_containers.items()) {
+            if container.value == old_container.value
+                || without_resizable_resources(container.value) == without_resizable_resources(old_container.value)
+            {
                 continue;
             }
-            let is_sidecar = list == "initContainers" && c.field("restartPolicy").text() == "Always";
+            let is_sidecar = list == "initContainers" && container.field("restartPolicy").text() == "Always";
             let qualifier = if is_sidecar { " for sidecar containers" } else { "" };
             new.forbidden(&format!("only cpu and memory resources{qualifier} are mutable"), out);
         }
@@ -250,7 +260,8 @@ fn validate_pod_level_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut
         return resources.forbidden("pod-level resources cannot be removed", out);
     }
     validate_resources_not_removed(&resources, &old_resources, "pod-level resource", out);
-    let immutable_part = |resources: &Field<'_, '_>| without_resizable(&json!({ "resources": resources.value }));
+    let immutable_part =
+        |resources: &Field<'_, '_>| without_resizable_resources(&json!({ "resources": resources.value }));
     if immutable_part(&resources) != immutable_part(&old_resources) {
         new.forbidden("only cpu and memory resources are mutable at pod-level", out);
     }
@@ -261,9 +272,9 @@ fn require_same_containers(new: &Field<'_, '_>, old: &Field<'_, '_>, list_name: 
     if new.len() != old.len() {
         return new.forbidden(&format!("{list_name} may not be added or removed on resize"), out);
     }
-    for (c, old_container) in new.items().zip(old.items()) {
-        if c.field("name").value != old_container.field("name").value {
-            c.field("name").forbidden(&format!("{list_name} may not be renamed or reordered on resize"), out);
+    for (container, old_container) in new.items().zip(old.items()) {
+        if container.field("name").value != old_container.field("name").value {
+            container.field("name").forbidden(&format!("{list_name} may not be renamed or reordered on resize"), out);
         }
     }
 }
@@ -281,12 +292,12 @@ fn validate_resources_not_removed(new: &Field<'_, '_>, old: &Field<'_, '_>, subj
 
 /// Returns a copy of a container, or of another object with a `resources` field, without the resources that a resize
 /// may change.
-fn without_resizable(container: &Value) -> Value {
+fn without_resizable_resources(container: &Value) -> Value {
     let mut container = container.clone();
     let Some(resources) = tree::object_or_insert(&mut container, "resources") else { return container };
     for list in ["limits", "requests"] {
         if let Some(map) = resources.get_mut(list) {
-            RESIZABLE.iter().for_each(|name| drop(tree::remove(map, name)));
+            RESIZABLE_RESOURCES.iter().for_each(|name| drop(tree::remove(map, name)));
             if map.as_object().is_some_and(serde_json::Map::is_empty) {
                 tree::remove(resources, list);
             }

@@ -52,8 +52,8 @@ const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
 const POD_SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const CONTAINER_SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+const REQUIRED_DURING_SCHEDULING: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED_DURING_SCHEDULING: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// Returns the warnings for a pod or a pod template. Field paths are relative to that object.
 pub fn pod_warnings(pod: &Value) -> Vec<String> {
@@ -81,8 +81,8 @@ pub fn pod_warnings(pod: &Value) -> Vec<String> {
     warn_fractional_bytes(&spec.field("overhead"), &mut out);
     warn_seccomp_annotation(&spec, &annotations.entry(POD_SECCOMP_ANNOTATION), &mut out);
     for list in ["initContainers", "containers", "ephemeralContainers"] {
-        for c in spec.field(list).items() {
-            check_container(&c, &annotations, &mut out);
+        for container in spec.field(list).items() {
+            check_container(&container, &annotations, &mut out);
         }
     }
     check_pod_affinity(&spec, &mut out);
@@ -115,17 +115,20 @@ fn check_node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let mut check_term = |term: &Field<'_, '_>| {
         term.field("matchExpressions").items().for_each(|e| warn_deprecated_node_label(&e.field("key"), out));
     };
-    affinity.field(REQUIRED).field("nodeSelectorTerms").items().for_each(|t| check_term(&t));
-    affinity.field(PREFERRED).items().for_each(|p| check_term(&p.field("preference")));
+    affinity.field(REQUIRED_DURING_SCHEDULING).field("nodeSelectorTerms").items().for_each(|t| check_term(&t));
+    affinity.field(PREFERRED_DURING_SCHEDULING).items().for_each(|p| check_term(&p.field("preference")));
 }
 
 fn check_pod_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
     for affinity_type in ["podAffinity", "podAntiAffinity"] {
         let terms = affinity.field(affinity_type);
-        terms.field(REQUIRED).items().for_each(|t| warn_null_selector(&t.field("labelSelector"), out));
         terms
-            .field(PREFERRED)
+            .field(REQUIRED_DURING_SCHEDULING)
+            .items()
+            .for_each(|t| warn_null_selector(&t.field("labelSelector"), out));
+        terms
+            .field(PREFERRED_DURING_SCHEDULING)
             .items()
             .for_each(|p| warn_null_selector(&p.field("podAffinityTerm").field("labelSelector"), out));
     }
@@ -165,14 +168,14 @@ fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<
     }
 }
 
-fn check_container(c: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
-    let annotation = format!("{CONTAINER_SECCOMP_PREFIX}{}", c.field("name").text());
-    warn_seccomp_annotation(c, &annotations.entry(&annotation), out);
+fn check_container(container: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
+    let annotation = format!("{CONTAINER_SECCOMP_PREFIX}{}", container.field("name").text());
+    warn_seccomp_annotation(container, &annotations.entry(&annotation), out);
     for list in ["limits", "requests"] {
-        warn_fractional_bytes(&c.field("resources").field(list), out);
+        warn_fractional_bytes(&container.field("resources").field(list), out);
     }
     let mut seen = HashSet::new();
-    for variable in c.field("env").items() {
+    for variable in container.field("env").items() {
         let name = variable.field("name").text();
         if !seen.insert(name) && !extends_previous(&variable, name) {
             warn(
@@ -205,8 +208,8 @@ mod tests {
             "spec": {
                 "nodeSelector": {"beta.kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"},
                 "affinity": {
-                    "nodeAffinity": {(PREFERRED): [{"preference": {"matchExpressions": [{"key": "beta.kubernetes.io/arch"}]}}]},
-                    "podAntiAffinity": {(REQUIRED): [{"topologyKey": "a"}, {"labelSelector": {}}]},
+                    "nodeAffinity": {(PREFERRED_DURING_SCHEDULING): [{"preference": {"matchExpressions": [{"key": "beta.kubernetes.io/arch"}]}}]},
+                    "podAntiAffinity": {(REQUIRED_DURING_SCHEDULING): [{"topologyKey": "a"}, {"labelSelector": {}}]},
                 },
                 "volumes": [
                     {"name": "v", "gitRepo": {"repository": "r"}},

@@ -5,8 +5,8 @@ use crate::kind::Causes;
 use crate::meta::names;
 
 /// Validates the hooks and probes of a container. `grace_period` is the pod's `terminationGracePeriodSeconds`.
-pub(super) fn hooks_and_probes(c: &Field<'_, '_>, grace_period: Option<i64>, out: &mut Causes) {
-    let lifecycle = c.field("lifecycle");
+pub(super) fn hooks_and_probes(container: &Field<'_, '_>, grace_period: Option<i64>, out: &mut Causes) {
+    let lifecycle = container.field("lifecycle");
     for hook in ["postStart", "preStop"] {
         let hook = lifecycle.field(hook);
         if hook.is_present() {
@@ -14,7 +14,7 @@ pub(super) fn hooks_and_probes(c: &Field<'_, '_>, grace_period: Option<i64>, out
         }
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let probe = c.field(name);
+        let probe = container.field(name);
         if probe.is_present() {
             check_probe(&probe, name == "readinessProbe", grace_period, out);
         }
@@ -27,12 +27,13 @@ fn check_probe(probe: &Field<'_, '_>, is_readiness: bool, grace_period: Option<i
     for key in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         probe.field(key).not_negative(out);
     }
-    let (grace, success_threshold) = (probe.field("terminationGracePeriodSeconds"), probe.field("successThreshold"));
-    if grace.int().is_some_and(|n| n <= 0) {
-        grace.invalid("must be greater than 0", out);
+    let (probe_grace_period, success_threshold) =
+        (probe.field("terminationGracePeriodSeconds"), probe.field("successThreshold"));
+    if probe_grace_period.int().is_some_and(|n| n <= 0) {
+        probe_grace_period.invalid("must be greater than 0", out);
     }
-    if is_readiness && grace.is_present() {
-        grace.invalid("must not be set for readinessProbes", out);
+    if is_readiness && probe_grace_period.is_present() {
+        probe_grace_period.invalid("must not be set for readinessProbes", out);
     }
     if !is_readiness && success_threshold.int().is_some_and(|n| n != 1) {
         success_threshold.invalid("must be 1", out);
@@ -65,8 +66,8 @@ fn validate_handler(parent: &Field<'_, '_>, handler_types: &[&str], grace_period
         }
         _ => {}
     }
-    for (_, extra) in handlers {
-        extra.forbidden("may not specify more than 1 handler type", out);
+    for (_, extra_handler) in handlers {
+        extra_handler.forbidden("may not specify more than 1 handler type", out);
     }
 }
 

@@ -27,9 +27,10 @@ pub(super) fn patch_allocated_values(obj: &mut Value, old: &Value) {
         drop_unchanged(spec, old, &ADDRESS_FIELDS);
     }
     if old_type.has_node_ports && !new_type.has_node_ports {
-        let allocated: HashSet<Option<&Value>> = tree::list(old, "ports").iter().map(|p| p.get("nodePort")).collect();
+        let old_node_ports: HashSet<Option<&Value>> =
+            tree::list(old, "ports").iter().map(|p| p.get("nodePort")).collect();
         tree::for_each(spec, "ports", |port| {
-            if allocated.contains(&port.get("nodePort")) {
+            if old_node_ports.contains(&port.get("nodePort")) {
                 tree::remove(port, "nodePort");
             }
         });
@@ -78,20 +79,20 @@ fn keep_if_unset(spec: &mut Value, old: &Value, key: &str) {
 /// `nodePort` is not inherited if another port requests it explicitly.
 fn keep_node_ports(spec: &mut Value, old: &Value) {
     let name = |p: &Value| tree::text(p, "name").to_owned();
-    let identity = |p: &Value| (tree::text(p, "protocol").to_owned(), tree::int(p, "port"));
+    let protocol_and_port = |p: &Value| (tree::text(p, "protocol").to_owned(), tree::int(p, "port"));
     let node_port = |p: &Value| tree::int(p, "nodePort").filter(|n| *n != 0);
     let ports = tree::list(spec, "ports");
-    let claimed: HashSet<i64> = ports.iter().filter_map(node_port).collect();
+    let requested_node_ports: HashSet<i64> = ports.iter().filter_map(node_port).collect();
     let port_names: HashSet<String> = ports.iter().map(name).collect();
     let old_node_ports = || tree::list(old, "ports").iter().filter_map(|p| Some((p, node_port(p)?)));
-    let old_node_ports = || old_node_ports().filter(|(_, number)| !claimed.contains(number));
+    let old_node_ports = || old_node_ports().filter(|(_, number)| !requested_node_ports.contains(number));
     let by_name: HashMap<_, i64> = old_node_ports().map(|(p, number)| (name(p), number)).collect();
-    let by_identity: HashMap<_, i64> = old_node_ports()
+    let by_protocol_and_port: HashMap<_, i64> = old_node_ports()
         .filter(|(p, _)| !port_names.contains(&name(p)))
-        .map(|(p, number)| (identity(p), number))
+        .map(|(p, number)| (protocol_and_port(p), number))
         .collect();
     tree::for_each(spec, "ports", |port| {
-        if let Some(number) = by_name.get(&name(port)).or_else(|| by_identity.get(&identity(port))) {
+        if let Some(number) = by_name.get(&name(port)).or_else(|| by_protocol_and_port.get(&protocol_and_port(port))) {
             tree::set_default_if_zero(port, "nodePort", *number);
         }
     });
@@ -112,14 +113,14 @@ pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Cause
         service_cluster_ips::validate_update(new, old, out);
     }
     if needs_health_check(new.value) && needs_health_check(old.value) {
-        let (port, old_value) = (new.field(HEALTH_CHECK_PORT), old.field(HEALTH_CHECK_PORT));
-        if port.value != old_value.value {
-            port.immutable(&old_value, out);
+        let (port, old_field) = (new.field(HEALTH_CHECK_PORT), old.field(HEALTH_CHECK_PORT));
+        if port.value != old_field.value {
+            port.immutable(&old_field, out);
         }
     }
     if new_type.is_load_balancer && old_type.is_load_balancer {
-        let (class, old_value) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
-        if class.value != old_value.value {
+        let (class, old_field) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
+        if class.value != old_field.value {
             class.invalid("may not change once set", out);
         }
     }
@@ -163,10 +164,10 @@ mod tests {
             (vec![port("a", 80, 1)], vec![port("renamed", 80, 0), port("new", 81, 0)], vec![Some(1), None]),
             (vec![port("a", 80, 1)], vec![port("a", 80, 0), port("b", 81, 1)], vec![None, Some(1)]),
         ];
-        for (old, new_ports, expected) in cases {
+        for (old_ports, new_ports, expected) in cases {
             let service = |ports: &[Value]| json!({"spec": {"type": "NodePort", "ports": ports}});
             let mut new = service(&new_ports);
-            patch_allocated_values(&mut new, &service(&old));
+            patch_allocated_values(&mut new, &service(&old_ports));
             let actual: Vec<_> = tree::list(&new, "spec.ports").iter().map(|p| tree::int(p, "nodePort")).collect();
             assert_eq!(actual, expected, "{new_ports:?}");
         }

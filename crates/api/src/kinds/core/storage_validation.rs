@@ -85,12 +85,13 @@ pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     validate_storage_size(&resources.with_value(resources.field("requests").value), out);
     spec.field("storageClassName").valid_if_set(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
-    let (source, reference) = (spec.field("dataSource"), spec.field("dataSourceRef"));
-    for source in [&source, &reference].into_iter().filter(|source| source.is_present()) {
+    let (source, source_ref) = (spec.field("dataSource"), spec.field("dataSourceRef"));
+    for source in [&source, &source_ref].into_iter().filter(|source| source.is_present()) {
         validate_data_source(source, out);
     }
-    let differs = ["apiGroup", "kind", "name"].iter().any(|key| source.field(key).value != reference.field(key).value);
-    if source.is_present() && reference.is_present() && differs {
+    let sources_differ =
+        ["apiGroup", "kind", "name"].iter().any(|key| source.field(key).value != source_ref.field(key).value);
+    if source.is_present() && source_ref.is_present() && sources_differ {
         spec.invalid_value(&json!({}), "must match dataSourceRef", out);
     }
     spec.field("volumeAttributesClassName").valid_if_set(names::subdomain, out);
@@ -129,8 +130,8 @@ pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) 
         // A claim that was created before there was a default class may get one.
         tree::copy(&mut restored_spec, old_spec, "storageClassName");
     }
-    let bound = tree::text(old, "status.phase") == "Bound";
-    if bound {
+    let is_bound = tree::text(old, "status.phase") == "Bound";
+    if is_bound {
         tree::copy(&mut restored_spec, old_spec, "volumeAttributesClassName");
     }
     if restored_spec != *old_spec {
@@ -142,7 +143,7 @@ pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) 
     let old_size = tree::at(old_spec, "resources.requests.storage").and_then(|v| Quantity::from_value(v).ok());
     let capacity = tree::at(old, "status.capacity.storage").and_then(|v| Quantity::from_value(v).ok());
     match (quantity(&size), old_size) {
-        (Some(new_size), Some(old_size)) if new_size != old_size && !bound => {
+        (Some(new_size), Some(old_size)) if new_size != old_size && !is_bound => {
             spec.forbidden(IMMUTABLE_CLAIM_MESSAGE, out);
         }
         (Some(new_size), Some(old_size)) if new_size < old_size && capacity.is_none_or(|c| new_size <= c) => {
@@ -164,16 +165,16 @@ pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     } else {
         validate_storage_size(&capacity, out);
     }
-    let reclaim = spec.field("persistentVolumeReclaimPolicy");
-    reclaim.optional_one_of(&RECLAIM_POLICIES, out);
+    let reclaim_policy = spec.field("persistentVolumeReclaimPolicy");
+    reclaim_policy.optional_one_of(&RECLAIM_POLICIES, out);
     spec.field("storageClassName").valid_if_present(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
     let affinity = spec.field("nodeAffinity");
-    let required = affinity.field("required");
-    if required.is_present() {
-        node_selector(&required, out);
+    let required_selector = affinity.field("required");
+    if required_selector.is_present() {
+        node_selector(&required_selector, out);
     } else if affinity.is_present() {
-        required.required("must specify required node constraints", out);
+        required_selector.required("must specify required node constraints", out);
     }
     let class = spec.field("volumeAttributesClassName");
     if class.is_present() {
@@ -188,8 +189,8 @@ pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     validate_volume_sources(spec, out);
     let host_path = spec.field("hostPath");
-    if host_path.field("path").text() == "/" && reclaim.text() == "Recycle" {
-        reclaim.forbidden("may not be 'recycle' for a hostPath mount of '/'", out);
+    if host_path.field("path").text() == "/" && reclaim_policy.text() == "Recycle" {
+        reclaim_policy.forbidden("may not be 'recycle' for a hostPath mount of '/'", out);
     }
 }
 
@@ -266,8 +267,8 @@ pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Cause
 
 /// Validates an update to a PersistentVolume, whose volume source is immutable.
 pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
-    let root = Field::root(old);
-    let old_spec = root.field("spec");
+    let old_root = Field::root(old);
+    let old_spec = old_root.field("spec");
     let source = |spec: &Value| {
         let mut source = spec.clone();
         NON_SOURCE_FIELDS.iter().for_each(|key| drop(tree::remove(&mut source, key)));
@@ -277,9 +278,9 @@ pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes)
         spec.field("persistentvolumesource").forbidden("spec.persistentvolumesource is immutable after creation", out);
     }
     spec.field("volumeMode").immutable(&old_spec.field("volumeMode"), out);
-    let affinity = old_spec.field("nodeAffinity");
-    if affinity.is_present() {
-        spec.field("nodeAffinity").immutable(&affinity, out);
+    let old_affinity = old_spec.field("nodeAffinity");
+    if old_affinity.is_present() {
+        spec.field("nodeAffinity").immutable(&old_affinity, out);
     }
 }
 
@@ -299,14 +300,14 @@ pub(super) fn default_data_sources(spec: &mut Value, old: Option<&Value>) {
     let is_supported_kind =
         |source: &Value| DATA_SOURCE_KINDS.contains(&(tree::text(source, "apiGroup"), tree::text(source, "kind")));
     let source = spec.get("dataSource").filter(|s| s.is_object()).cloned();
-    let reference = spec.get("dataSourceRef").filter(|s| s.is_object()).cloned();
-    match (source, reference) {
+    let source_ref = spec.get("dataSourceRef").filter(|s| s.is_object()).cloned();
+    match (source, source_ref) {
         (Some(source), None) if had_data_source || is_supported_kind(&source) => {
             tree::set_if_absent(spec, "dataSourceRef", source)
         }
         (Some(_), None) => drop(tree::remove(spec, "dataSource")),
-        (None, Some(reference)) if tree::text(&reference, "namespace").is_empty() => {
-            let mut source = reference;
+        (None, Some(source_ref)) if tree::text(&source_ref, "namespace").is_empty() => {
+            let mut source = source_ref;
             tree::remove(&mut source, "namespace");
             tree::set_if_absent(spec, "dataSource", source);
         }

@@ -34,14 +34,14 @@ pub(super) fn columns() -> [Column; 10] {
 }
 
 fn first_seen_cell(input: &CellInput<'_>) -> CellValue {
-    let first = ["firstTimestamp", "eventTime"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
-    CellValue::age(first.unwrap_or_default())
+    let first_seen = ["firstTimestamp", "eventTime"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
+    CellValue::age(first_seen.unwrap_or_default())
 }
 
 fn last_seen_cell(input: &CellInput<'_>) -> CellValue {
-    let last =
+    let last_seen =
         ["series.lastObservedTime", "lastTimestamp"].iter().find_map(|p| time::parse_value(tree::at(input.obj, p)));
-    last.map_or_else(|| first_seen_cell(input), CellValue::age)
+    last_seen.map_or_else(|| first_seen_cell(input), CellValue::age)
 }
 
 fn object_cell(obj: &Value) -> Value {

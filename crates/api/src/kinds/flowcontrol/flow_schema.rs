@@ -103,15 +103,19 @@ fn validate_verbs(verbs: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_namespaces(rule: &Field<'_, '_>, out: &mut Causes) {
-    let list = rule.field("namespaces");
+    let namespaces = rule.field("namespaces");
     if !rule.field("clusterScope").flag() {
-        validate_not_empty(&list, "resource rules that are not cluster scoped must supply at least one namespace", out);
+        validate_not_empty(
+            &namespaces,
+            "resource rules that are not cluster scoped must supply at least one namespace",
+            out,
+        );
     }
-    validate_wildcard_is_alone(&list, "namespaces", out);
-    if has_wildcard(&list) {
+    validate_wildcard_is_alone(&namespaces, "namespaces", out);
+    if has_wildcard(&namespaces) {
         return;
     }
-    for namespace in list.items() {
+    for namespace in namespaces.items() {
         for problem in names::label(namespace.text()) {
             namespace.invalid(&format!("each member of this list must be '*' or a DNS-1123 label; {problem}"), out);
         }
@@ -144,26 +148,29 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
         kind.unsupported(&FIELD_BY_KIND.map(|(k, _)| k), out);
         return;
     }
-    for (field_kind, key) in FIELD_BY_KIND {
+    for (candidate_kind, key) in FIELD_BY_KIND {
         let field = subject.field(key);
-        if field_kind != kind.text() {
+        if candidate_kind != kind.text() {
             if field.is_present() {
                 field.forbidden(
                     &format!(
-                        "{field_name} is forbidden when subject kind is not '{field_kind}'",
-                        field_name = field_for_subject_kind(field_kind)
+                        "{field_name} is forbidden when subject kind is not '{candidate_kind}'",
+                        field_name = field_for_subject_kind(candidate_kind)
                     ),
                     out,
                 );
             }
         } else if field.is_present() {
             field.field("name").require(out);
-            if field_kind == "ServiceAccount" {
+            if candidate_kind == "ServiceAccount" {
                 field.field("namespace").require(out);
             }
         } else {
             field.required(
-                &format!("{} is required when subject kind is '{field_kind}'", field_for_subject_kind(field_kind)),
+                &format!(
+                    "{} is required when subject kind is '{candidate_kind}'",
+                    field_for_subject_kind(candidate_kind)
+                ),
                 out,
             );
         }

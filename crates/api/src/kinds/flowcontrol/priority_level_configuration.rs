@@ -94,9 +94,9 @@ fn validate_shares(config: &Field<'_, '_>, out: &mut Causes) {
 
 fn validate_limited(limited: &Field<'_, '_>, out: &mut Causes) {
     validate_shares(limited, out);
-    let borrowing = limited.field("borrowingLimitPercent");
-    if borrowing.int().is_some_and(|n| n < 0) {
-        borrowing.invalid("if specified, must be a non-negative integer", out);
+    let borrowing_limit = limited.field("borrowingLimitPercent");
+    if borrowing_limit.int().is_some_and(|n| n < 0) {
+        borrowing_limit.invalid("if specified, must be a non-negative integer", out);
     }
     let response = limited.field("limitResponse");
     let (response_type, queuing) = (response.field("type"), response.field("queuing"));

@@ -121,10 +121,10 @@ fn validate_host(host: &Field<'_, '_>, out: &mut Causes) {
 
 fn validate_path(entry: &Field<'_, '_>, out: &mut Causes) {
     let (path_type, path) = (entry.field("pathType"), entry.field("path"));
-    let absolute = path.text().starts_with('/');
+    let is_absolute = path.text().starts_with('/');
     match path_type.text() {
         "Exact" | "Prefix" => {
-            if !absolute {
+            if !is_absolute {
                 path.invalid_value(&path.text().into(), "must be an absolute path", out);
             }
             for sequence in INVALID_PATH_SEQUENCES.into_iter().filter(|sequence| path.text().contains(sequence)) {
@@ -135,7 +135,7 @@ fn validate_path(entry: &Field<'_, '_>, out: &mut Causes) {
             }
         }
         "ImplementationSpecific" => {
-            if path.is_set() && !absolute {
+            if path.is_set() && !is_absolute {
                 path.invalid("must be an absolute path", out);
             }
         }

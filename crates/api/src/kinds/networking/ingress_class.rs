@@ -23,9 +23,9 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 fn parameters_cell(obj: &Value) -> Value {
-    let Some(p) = tree::at(obj, "spec.parameters") else { return cells::NONE.into() };
-    let (kind, name) = (tree::text(p, "kind"), tree::text(p, "name"));
-    match tree::text(p, "apiGroup") {
+    let Some(parameters) = tree::at(obj, "spec.parameters") else { return cells::NONE.into() };
+    let (kind, name) = (tree::text(parameters, "kind"), tree::text(parameters, "name"));
+    match tree::text(parameters, "apiGroup") {
         "" => format!("{kind}/{name}").into(),
         group => format!("{kind}.{group}/{name}").into(),
     }

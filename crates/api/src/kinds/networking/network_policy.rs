@@ -64,36 +64,36 @@ const POLICY_TYPES: [&str; 2] = ["Egress", "Ingress"];
 
 fn validate_port(entry: &Field<'_, '_>, out: &mut Causes) {
     entry.field("protocol").optional_one_of(&["SCTP", "TCP", "UDP"], out);
-    let (port, end) = (entry.field("port"), entry.field("endPort"));
-    match (port.int(), end.int()) {
+    let (port, end_port) = (entry.field("port"), entry.field("endPort"));
+    match (port.int(), end_port.int()) {
         (Some(first), Some(last)) => {
             validate::port(&port, out);
             if last < first {
-                end.invalid_value(port.value, "must be greater than or equal to `port`", out);
+                end_port.invalid_value(port.value, "must be greater than or equal to `port`", out);
             }
-            validate::port(&end, out);
+            validate::port(&end_port, out);
         }
         (None, Some(_)) if port.is_present() => {
-            end.invalid("may not be specified when `port` is non-numeric", out);
+            end_port.invalid("may not be specified when `port` is non-numeric", out);
             validate::port(&port, out);
         }
-        (None, Some(_)) => end.invalid("may not be specified when `port` is not specified", out),
+        (None, Some(_)) => end_port.invalid("may not be specified when `port` is not specified", out),
         (_, None) if port.is_present() => validate::port(&port, out),
         (_, None) => {}
     }
 }
 
-fn validate_peer(entry: &Field<'_, '_>, out: &mut Causes) {
-    let selectors = ["podSelector", "namespaceSelector"].map(|key| entry.field(key));
-    let block = entry.field("ipBlock");
+fn validate_peer(peer: &Field<'_, '_>, out: &mut Causes) {
+    let selectors = ["podSelector", "namespaceSelector"].map(|key| peer.field(key));
+    let block = peer.field("ipBlock");
     let selector_count = selectors.iter().filter(|s| s.is_present()).count();
     selectors.iter().for_each(|s| validate_label_selector(s, out));
     if block.is_present() {
         validate_ip_block(&block, out);
     }
     match (selector_count, block.is_present()) {
-        (0, false) => entry.required("must specify a peer", out),
-        (1.., true) => entry.forbidden("may not specify both ipBlock and another peer", out),
+        (0, false) => peer.required("must specify a peer", out),
+        (1.., true) => peer.forbidden("may not specify both ipBlock and another peer", out),
         _ => {}
     }
 }

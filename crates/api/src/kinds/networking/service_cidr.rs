@@ -58,8 +58,8 @@ const SPEC_STRUCT: GoStruct = GoStruct(&[("cidrs", "CIDRs", GoType::Nullable)]);
 
 /// Checks that the two CIDRs belong to different IP families.
 fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut Causes) {
-    let parsed: Vec<IpNet> = ranges.items().filter_map(|range| range.text().parse().ok()).collect();
-    if let [first, second] = parsed[..]
+    let networks: Vec<IpNet> = ranges.items().filter_map(|range| range.text().parse().ok()).collect();
+    if let [first, second] = networks[..]
         && first.addr().is_ipv4() == second.addr().is_ipv4()
     {
         let message = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/96";

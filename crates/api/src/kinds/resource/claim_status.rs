@@ -101,14 +101,15 @@ fn device_id(device: &Value) -> [&str; 4] {
 }
 
 fn check_device_statuses(status: &Field<'_, '_>, out: &mut Causes) {
-    let allocated: HashSet<_> = tree::list(status.value, "allocation.devices.results").iter().map(device_id).collect();
+    let allocated_ids: HashSet<_> =
+        tree::list(status.value, "allocation.devices.results").iter().map(device_id).collect();
     let mut seen = HashSet::new();
     let devices = status.field("devices");
     for device in devices.items() {
         check_device_id(&device, out);
         let id = device_id(device.value);
         let reported_id = Value::from(id[..3].join("/"));
-        if !allocated.contains(&id) {
+        if !allocated_ids.contains(&id) {
             device.invalid_value(&reported_id, "must be an allocated device in the claim", out);
         }
         if !seen.insert(id) {

@@ -63,8 +63,9 @@ pub(super) fn validate_tolerations(list: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates the binding conditions and the binding failure conditions of a device.
 pub(super) fn validate_binding_conditions(device: &Field<'_, '_>, out: &mut Causes) {
-    let (conditions, failures) = (device.field("bindingConditions"), device.field("bindingFailureConditions"));
-    for list in [&conditions, &failures] {
+    let (conditions, failure_conditions) =
+        (device.field("bindingConditions"), device.field("bindingFailureConditions"));
+    for list in [&conditions, &failure_conditions] {
         let mut seen = Unique::default();
         if check_max_items(list, BINDING_CONDITIONS_MAX, out) {
             list.items().for_each(|condition| condition.invalid_each(names::qualified_name(condition.text()), out));
@@ -72,12 +73,14 @@ pub(super) fn validate_binding_conditions(device: &Field<'_, '_>, out: &mut Caus
         list.items().for_each(|condition| seen.check(&condition, out));
     }
     let condition_types: HashSet<&str> = conditions.items().map(|condition| condition.text()).collect();
-    for failure in failures.items().filter(|failure| condition_types.contains(failure.text())) {
+    for failure in failure_conditions.items().filter(|failure| condition_types.contains(failure.text())) {
         failure.invalid("bindingFailureConditions must not overlap with bindingConditions", out);
     }
-    match (conditions.is_empty(), failures.is_empty()) {
+    match (conditions.is_empty(), failure_conditions.is_empty()) {
         (true, false) => conditions.invalid("bindingConditions are required to use bindingFailureConditions", out),
-        (false, true) => failures.invalid("bindingFailureConditions are required to use bindingConditions", out),
+        (false, true) => {
+            failure_conditions.invalid("bindingFailureConditions are required to use bindingConditions", out)
+        }
         _ => {}
     }
 }

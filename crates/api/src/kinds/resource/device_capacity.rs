@@ -89,12 +89,12 @@ fn check_range(
     let Some(min_amount) = parse_quantity(&min) else {
         return min.required("required when validRange is defined", out);
     };
-    let default_path = range.field("default");
+    let reported_field = range.field("default");
     if min_amount > capacity {
         min.invalid(&format!("min is larger than capacity value: {capacity}"), out);
     }
     if default_amount < min_amount {
-        default_path.invalid_value(default.value, &format!("default is less than min: {min_amount}"), out);
+        reported_field.invalid_value(default.value, &format!("default is less than min: {min_amount}"), out);
     }
     if let Some(max_amount) = parse_quantity(&max) {
         if min_amount > max_amount {
@@ -104,7 +104,7 @@ fn check_range(
             max.invalid(&format!("max is larger than capacity value: {capacity}"), out);
         }
         if default_amount > max_amount {
-            default_path.invalid_value(default.value, &format!("default is more than max: {max_amount}"), out);
+            reported_field.invalid_value(default.value, &format!("default is more than max: {max_amount}"), out);
         }
     }
     let Some(step_size) = parse_quantity(&step) else { return };

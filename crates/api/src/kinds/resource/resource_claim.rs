@@ -24,12 +24,12 @@ pub(super) fn kind_def() -> KindDef {
 }
 
 fn allocation_state(input: &CellInput<'_>) -> Value {
-    let allocated = tree::at(input.obj, "status.allocation").is_some();
-    let deleted = input.metadata.deletion_timestamp.is_some();
+    let is_allocated = tree::at(input.obj, "status.allocation").is_some();
+    let is_being_deleted = input.metadata.deletion_timestamp.is_some();
     let states = [
-        (deleted, "deleted"),
-        (!allocated && !deleted, "pending"),
-        (allocated, "allocated"),
+        (is_being_deleted, "deleted"),
+        (!is_allocated && !is_being_deleted, "pending"),
+        (is_allocated, "allocated"),
         (!tree::list(input.obj, "status.reservedFor").is_empty(), "reserved"),
     ];
     cells::joined(states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state), ",", "")
@@ -77,14 +77,14 @@ impl Strategy for ResourceClaim {
         let mut used = ResourceList::new();
         for request in tree::list(obj, "spec.devices.requests") {
             // Only one subrequest is allocated, so if several have the same class, only the largest one counts.
-            let mut largest = ResourceList::new();
+            let mut largest_counts = ResourceList::new();
             for (class, count) in
                 request.get("exactly").into_iter().chain(tree::list(request, "firstAvailable")).map(requested_devices)
             {
-                let max_count = largest.entry(class).or_insert(count);
+                let max_count = largest_counts.entry(class).or_insert(count);
                 *max_count = count.max(*max_count);
             }
-            for (class, count) in largest {
+            for (class, count) in largest_counts {
                 let sum = used.entry(class).or_insert(Quantity::ZERO);
                 *sum = *sum + count;
             }

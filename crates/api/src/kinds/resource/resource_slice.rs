@@ -77,8 +77,8 @@ impl Strategy for ResourceSlice {
             (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE),
             out,
         );
-        let (devices, counters) = (spec.field("devices"), spec.field("sharedCounters"));
-        if devices.is_present() && counters.is_present() {
+        let (devices, counter_sets) = (spec.field("devices"), spec.field("sharedCounters"));
+        if devices.is_present() && counter_sets.is_present() {
             spec.invalid_value(&"".into(), "only one of `sharedCounters` or `devices` is allowed", out);
         }
         let per_device = spec.field("perDeviceNodeSelection").flag();
@@ -86,7 +86,7 @@ impl Strategy for ResourceSlice {
             device::validate(device, out);
             device::check_node_selection(device, per_device, out);
         });
-        validate_named_items(&counters, COUNTER_SETS_MAX, out, |set, out| {
+        validate_named_items(&counter_sets, COUNTER_SETS_MAX, out, |set, out| {
             device::check_counters(&set.field("counters"), out)
         });
     }

@@ -39,14 +39,14 @@ struct CsiNode;
 impl Strategy for CsiNode {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        let (spec, mut names) = (root.field("spec"), Unique::default());
+        let (spec, mut seen_names) = (root.field("spec"), Unique::default());
         let old_drivers = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
         let old_drivers: HashMap<&str, &Value> =
             old_drivers.iter().map(|driver| (tree::text(driver, "name"), driver)).collect();
         for entry in spec.field("drivers").items() {
             validation::validate_driver_name(&entry.field("name"), out);
             validate_driver(&entry, out);
-            names.check(&entry.field("name"), out);
+            seen_names.check(&entry.field("name"), out);
             if old_drivers
                 .get(entry.field("name").text())
                 .is_some_and(|old| immutable_fields(old) != immutable_fields(entry.value))

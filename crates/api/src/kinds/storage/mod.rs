@@ -32,7 +32,7 @@ fn class_name_column() -> Column {
     Column {
         cell: Cell::Computed(|v| {
             let annotations = tree::at(v.obj, "metadata.annotations");
-            let is_true = |key: &&str| annotations.and_then(|a| a.get(*key)).is_some_and(|d| d == "true");
+            let is_true = |key: &&str| annotations.and_then(|a| a.get(*key)).is_some_and(|value| value == "true");
             let is_default = DEFAULT_CLASS_ANNOTATIONS.iter().any(is_true);
             if is_default { format!("{} (default)", v.metadata.name).into() } else { v.metadata.name.as_str().into() }
         }),

@@ -9,7 +9,7 @@ const NAME_FIELD: &str = "metadata.name";
 
 /// The part of the metadata that a term compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum MetadataField {
     Name,
     Namespace,
     /// Index into [`ObjectMeta::selectable_fields`].
@@ -18,7 +18,7 @@ enum Source {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Term {
-    source: Source,
+    source: MetadataField,
     equal: bool, // True for `=` and `==`, false for `!=`.
     value: SmolStr,
 }
@@ -85,40 +85,40 @@ impl FieldSelector {
     /// Returns the only name that can match (`metadata.name=x`). A list request with such a selector can be served like
     /// a get request.
     pub fn name(&self) -> Option<&str> {
-        self.required(Source::Name)
+        self.required(MetadataField::Name)
     }
     /// Returns the only namespace that can match, if the selector requires one.
     pub fn namespace(&self) -> Option<&str> {
-        self.required(Source::Namespace)
+        self.required(MetadataField::Namespace)
     }
     /// Returns the value that the selector requires for the kind's selectable field at `index`, if any.
     pub fn field(&self, index: usize) -> Option<&str> {
-        self.required(Source::Field(index))
+        self.required(MetadataField::Field(index))
     }
-    fn required(&self, source: Source) -> Option<&str> {
+    fn required(&self, source: MetadataField) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.source == source).map(|t| t.value.as_str())
     }
 }
 
-fn field_value(meta: &ObjectMeta, source: Source) -> &str {
+fn field_value(meta: &ObjectMeta, source: MetadataField) -> &str {
     match source {
-        Source::Name => &meta.name,
-        Source::Namespace => &meta.namespace,
-        Source::Field(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
+        MetadataField::Name => &meta.name,
+        MetadataField::Namespace => &meta.namespace,
+        MetadataField::Field(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
     }
 }
 
-fn resolve_field(def: &KindDef, field: &str) -> Result<Source, String> {
+fn resolve_field(def: &KindDef, field: &str) -> Result<MetadataField, String> {
     // Built-in kinds without selectable fields of their own accept `metadata.namespace` even if they are
     // cluster-scoped.
     let has_only_default_fields = def.selectable_fields.is_empty() && !def.is_custom();
     match field {
-        NAME_FIELD => return Ok(Source::Name),
-        "metadata.namespace" if def.namespaced() || has_only_default_fields => return Ok(Source::Namespace),
+        NAME_FIELD => return Ok(MetadataField::Name),
+        "metadata.namespace" if def.namespaced() || has_only_default_fields => return Ok(MetadataField::Namespace),
         _ => {}
     }
     let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
-    def.selectable_fields.iter().position(is_field).map(Source::Field).ok_or_else(|| {
+    def.selectable_fields.iter().position(is_field).map(MetadataField::Field).ok_or_else(|| {
         if has_only_default_fields {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         } else {
@@ -147,8 +147,8 @@ fn split_terms(text: &str) -> Vec<&str> {
 
 /// Splits a term at its first operator into `(field, equal, value)`, where `equal` is false for `!=`.
 fn split_at_operator(term: &str) -> Option<(&str, bool, &str)> {
-    let at = term.find("!=").into_iter().chain(term.find('=')).min()?;
-    let (field, rest) = term.split_at(at);
+    let operator_start = term.find("!=").into_iter().chain(term.find('=')).min()?;
+    let (field, rest) = term.split_at(operator_start);
     let (equal, value) = match (rest.strip_prefix("!="), rest.strip_prefix("==")) {
         (Some(v), _) => (false, v),
         (_, Some(v)) => (true, v),
@@ -167,7 +167,7 @@ fn unescape(value: &str) -> Result<SmolStr, String> {
     while let Some(c) = chars.next() {
         match c {
             '\\' => match chars.next() {
-                Some(e @ ('\\' | ',' | '=')) => out.push(e),
+                Some(escaped_char @ ('\\' | ',' | '=')) => out.push(escaped_char),
                 Some(other) => return Err(format!("invalid field selector: invalid escape sequence: \\{other}")),
                 None => return Err("invalid field selector: invalid escape sequence: \\".to_owned()),
             },

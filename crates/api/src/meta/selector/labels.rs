@@ -193,11 +193,11 @@ impl fmt::Display for Selector {
     /// and for one that matches everything.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::All(requirements) = self else { return Ok(()) };
-        for (i, r) in requirements.iter().enumerate() {
+        for (i, requirement) in requirements.iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;
             }
-            r.fmt(f)?;
+            requirement.fmt(f)?;
         }
         Ok(())
     }
@@ -242,10 +242,10 @@ mod tests {
         let selector = |v: Value| Selector::from_object(Some(&v)).expect("a selector");
         assert!(!Selector::from_object(None).expect("nothing").matches(&labels));
         assert!(selector(json!({})).matches(&labels));
-        let both = selector(json!({"matchLabels": {"app": "web"},
+        let labels_and_expressions = selector(json!({"matchLabels": {"app": "web"},
             "matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["z", "y"]}]}));
-        assert!(both.matches(&labels));
-        assert_eq!(both.to_string(), "a notin (y,z),app=web");
+        assert!(labels_and_expressions.matches(&labels));
+        assert_eq!(labels_and_expressions.to_string(), "a notin (y,z),app=web");
         assert!(Selector::from_object(Some(&json!({"matchExpressions": [{"key": "a", "operator": "Like"}]}))).is_err());
         assert_eq!(Selector::from_map(Some(&json!({}))), Selector::Nothing);
         assert!(Selector::from_map(Some(&labels)).matches(&labels));

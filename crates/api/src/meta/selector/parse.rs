@@ -26,7 +26,7 @@ struct Parser<'a> {
     rest: &'a str,
 }
 
-type Parsed<T> = Result<T, String>;
+type ParseResult<T> = Result<T, String>;
 
 impl<'a> Parser<'a> {
     /// Returns the next token and the text after it.
@@ -50,14 +50,14 @@ impl<'a> Parser<'a> {
         self.rest = rest;
         token
     }
-    fn expect(&mut self, symbol: &str, message_suffix: &str) -> Parsed<()> {
+    fn expect(&mut self, symbol: &str, message_suffix: &str) -> ParseResult<()> {
         match self.next() {
             Token::Symbol(s) if s == symbol => Ok(()),
             other => Err(unexpected_token(other, message_suffix)),
         }
     }
 
-    fn requirement(&mut self) -> Parsed<Requirement> {
+    fn requirement(&mut self) -> ParseResult<Requirement> {
         let negated = self.peek() == Token::Symbol("!");
         if negated {
             self.next();
@@ -72,8 +72,8 @@ impl<'a> Parser<'a> {
         }
         let token = self.next();
         let (operator, mut values) = match token {
-            Token::Word("in") => (Operator::In, self.set()?),
-            Token::Word("notin") => (Operator::NotIn, self.set()?),
+            Token::Word("in") => (Operator::In, self.value_set()?),
+            Token::Word("notin") => (Operator::NotIn, self.value_set()?),
             Token::Symbol("=" | "==") => (Operator::In, vec![self.value()?]),
             Token::Symbol("!=") => (Operator::NotIn, vec![self.value()?]),
             Token::Symbol(">") => (Operator::GreaterThan, vec![self.value()?]),
@@ -86,7 +86,7 @@ impl<'a> Parser<'a> {
         Ok(Requirement { key: key.into(), operator, values })
     }
 
-    fn value(&mut self) -> Parsed<SmolStr> {
+    fn value(&mut self) -> ParseResult<SmolStr> {
         match self.peek() {
             Token::End | Token::Symbol(",") => Ok(SmolStr::default()),
             Token::Word(w) => {
@@ -98,7 +98,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a set of values, such as `(a, b)`. An omitted element, as in `(a,,b)`, stands for the empty string.
-    fn set(&mut self) -> Parsed<Vec<SmolStr>> {
+    fn value_set(&mut self) -> ParseResult<Vec<SmolStr>> {
         self.expect("(", " expected: '('")?;
         if self.peek() == Token::Symbol(")") {
             self.next();
@@ -127,7 +127,7 @@ fn unexpected_token(token: Token<'_>, message_suffix: &str) -> String {
     format!("found '{}'{message_suffix}", token.text())
 }
 
-fn problems_to_result(field: &str, value: &str, problems: &[String]) -> Parsed<()> {
+fn problems_to_result(field: &str, value: &str, problems: &[String]) -> ParseResult<()> {
     if problems.is_empty() {
         Ok(())
     } else {
@@ -135,11 +135,11 @@ fn problems_to_result(field: &str, value: &str, problems: &[String]) -> Parsed<(
     }
 }
 
-fn check_key(key: &str) -> Parsed<()> {
+fn check_key(key: &str) -> ParseResult<()> {
     problems_to_result("key", key, &names::qualified_name(key))
 }
 
-fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> Parsed<()> {
+fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> ParseResult<()> {
     match operator {
         Operator::GreaterThan | Operator::LessThan if values.iter().any(|v| v.parse::<i64>().is_err()) => {
             return Err(format!(
@@ -156,7 +156,7 @@ fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> Parsed<()>
 }
 
 /// Parses comma-separated requirements.
-pub(super) fn requirements(text: &str) -> Parsed<Vec<Requirement>> {
+pub(super) fn requirements(text: &str) -> ParseResult<Vec<Requirement>> {
     let mut parser = Parser { rest: text };
     let mut out = Vec::new();
     if parser.peek() == Token::End {
