@@ -32,7 +32,8 @@ pub struct Pools(BTreeMap<String, Vec<AddressRange>>);
 
 impl AddressRange {
     /// Parses `FIRST-LAST`, a network in CIDR notation, or a single address. The first and last addresses of an IPv4
-    /// network larger than /31 are excluded, since they may be the link's network and broadcast addresses.
+    /// network larger than /31 are excluded, since they may be the local network's own address and its broadcast
+    /// address.
     ///
     /// # Errors
     /// A one-line message if the text is not a valid range.

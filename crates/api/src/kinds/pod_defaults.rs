@@ -71,9 +71,9 @@ pub(crate) fn pod_only(spec: &mut Value) {
                 fill_requests_from_limits(resources);
             }
             if host_network {
-                for_each(container, "ports", |p| {
-                    let port = p.get("containerPort").and_then(Value::as_i64).unwrap_or_default();
-                    set_default_if_zero(p, "hostPort", port);
+                for_each(container, "ports", |port| {
+                    let container_port = port.get("containerPort").and_then(Value::as_i64).unwrap_or_default();
+                    set_default_if_zero(port, "hostPort", container_port);
                 });
             }
         });

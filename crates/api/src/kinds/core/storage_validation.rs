@@ -207,13 +207,13 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
         spec.required("must specify a volume type", out);
     }
     let has_flex_volume = source_types.contains(&"flexVolume");
-    for (index, source_type) in source_types.iter().filter(|source_key| **source_key != "flexVolume").enumerate() {
+    for (index, source_type) in source_types.iter().filter(|key| **key != "flexVolume").enumerate() {
         if index > 0 || (has_flex_volume && EXCLUDED_WITH_FLEX_VOLUME.contains(source_type)) {
             spec.field(source_type).forbidden("may not specify more than 1 volume type", out);
         }
     }
-    for source_key in ["hostPath", "local"].iter().filter(|source_key| source_types.contains(source_key)) {
-        spec.field(source_key).field("path").require(out);
+    for source_type in ["hostPath", "local"].iter().filter(|key| source_types.contains(key)) {
+        spec.field(source_type).field("path").require(out);
     }
     validate_host_path(&spec.field("hostPath"), out);
     validate_source_options(spec, out);

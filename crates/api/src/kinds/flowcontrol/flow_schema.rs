@@ -63,7 +63,7 @@ impl Strategy for FlowSchema {
         if distinguisher.is_present() {
             distinguisher.field("type").one_of(&["ByNamespace", "ByUser"], out);
         }
-        spec.field("rules").items().for_each(|rule| self::validate_rule(&rule, out));
+        spec.field("rules").items().for_each(|rule| validate_rule(&rule, out));
     }
 }
 
