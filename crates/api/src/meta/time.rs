@@ -71,8 +71,8 @@ pub fn human_duration(seconds: i64) -> String {
 const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
+    ("µs", 1_000), // The micro sign, U+00B5.
+    ("μs", 1_000), // The Greek letter mu, U+03BC.
     ("ms", 1_000_000),
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),

@@ -33,11 +33,13 @@ pub fn validate(def: &KindDef, obj: &Value, old: Option<&Value>, out: &mut Cause
 fn validate_name(def: &KindDef, meta: &Field<'_, '_>, out: &mut Causes) {
     let prefix = meta.field("generateName");
     if prefix.is_set() {
-        prefix.invalid_each(names::object_name(def.name_rule, prefix.text(), true), out);
+        let is_prefix = true;
+        prefix.invalid_each(names::object_name(def.name_rule, prefix.text(), is_prefix), out);
     }
     let name = meta.field("name");
     if name.is_set() {
-        name.invalid_each(names::object_name(def.name_rule, name.text(), false), out);
+        let is_prefix = false;
+        name.invalid_each(names::object_name(def.name_rule, name.text(), is_prefix), out);
     } else {
         name.required("name or generateName is required", out);
     }

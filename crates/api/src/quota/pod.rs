@@ -18,8 +18,7 @@ pub fn usage(pod: &Value) -> ResourceList {
     if matches!(tree::text(pod, "status.phase"), "Succeeded" | "Failed") {
         return ResourceList::new();
     }
-    let empty = Value::Null;
-    let spec = pod.get("spec").unwrap_or(&empty);
+    let spec = pod.get("spec").unwrap_or(&tree::NULL);
     let mut used = to_quota_resources(&pod_resources(spec, "requests"), &pod_resources(spec, "limits"));
     used.insert("pods".into(), Quantity::from_int(1));
     used

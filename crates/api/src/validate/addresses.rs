@@ -60,6 +60,7 @@ pub fn endpoint_ip_error(address: IpAddr) -> Option<String> {
     };
     let link_local_multicast = match address {
         IpAddr::V4(v4) => matches!(v4.octets(), [224, 0, 0, _]),
+        // The mask ignores the multicast flags; the scope 2 is link-local.
         IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
     };
     if address.is_unspecified() {

@@ -26,7 +26,8 @@ fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes
         validate_field_ref(&field_ref, &ENV_FIELDS, out);
     }
     if resource_ref.is_present() {
-        validate_resource_field_ref(&resource_ref, false, out);
+        let in_volume = false;
+        validate_resource_field_ref(&resource_ref, in_volume, out);
     }
     for key in ["configMapKeyRef", "secretKeyRef"] {
         let reference = source.field(key);

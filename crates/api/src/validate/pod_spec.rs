@@ -18,7 +18,8 @@ const HOSTNAME_MAX: usize = 64;
 
 /// Validates the spec of a pod. On update, [`super::pod_update()`] also checks which fields have changed.
 pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
-    pod_spec(spec, true, out);
+    let is_pod = true;
+    pod_spec(spec, is_pod, out);
     if !spec.field("serviceAccountName").is_set() {
         for volume in spec.field("volumes").items() {
             let projected = volume.field("projected");

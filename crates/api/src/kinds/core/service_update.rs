@@ -85,9 +85,9 @@ fn keep_node_ports(spec: &mut Value, old: &Value) {
     let requested_node_ports: HashSet<i64> = ports.iter().filter_map(node_port).collect();
     let port_names: HashSet<String> = ports.iter().map(name).collect();
     let old_node_ports = || tree::list(old, "ports").iter().filter_map(|p| Some((p, node_port(p)?)));
-    let old_node_ports = || old_node_ports().filter(|(_, number)| !requested_node_ports.contains(number));
-    let by_name: HashMap<_, i64> = old_node_ports().map(|(p, number)| (name(p), number)).collect();
-    let by_protocol_and_port: HashMap<_, i64> = old_node_ports()
+    let inheritable_ports = || old_node_ports().filter(|(_, number)| !requested_node_ports.contains(number));
+    let by_name: HashMap<_, i64> = inheritable_ports().map(|(p, number)| (name(p), number)).collect();
+    let by_protocol_and_port: HashMap<_, i64> = inheritable_ports()
         .filter(|(p, _)| !port_names.contains(&name(p)))
         .map(|(p, number)| (protocol_and_port(p), number))
         .collect();

@@ -6,12 +6,14 @@ use crate::kinds::core::event::{Event, SELECTABLE_REFERENCE_FIELDS};
 use crate::tree;
 use serde_json::Value;
 
+const CORE_GROUP: &str = "";
+
 pub(super) fn kind_def() -> KindDef {
     let builder = KindDefBuilder::new("events.k8s.io", "v1", "Event", "events")
         .short_names(&["ev"])
         .create_on_update()
         .ttl(super::TTL_SECONDS)
-        .stored_as("", from_stored, to_stored);
+        .stored_as(CORE_GROUP, from_stored, to_stored);
     // The selectable fields must be in the same order as in the core group, because both groups share cached field
     // values and look them up by position.
     SELECTABLE_REFERENCE_FIELDS

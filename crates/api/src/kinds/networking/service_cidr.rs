@@ -28,11 +28,10 @@ struct ServiceCidr;
 impl Strategy for ServiceCidr {
     /// Adds a finalizer to new objects, so that no range is deleted while its addresses are in use.
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
-        let metadata = obj.get_mut("metadata").filter(|_| old.is_none());
-        if let Some(Value::Array(finalizers)) = metadata.and_then(|m| {
-            tree::set_if_absent(m, "finalizers", Vec::<Value>::new());
-            m.get_mut("finalizers")
-        }) && !finalizers.iter().any(|f| f == SERVICE_CIDR_FINALIZER)
+        let (None, Some(metadata)) = (old, obj.get_mut("metadata")) else { return };
+        tree::set_if_absent(metadata, "finalizers", Vec::<Value>::new());
+        if let Some(Value::Array(finalizers)) = metadata.get_mut("finalizers")
+            && !finalizers.iter().any(|f| f == SERVICE_CIDR_FINALIZER)
         {
             finalizers.push(SERVICE_CIDR_FINALIZER.into());
         }

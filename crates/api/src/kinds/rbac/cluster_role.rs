@@ -23,7 +23,8 @@ impl Strategy for ClusterRole {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        super::rules::validate(&root.field("rules"), false, out);
+        let namespaced = false;
+        super::rules::validate(&root.field("rules"), namespaced, out);
         let aggregation = root.field("aggregationRule");
         let selectors = aggregation.field("clusterRoleSelectors");
         if aggregation.is_present() && selectors.is_empty() {

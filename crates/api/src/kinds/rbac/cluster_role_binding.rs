@@ -22,6 +22,7 @@ impl Strategy for ClusterRoleBinding {
         super::bindings::set_defaults(obj);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
-        super::bindings::validate(&Field::root(obj), old, false, out);
+        let namespaced = false;
+        super::bindings::validate(&Field::root(obj), old, namespaced, out);
     }
 }

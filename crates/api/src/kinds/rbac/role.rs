@@ -21,6 +21,7 @@ impl Strategy for Role {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        super::rules::validate(&root.field("rules"), true, out);
+        let namespaced = true;
+        super::rules::validate(&root.field("rules"), namespaced, out);
     }
 }

@@ -21,6 +21,7 @@ impl Strategy for RoleBinding {
         super::bindings::set_defaults(obj);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
-        super::bindings::validate(&Field::root(obj), old, true, out);
+        let namespaced = true;
+        super::bindings::validate(&Field::root(obj), old, namespaced, out);
     }
 }

@@ -185,7 +185,7 @@ mod tests {
 
     fn object_meta() -> ObjectMeta {
         let mut fields = vec![SmolStr::default(); 9];
-        fields[0] = "n1".into();
+        fields[0] = "n1".into(); // A pod's first selectable field is `spec.nodeName`.
         ObjectMeta { name: "a".into(), namespace: "ns".into(), selectable_fields: fields, ..ObjectMeta::default() }
     }
 
