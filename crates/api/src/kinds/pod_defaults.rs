@@ -137,7 +137,7 @@ fn set_container_defaults(container: &mut Value) {
     // Typed clients such as client-go always send this field. Setting it here ensures that a template still equals the
     // stored one after such a client has read it and written it back, as `kubectl rollout undo` does.
     set_if_absent(container, "resources", Map::new());
-    for_each(container, "ports", |probe| set_default(probe, "protocol", "TCP"));
+    for_each(container, "ports", |port| set_default(port, "protocol", "TCP"));
     for_each(container, "env", |variable| {
         if let Some(value_from) = variable.get_mut("valueFrom") {
             set_field_ref_defaults(value_from);
@@ -255,7 +255,7 @@ const SOURCES_WITH_MODE: [&str; 4] = ["secret", "configMap", "downwardAPI", "pro
 
 fn set_volume_defaults(volume: &mut Value) {
     let Some(map) = volume.as_object() else { return };
-    if map.iter().all(|(key, source_type)| key == "name" || source_type.is_null()) {
+    if map.iter().all(|(key, value)| key == "name" || value.is_null()) {
         set_if_absent(volume, "emptyDir", Map::new());
         return;
     }

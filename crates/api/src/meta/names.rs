@@ -29,7 +29,8 @@ fn is_lower_alphanumeric(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
 }
 
-/// True if the first and last bytes satisfy `is_valid_edge` and all bytes satisfy `is_valid_byte`. False for an empty string.
+/// True if the first and last bytes satisfy `is_valid_edge` and all bytes satisfy `is_valid_byte`. False for an empty
+/// string.
 fn matches_bytes(text: &str, is_valid_edge: impl Fn(u8) -> bool, is_valid_byte: impl Fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
     match (bytes.first(), bytes.last()) {

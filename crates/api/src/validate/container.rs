@@ -33,8 +33,8 @@ pub(super) struct PodContext<'v> {
     pub(super) host_users: bool,
 }
 
-/// Validates a container, reporting errors in the same order as Kubernetes. `seen_names` collects the container names seen
-/// so far, to detect duplicates.
+/// Validates a container, reporting errors in the same order as Kubernetes. `seen_names` collects the container names
+/// seen so far, to detect duplicates.
 pub(super) fn container<'v>(
     container: &Field<'_, 'v>,
     container_type: ContainerType,

@@ -208,7 +208,9 @@ mod tests {
             "spec": {
                 "nodeSelector": {"beta.kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64"},
                 "affinity": {
-                    "nodeAffinity": {(PREFERRED_DURING_SCHEDULING): [{"preference": {"matchExpressions": [{"key": "beta.kubernetes.io/arch"}]}}]},
+                    "nodeAffinity": {(PREFERRED_DURING_SCHEDULING): [
+                        {"preference": {"matchExpressions": [{"key": "beta.kubernetes.io/arch"}]}},
+                    ]},
                     "podAntiAffinity": {(REQUIRED_DURING_SCHEDULING): [{"topologyKey": "a"}, {"labelSelector": {}}]},
                 },
                 "volumes": [

@@ -13,7 +13,7 @@ enum MetadataField {
     Name,
     Namespace,
     /// Index into [`ObjectMeta::selectable_fields`].
-    Field(usize),
+    Selectable(usize),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl FieldSelector {
     }
     /// Returns the value that the selector requires for the kind's selectable field at `index`, if any.
     pub fn field(&self, index: usize) -> Option<&str> {
-        self.required(MetadataField::Field(index))
+        self.required(MetadataField::Selectable(index))
     }
     fn required(&self, source: MetadataField) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.source == source).map(|t| t.value.as_str())
@@ -104,7 +104,7 @@ fn field_value(meta: &ObjectMeta, source: MetadataField) -> &str {
     match source {
         MetadataField::Name => &meta.name,
         MetadataField::Namespace => &meta.namespace,
-        MetadataField::Field(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
+        MetadataField::Selectable(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
     }
 }
 
@@ -118,7 +118,7 @@ fn resolve_field(def: &KindDef, field: &str) -> Result<MetadataField, String> {
         _ => {}
     }
     let is_field = |s: &crate::kind::SelectableField| s.path == field || s.alias.as_deref() == Some(field);
-    def.selectable_fields.iter().position(is_field).map(MetadataField::Field).ok_or_else(|| {
+    def.selectable_fields.iter().position(is_field).map(MetadataField::Selectable).ok_or_else(|| {
         if has_only_default_fields {
             format!("\"{field}\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         } else {
