@@ -80,8 +80,8 @@ fn extract_descriptions(source: &str, text: &mut String) {
     let mut doc: Vec<&str> = Vec::new();
     let mut in_struct = false;
     for line in source.lines().map(str::trim) {
-        if let Some(words) = line.strip_prefix("///") {
-            doc.push(words.trim());
+        if let Some(doc_line) = line.strip_prefix("///") {
+            doc.push(doc_line.trim());
         } else if line.starts_with("pub struct ") && !in_struct {
             in_struct = true;
             push_entry(text, '=', name, &mut doc);
@@ -108,10 +108,11 @@ fn push_entry(text: &mut String, line_prefix: char, name: &str, doc: &mut Vec<&s
     text.push('\t');
     // Join the lines with U+0001, which keeps paragraphs separate; a line feed would end the entry. Then undo the
     // backslash escapes that the doc comments contain.
-    let plain = doc.join("\u{1}");
-    let plain =
-        [r"\<", r"\>", r"\[", r"\]", r"\\"].iter().fold(plain, |text, escaped| text.replace(escaped, &escaped[1..]));
-    text.push_str(&plain);
+    let description = doc.join("\u{1}");
+    let description = [r"\<", r"\>", r"\[", r"\]", r"\\"]
+        .iter()
+        .fold(description, |text, escaped| text.replace(escaped, &escaped[1..]));
+    text.push_str(&description);
     text.push('\n');
     doc.clear();
 }

@@ -10,21 +10,21 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 #[derive(serde::Deserialize)]
-struct Golden {
+struct GoldenFile {
     group: String,
     plural: String,
     /// Each entry pairs a request body with the object that is read back after defaulting. Both omit `kind` and
     /// `apiVersion`, and also `metadata` unless it matters. The expected object may omit zero values that are always
     /// written (`status: {}`).
     #[serde(default)]
-    defaulted: Vec<Defaulted>,
+    defaulted: Vec<DefaultingCase>,
     /// Stored objects, each with the table cells that are expected one hour after its creation.
     #[serde(default)]
     rows: Vec<(Value, Vec<Value>)>,
 }
 
 #[derive(serde::Deserialize)]
-struct Defaulted {
+struct DefaultingCase {
     /// The API version; the preferred one by default.
     version: Option<String>,
     from: Value,
@@ -33,7 +33,7 @@ struct Defaulted {
 
 /// The part of a file in `cases/` that this test needs.
 #[derive(serde::Deserialize)]
-struct Cases {
+struct CaseFile {
     group: String,
     plural: String,
     base: Value,
@@ -46,7 +46,7 @@ struct Case {
     expect: Vec<String>,
 }
 
-const CREATED: &str = "2026-01-01T00:00:00Z";
+const CREATION_TIMESTAMP: &str = "2026-01-01T00:00:00Z";
 const NOW: &str = "2026-01-01T01:00:00Z";
 
 fn read_files<F: serde::de::DeserializeOwned>(directory: &str) -> Vec<F> {
@@ -125,20 +125,21 @@ fn check_protobuf_round_trip(def: &KindDef, version: &ServedVersion, tree: &Valu
 
 #[test]
 fn every_served_kind_has_golden_data_and_validation_cases() {
-    let golden: Vec<Golden> = read_files("golden");
-    let cases: Vec<Cases> = read_files("cases");
+    let golden_files: Vec<GoldenFile> = read_files("golden");
+    let cases: Vec<CaseFile> = read_files("cases");
     let discovery_rows = include_str!("data/resources.txt");
-    let mut missing = Vec::new();
+    let mut problems = Vec::new();
     for def in served_kinds() {
         let name = format!("{}.{}", def.plural, def.group);
-        let mut files = golden.iter().filter(|g| g.group == def.group && g.plural == def.plural);
+        let mut files = golden_files.iter().filter(|g| g.group == def.group && g.plural == def.plural);
         let (file, duplicate) = (files.next(), files.next());
         if duplicate.is_some() {
-            missing.push(format!("{name} has two golden files"));
+            problems.push(format!("{name} has two golden files"));
         }
         let has_table_row = file.is_some_and(|g| !g.rows.is_empty()) || !has_verb(def, "get");
         let covered_version_count = file.map_or(0, |g| {
-            let version_of = |d: &Defaulted| d.version.clone().unwrap_or_else(|| def.served[0].version.to_string());
+            let version_of =
+                |d: &DefaultingCase| d.version.clone().unwrap_or_else(|| def.served[0].version.to_string());
             def.served.iter().filter(|s| g.defaulted.iter().any(|d| version_of(d) == s.version)).count()
         });
         let has_invalid_case = cases
@@ -153,15 +154,15 @@ fn every_served_kind_has_golden_data_and_validation_cases() {
             (discovery_rows.contains(&format!(" {} {} ", def.plural, def.kind)), "no discovery row"),
         ] {
             if !is_present {
-                missing.push(format!("{name}: {message}"));
+                problems.push(format!("{name}: {message}"));
             }
         }
     }
-    for g in &golden {
+    for g in &golden_files {
         let is_served = served_kinds().any(|def| g.group == def.group && g.plural == def.plural);
         assert!(is_served, "{} {} is not a served kind", g.group, g.plural);
     }
-    assert!(missing.is_empty(), "{}", missing.join("\n"));
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 /// Review kinds that accept any input, and kinds that no client writes.
@@ -171,7 +172,7 @@ const KINDS_WITHOUT_VALIDATION: [&str; 4] =
 #[test]
 fn defaults_match_the_golden_files() {
     let mut failures = BTreeMap::new();
-    for golden in read_files::<Golden>("golden") {
+    for golden in read_files::<GoldenFile>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for case in &golden.defaulted {
             let version = case.version.as_ref().map_or(&def.served[0], |v| def.version(v).expect("a version"));
@@ -187,9 +188,9 @@ fn defaults_match_the_golden_files() {
             // YAML must give the same result, and defaulting must be idempotent.
             let yaml = codec::to_yaml(&body).expect("YAML");
             assert_eq!(create(def, version, BodyType::Yaml, yaml.as_bytes()), stored, "{} as YAML", golden.plural);
-            let mut again = stored.clone();
-            def.strategy.set_defaults(&mut again);
-            assert_eq!(again, stored, "{} must not change when defaulted again", golden.plural);
+            let mut defaulted_again = stored.clone();
+            def.strategy.set_defaults(&mut defaulted_again);
+            assert_eq!(defaulted_again, stored, "{} must not change when defaulted again", golden.plural);
             if let Err(error) = check_protobuf_round_trip(def, version, &stored) {
                 failures.insert(format!("{} as protobuf", golden.plural), format!("{stored}\n{error}"));
             }
@@ -200,12 +201,12 @@ fn defaults_match_the_golden_files() {
 
 #[test]
 fn table_rows_match_the_golden_files() {
-    for golden in read_files::<Golden>("golden") {
+    for golden in read_files::<GoldenFile>("golden") {
         let def = kinds::find(&golden.group, &golden.plural).expect("a kind");
         for (object, cells) in &golden.rows {
             let mut object = object.clone();
             object["metadata"]["name"] = "a".into();
-            object["metadata"]["creationTimestamp"] = CREATED.into();
+            object["metadata"]["creationTimestamp"] = CREATION_TIMESTAMP.into();
             let meta = codec::object_meta(def, &object);
             let now = NOW.parse().expect("a time");
             let actual: Vec<Value> =
@@ -229,7 +230,7 @@ fn kinds_that_share_storage_have_the_same_columns() {
 #[test]
 fn every_valid_object_round_trips_through_protobuf() {
     let mut count = 0;
-    for file in read_files::<Cases>("cases") {
+    for file in read_files::<CaseFile>("cases") {
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         let stored = create(def, &def.served[0], BodyType::Json, file.base.to_string().as_bytes());
         if let Err(error) = check_protobuf_round_trip(def, &def.served[0], &stored) {

@@ -22,14 +22,15 @@ fn usage_matches_the_cases() {
     for case in cases {
         let def = kinds::by_kind("", &case.kind).expect("a kind");
         let hard = case.quota.pointer("/spec/hard").cloned().unwrap_or_else(|| {
-            let all = quota::usage(def, &case.object).into_keys().map(|name| (name.to_string(), Value::from("1")));
-            Value::Object(all.collect())
+            let default_limits =
+                quota::usage(def, &case.object).into_keys().map(|name| (name.to_string(), Value::from("1")));
+            Value::Object(default_limits.collect())
         });
         let mut quota_object = case.quota.clone();
         quota_object["spec"]["hard"] = hard;
         let quota = quota::Quota::from_object(&quota_object);
-        let counted = quota.limited_usage(def, &case.object);
-        let actual: BTreeMap<String, String> = counted.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
+        let usage = quota.limited_usage(def, &case.object);
+        let actual: BTreeMap<String, String> = usage.iter().map(|(n, a)| (n.to_string(), a.to_string())).collect();
         assert_eq!(actual, case.counted, "{}", case.name);
         assert_eq!(def.strategy.missing_for_quota(&case.object, &quota), case.missing, "{}", case.name);
     }

@@ -20,10 +20,14 @@ fn join_sorted<S: AsRef<str>>(words: &[S]) -> String {
 
 /// Formats a subresource as `name=Kind[verbs]`. The kind is prefixed with its group and version if they differ from the
 /// parent resource's.
-fn format_subresource(def: &KindDef, s: &Subresource) -> String {
-    let is_same_group_version = s.group == def.group && s.version == def.served[0].version;
-    let kind = if is_same_group_version { s.kind.to_string() } else { format!("{}/{}:{}", s.group, s.version, s.kind) };
-    format!("{}={kind}[{}]", s.name, join_sorted(&s.verbs))
+fn format_subresource(def: &KindDef, subresource: &Subresource) -> String {
+    let is_same_group_version = subresource.group == def.group && subresource.version == def.served[0].version;
+    let kind = if is_same_group_version {
+        subresource.kind.to_string()
+    } else {
+        format!("{}/{}:{}", subresource.group, subresource.version, subresource.kind)
+    };
+    format!("{}={kind}[{}]", subresource.name, join_sorted(&subresource.verbs))
 }
 
 /// Formats one version of a kind like a line in the reference data.
@@ -32,7 +36,7 @@ fn resource_line(def: &KindDef, version: &str) -> String {
     let scope = if def.scope == Scope::Namespaced { "namespaced" } else { "cluster" };
     let mut subresources: Vec<String> = def.subresources.iter().map(|s| format_subresource(def, s)).collect();
     subresources.sort();
-    let join_names = |w: &[smol_str::SmolStr]| w.join(",");
+    let join_names = |names: &[smol_str::SmolStr]| names.join(",");
     format!(
         "{api_version} {} {} {scope} {} | {} | {} | {}",
         def.plural,
@@ -70,12 +74,12 @@ fn columns_match_the_reference_data() {
 
 #[test]
 fn resource_names_are_unique_within_a_group() {
-    let mut seen = BTreeMap::new();
+    let mut kinds_by_name = BTreeMap::new();
     for def in kinds::table() {
         let names = [&def.plural, &def.singular].into_iter().chain(&def.short_names);
         for name in names.collect::<BTreeSet<_>>() {
-            let other = seen.insert((def.group.clone(), name.clone()), def.kind.clone());
-            assert_eq!(other, None, "{name} in group {:?} is also used by {}", def.group, def.kind);
+            let other_kind = kinds_by_name.insert((def.group.clone(), name.clone()), def.kind.clone());
+            assert_eq!(other_kind, None, "{name} in group {:?} is also used by {}", def.group, def.kind);
         }
     }
 }

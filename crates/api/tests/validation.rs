@@ -69,14 +69,14 @@ fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subreso
 fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     let mut body = base.clone();
     case.set.iter().for_each(|(pointer, value)| set_pointer(&mut body, pointer, value));
-    let (created, mut causes) = decode_and_validate(def, &body, None, "");
+    let (stored, mut causes) = decode_and_validate(def, &body, None, "");
     if let Some(changes) = &case.update {
         if !causes.is_empty() {
             return Some(format!("the object is already invalid before the update: {causes:#?}"));
         }
-        let mut changed = codec::served_tree(def, &def.served[0], created.clone());
-        changes.iter().for_each(|(pointer, value)| set_pointer(&mut changed, pointer, value));
-        causes = decode_and_validate(def, &changed, Some(&created), &case.subresource).1;
+        let mut update_body = codec::served_tree(def, &def.served[0], stored.clone());
+        changes.iter().for_each(|(pointer, value)| set_pointer(&mut update_body, pointer, value));
+        causes = decode_and_validate(def, &update_body, Some(&stored), &case.subresource).1;
     }
     let cause_matches = |have: &String, want: &String| match want.strip_suffix("...") {
         Some(prefix) => have.starts_with(prefix),
@@ -89,20 +89,20 @@ fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
 #[test]
 fn validation_errors_match_the_cases() {
     let directory = Path::new("tests/cases");
-    let (mut count, mut failures) = (0, Vec::new());
+    let (mut case_count, mut failures) = (0, Vec::new());
     for entry in std::fs::read_dir(directory).expect("the directory of cases") {
         let path = entry.expect("an entry").path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let file_name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).expect("a file");
-        let file: CaseFile = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{name}: {e}"));
+        let file: CaseFile = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{file_name}: {e}"));
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         for case in &file.cases {
-            failures.extend(run_case(def, &file.base, case).map(|f| format!("{name}: {}\n{f}", case.name)));
-            count += 1;
+            failures.extend(run_case(def, &file.base, case).map(|f| format!("{file_name}: {}\n{f}", case.name)));
+            case_count += 1;
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert!(count > 100, "only {count} cases were found");
+    assert!(case_count > 100, "only {case_count} cases were found");
 }
 
 #[test]
@@ -115,19 +115,19 @@ fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
             serde_json::json!({"metadata": 1, "spec": [], "status": "x", "data": 5, "subjects": {}, "ports": "y"}),
             serde_json::json!([]),
         ] {
-            let mut once = sample.clone();
-            def.strategy.set_defaults(&mut once);
-            let mut twice = once.clone();
-            def.strategy.set_defaults(&mut twice);
-            assert_eq!(once, twice, "{}", def.kind);
+            let mut defaulted_once = sample.clone();
+            def.strategy.set_defaults(&mut defaulted_once);
+            let mut defaulted_twice = defaulted_once.clone();
+            def.strategy.set_defaults(&mut defaulted_twice);
+            assert_eq!(defaulted_once, defaulted_twice, "{}", def.kind);
             let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
-            let mut prepared = once.clone();
+            let mut prepared = defaulted_once.clone();
             def.strategy.prepare(&ctx, &mut prepared, None);
             def.strategy.validate(&ctx, &prepared, None, &mut Vec::new());
-            def.strategy.prepare(&ctx, &mut prepared, Some(&once));
-            def.strategy.validate(&ctx, &prepared, Some(&once), &mut Vec::new());
-            let meta = codec::object_meta(def, &once);
-            assert_eq!(def.strategy.cells(def, &once, &meta).len(), def.columns.len(), "{}", def.kind);
+            def.strategy.prepare(&ctx, &mut prepared, Some(&defaulted_once));
+            def.strategy.validate(&ctx, &prepared, Some(&defaulted_once), &mut Vec::new());
+            let meta = codec::object_meta(def, &defaulted_once);
+            assert_eq!(def.strategy.cells(def, &defaulted_once, &meta).len(), def.columns.len(), "{}", def.kind);
         }
     }
 }

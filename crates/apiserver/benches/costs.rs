@@ -162,29 +162,29 @@ async fn bench_watches() {
             .expect("a request");
         let mut body = test_server.server.handle(request).await.into_body().into_data_stream();
         watchers.push(tokio::spawn(async move {
-            let (mut events, mut chunks) = (0, 0);
+            let (mut event_count, mut chunk_count) = (0, 0);
             while let Some(Ok(chunk)) = body.next().await {
                 // Counts the events by the names of their objects, which all begin with `m`.
-                events += chunk.windows(9).filter(|w| w == b"\"name\":\"m").count();
-                chunks += 1;
-                if events >= EVENTS {
+                event_count += chunk.windows(9).filter(|w| w == b"\"name\":\"m").count();
+                chunk_count += 1;
+                if event_count >= EVENTS {
                     break;
                 }
             }
-            chunks
+            chunk_count
         }));
     }
     let start = Instant::now();
     for i in 0..EVENTS {
-        let map = objects::config_map(&format!("m{i}"), &"x".repeat(512));
-        assert_eq!(test_server.call("POST", CONFIG_MAPS, &map).await.code, 201);
+        let config_map = objects::config_map(&format!("m{i}"), &"x".repeat(512));
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &config_map).await.code, 201);
     }
-    let mut chunks = 0;
+    let mut chunk_count = 0;
     for watcher in watchers {
-        chunks += watcher.await.expect("the watcher ran");
+        chunk_count += watcher.await.expect("the watcher ran");
     }
     print_result("delivery to a watcher", start.elapsed(), WATCHERS * EVENTS);
-    println!("{:.1} events per chunk", (WATCHERS * EVENTS) as f64 / f64::from(chunks));
+    println!("{:.1} events per chunk", (WATCHERS * EVENTS) as f64 / f64::from(chunk_count));
 }
 
 /// Prints the mean duration of `work` on a copy of `input`. Making the copy and dropping the result are not timed.
@@ -219,11 +219,11 @@ impl Stages {
         let mut body = pod("pod");
         body["metadata"]["namespace"] = "default".into();
         let body = body.to_string();
-        let read = |body: &mut String| {
+        let decode_body = |body: &mut String| {
             codec::decode_body(BodyType::Json, body.as_bytes(), self.def, served, FieldValidation::Strict)
         };
-        measure_stage("decode the body", &body, read);
-        let mut pod = read(&mut body.clone()).expect("a pod").tree;
+        measure_stage("decode the body", &body, decode_body);
+        let mut pod = decode_body(&mut body.clone()).expect("a pod").tree;
         codec::reset_status(self.def, &mut pod);
         let track_fields = |pod: &mut Value| update_managers(self.def, &self.node, None, pod, &self.writer());
         measure_stage("create managed fields", &pod, track_fields);
@@ -268,7 +268,7 @@ impl Stages {
         measure_stage("mutating admission", pod, mutate);
         mutate(pod);
         let context = Context { def: self.def, subresource: "", now: self.now, dual_stack: false };
-        let check = |pod: &mut Value| {
+        let prepare_and_validate = |pod: &mut Value| {
             self.def.strategy.prepare(&context, pod, None);
             let mut causes = Vec::new();
             validate::metadata(&context, pod, None, &mut causes);
@@ -276,8 +276,8 @@ impl Stages {
             assert!(causes.is_empty(), "{causes:?}");
             validate::warnings(&context, pod, None)
         };
-        measure_stage("prepare and validate", pod, check);
-        check(pod);
+        measure_stage("prepare and validate", pod, prepare_and_validate);
+        prepare_and_validate(pod);
         measure_stage("validating admission", pod, |pod| {
             chain.validate(&request, Some(&*pod), &env).expect("the pod is admitted");
         });
@@ -344,8 +344,8 @@ impl Stages {
         let current = codec::served_tree(self.def, served, current);
         let body = br#"{"metadata":{"labels":{"round":"1"}}}"#;
         let patched = patch::apply_patch(PatchType::Merge, current, body, &self.node).expect("a patched pod");
-        let read = codec::decode_tree(patched.tree, Some(stored), self.def, served, FieldValidation::Strict);
-        read.expect("a pod").tree
+        let decoded = codec::decode_tree(patched.tree, Some(stored), self.def, served, FieldValidation::Strict);
+        decoded.expect("a pod").tree
     }
 }
 
@@ -367,8 +367,8 @@ async fn stages() {
     let settings = LogSettings { path, max_size: 100 << 20, max_backups: 1, max_age: SignedDuration::from_hours(1) };
     let log = Log::open(settings, test_server.clock.clone(), &mut prometheus_client::registry::Registry::default());
     let policy = Arc::new(Policy::standard().expect("a policy"));
-    let audited = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;
-    for (label, test_server) in [("create pod", &test_server), ("create pod, audited", &audited)] {
+    let audited_server = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;
+    for (label, test_server) in [("create pod", &test_server), ("create pod, audited", &audited_server)] {
         create_pods(label, test_server, env_number("COUNT", 20_000)).await;
     }
 }

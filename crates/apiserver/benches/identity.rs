@@ -127,8 +127,9 @@ impl Fixture {
     fn bench_requests(&self) {
         let (start, authorizer) = (START.parse().expect("a time"), UnionAuthorizer::new());
         let hour = jiff::SignedDuration::from_hours(1);
-        let issued = self.keys.client_certificate("jane", &["devs"], start, hour).expect("issued");
-        let chain: Vec<Vec<u8>> = certificates(&issued.chain).expect("a chain").iter().map(|c| c.to_vec()).collect();
+        let certificate = self.keys.client_certificate("jane", &["devs"], start, hour).expect("issued");
+        let chain: Vec<Vec<u8>> =
+            certificates(&certificate.chain).expect("a chain").iter().map(|c| c.to_vec()).collect();
         let credentials = Credentials { chain: &chain, now: self.now, path: "/api", ..Credentials::default() };
         print_row(
             "authenticate and authorise: certificate, warm",
@@ -189,19 +190,20 @@ fn bench_handshakes(signature_micros: f64) {
     #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
     let now = jiff::Timestamp::now();
     let keys = ClusterKeys::create(now).expect("keys");
-    let serving = keys.serving_certificate("a", &[], "cluster.local", now).expect("issued");
-    let server = Arc::new(tls::api_server(Identity::new(&serving).expect("an identity")).expect("settings"));
+    let serving_certificate = keys.serving_certificate("a", &[], "cluster.local", now).expect("issued");
+    let server_config =
+        Arc::new(tls::api_server(Identity::new(&serving_certificate).expect("an identity")).expect("settings"));
     let client_identity = Identity::new(&keys.admin_certificate(now).expect("issued")).expect("an identity");
     let trust = TrustStore::new(keys.server_ca.trusted()).expect("trust");
-    let mut client = tls::client(trust, Some(client_identity)).expect("settings");
-    client.resumption = Resumption::disabled();
-    let (client, listener) = (Arc::new(client), TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let mut client_config = tls::client(trust, Some(client_identity)).expect("settings");
+    client_config.resumption = Resumption::disabled();
+    let (client_config, listener) = (Arc::new(client_config), TcpListener::bind("127.0.0.1:0").expect("a port"));
     let address = listener.local_addr().expect("an address");
     let client_thread = std::thread::spawn(move || {
         for _ in 0..HANDSHAKES {
             let mut socket = TcpStream::connect(address).expect("connected");
             let name = "localhost".try_into().expect("a name");
-            let mut session = rustls::ClientConnection::new(client.clone(), name).expect("a session");
+            let mut session = rustls::ClientConnection::new(client_config.clone(), name).expect("a session");
             session.complete_io(&mut socket).expect("a handshake");
             // Reads any remaining data, such as session tickets, until the server closes the connection.
             std::io::copy(&mut rustls::Stream::new(&mut session, &mut socket), &mut std::io::sink()).ok();
@@ -210,7 +212,7 @@ fn bench_handshakes(signature_micros: f64) {
     let start = cpu_time();
     for _ in 0..HANDSHAKES {
         let (mut socket, _) = listener.accept().expect("a connection");
-        let mut session = rustls::ServerConnection::new(server.clone()).expect("a session");
+        let mut session = rustls::ServerConnection::new(server_config.clone()).expect("a session");
         while session.is_handshaking() {
             session.complete_io(&mut socket).expect("a handshake");
         }
@@ -250,11 +252,11 @@ async fn bench_quotas() {
             *elapsed += cpu_time() - start;
         }
     }
-    let [free, counted] = elapsed.map(|t| micros_per_round(t, PODS));
-    print_row("create a pod", free, "");
+    let [micros_without_quota, micros_with_quota] = elapsed.map(|t| micros_per_round(t, PODS));
+    print_row("create a pod", micros_without_quota, "");
     print_row(
         "create a pod that a quota counts",
-        counted,
-        &format!(">= 80 % of the rate without a quota; now {:.0} %", free / counted * 100.0),
+        micros_with_quota,
+        &format!(">= 80 % of the rate without a quota; now {:.0} %", micros_without_quota / micros_with_quota * 100.0),
     );
 }

@@ -108,21 +108,27 @@ fn escape_html(text: &str) -> String {
 }
 
 /// Returns a 403 status with the same message as Kubernetes.
-fn forbidden(a: &Attributes, reason: &str) -> Status {
+fn forbidden(attributes: &Attributes, reason: &str) -> Status {
     let suffix = if reason.is_empty() { String::new() } else { format!(": {reason}") };
-    if !a.is_resource() {
-        let message = format!("forbidden: User \"{}\" cannot {} path \"{}\"", a.user.name, a.verb, a.path);
+    if !attributes.is_resource() {
+        let message = format!(
+            "forbidden: User \"{}\" cannot {} path \"{}\"",
+            attributes.user.name, attributes.verb, attributes.path
+        );
         return Status::new(Reason::Forbidden, escape_html(&message) + &suffix);
     }
-    let resource =
-        if a.subresource.is_empty() { a.resource.clone() } else { format!("{}/{}", a.resource, a.subresource) };
-    let scope = match a.namespace.as_str() {
+    let resource = if attributes.subresource.is_empty() {
+        attributes.resource.clone()
+    } else {
+        format!("{}/{}", attributes.resource, attributes.subresource)
+    };
+    let scope = match attributes.namespace.as_str() {
         "" => "at the cluster scope".to_owned(),
         ns => format!("in the namespace \"{ns}\""),
     };
     let message = format!(
         "User \"{}\" cannot {} resource \"{resource}\" in API group \"{}\" {scope}",
-        a.user.name, a.verb, a.group
+        attributes.user.name, attributes.verb, attributes.group
     );
-    Status::forbidden(&a.group, &a.resource, &a.name, &(escape_html(&message) + &suffix))
+    Status::forbidden(&attributes.group, &attributes.resource, &attributes.name, &(escape_html(&message) + &suffix))
 }

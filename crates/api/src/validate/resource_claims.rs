@@ -15,10 +15,10 @@ const POD_CLAIM: GoStruct = GoStruct(&[
 
 /// Validates `spec.resourceClaims` and returns the claims' names, which containers may use.
 pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) -> BTreeSet<&'v str> {
-    let mut seen = Unique::default();
+    let mut seen_names = Unique::default();
     for claim in claims.items() {
         claim.field("name").require_valid(names::label, out);
-        seen.check(&claim.field("name"), out);
+        seen_names.check(&claim.field("name"), out);
         let sources = ["resourceClaimName", "resourceClaimTemplateName"].map(|key| claim.field(key));
         match sources.iter().filter(|source| source.is_present()).count() {
             0 => {
@@ -39,7 +39,7 @@ pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) 
 /// Validates a container's `resources.claims`. Each item must refer to one of the pod's claims or to a request in such
 /// a claim, and the items must not overlap.
 pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&str>, out: &mut Causes) {
-    let mut seen: HashMap<&str, HashSet<&str>> = HashMap::new();
+    let mut requests_by_claim: HashMap<&str, HashSet<&str>> = HashMap::new();
     for claim in claims.items() {
         let (name, request) = (claim.field("name").text(), claim.field("request"));
         if name.is_empty() {
@@ -48,7 +48,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
         }
         request.valid_if_set(names::label, out);
         let request = request.text();
-        let requests = seen.entry(name).or_default();
+        let requests = requests_by_claim.entry(name).or_default();
         // An item without a `request` field refers to the whole claim, so it overlaps with every request in that claim.
         if requests.contains("") || requests.contains(request) || (request.is_empty() && !requests.is_empty()) {
             let key = if request.is_empty() { name.to_owned() } else { format!("{name}/{request}") };

@@ -157,13 +157,13 @@ const TAINT: GoStruct = GoStruct(&[
 
 /// Validates the taints of a node.
 pub fn taints(taints: &Field<'_, '_>, out: &mut Causes) {
-    let mut seen = HashSet::new();
+    let mut seen_keys_and_effects = HashSet::new();
     for taint in taints.items() {
         let (key, value, effect) = (taint.field("key"), taint.field("value"), taint.field("effect"));
         key.require_valid(names::qualified_name, out);
         value.valid_if_present(names::label_value, out);
         effect.one_of(&EFFECTS, out);
-        if !seen.insert((key.text(), effect.text())) {
+        if !seen_keys_and_effects.insert((key.text(), effect.text())) {
             taint.duplicate_struct(&TAINT, out);
         }
     }

@@ -45,8 +45,8 @@ pub(super) fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     if spec.field("shareProcessNamespace").flag() && spec.field("hostPID").flag() {
         // Kubernetes reports the error under `securityContext`, although the field is in `spec`.
-        let shared = context.field("shareProcessNamespace");
-        shared.invalid_value(&true.into(), "ShareProcessNamespace and HostPID cannot both be enabled", out);
+        let reported_field = context.field("shareProcessNamespace");
+        reported_field.invalid_value(&true.into(), "ShareProcessNamespace and HostPID cannot both be enabled", out);
     }
     security_profiles::sysctls(spec, out);
     context.field("fsGroupChangePolicy").optional_one_of(&["Always", "OnRootMismatch"], out);

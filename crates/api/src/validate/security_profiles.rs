@@ -64,7 +64,7 @@ fn validate_profile<'v>(
 /// Validates the sysctls of a pod. Network and IPC sysctls are rejected if the pod shares that namespace with the host,
 /// because they would change the host's settings.
 pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (context, mut seen) = (spec.field("securityContext"), Unique::default());
+    let (context, mut seen_names) = (spec.field("securityContext"), Unique::default());
     let list = context.field("sysctls");
     for sysctl in list.items() {
         let name = sysctl.field("name");
@@ -74,7 +74,7 @@ pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
                 out,
             );
         }
-        seen.check(&name, out);
+        seen_names.check(&name, out);
         let dotted_name = name.text().replace('/', ".");
         let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| dotted_name.starts_with(prefix));
         if spec.field("hostNetwork").flag() && has_prefix(&["net."]) {

@@ -46,8 +46,8 @@ pub fn optional_workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Ca
     validate_label_selector(&selector, out);
     // A missing selector matches nothing, so it is reported as a mismatch with the template's labels.
     match Selector::from_object(Some(selector.value)) {
-        Ok(s) if s.is_everything() => selector.invalid(&format!("empty selector is invalid for {kind}"), out),
-        Ok(s) => validate_template_labels(spec, &s, out),
+        Ok(parsed) if parsed.is_everything() => selector.invalid(&format!("empty selector is invalid for {kind}"), out),
+        Ok(parsed) => validate_template_labels(spec, &parsed, out),
         Err(_) => {}
     }
 }

@@ -56,20 +56,20 @@ const SOURCES: [(&str, &[&str]); 30] = [
 
 /// Validates `spec.volumes` in a pod or a template, and returns the volumes that are valid.
 pub(super) fn volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
-    let mut valid = HashMap::new();
+    let mut valid_volumes = HashMap::new();
     for volume in volumes.items() {
         let errors_before = out.len();
         validate_volume_source(&volume, is_pod, out);
         let name = volume.field("name");
         name.require_valid(names::label, out);
-        if valid.contains_key(name.text()) {
+        if valid_volumes.contains_key(name.text()) {
             name.duplicate(out);
         }
         if out.len() == errors_before {
-            valid.insert(name.text(), volume.value);
+            valid_volumes.insert(name.text(), volume.value);
         }
     }
-    Volumes(valid)
+    Volumes(valid_volumes)
 }
 
 fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
@@ -109,8 +109,8 @@ fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes
         }
         _ => {}
     }
-    for (extra, _) in sources {
-        volume.field(extra).forbidden("may not specify more than 1 volume type", out);
+    for (extra_source_type, _) in sources {
+        volume.field(extra_source_type).forbidden("may not specify more than 1 volume type", out);
     }
 }
 
@@ -206,13 +206,13 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
         }
     };
     for projection in projections.items() {
-        let mut count = 0;
+        let mut source_count = 0;
         for source_type in ["secret", "configMap"] {
             let object = projection.field(source_type);
             if !object.is_present() {
                 continue;
             }
-            count += 1;
+            source_count += 1;
             object.field("name").require(out);
             for item in object.field("items").items() {
                 validate_key_to_path(&item, out);
@@ -221,7 +221,7 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
         }
         let (downward_api, token) = (projection.field("downwardAPI"), projection.field("serviceAccountToken"));
         if downward_api.is_present() {
-            count += 1;
+            source_count += 1;
             for file in downward_api.field("items").items() {
                 validate_downward_api_file(&downward_api.with_value(file.value), out);
                 let path = file.field("path").text();
@@ -229,12 +229,12 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
             }
         }
         if token.is_present() {
-            count += 1;
+            source_count += 1;
             // Kubernetes reports the token's `path` directly under the projected volume source.
             let reported_path = source.field("path");
             validate_token_projection(&token, &reported_path.with_value(token.field("path").value), out);
         }
-        if count > 1 {
+        if source_count > 1 {
             projection.forbidden("may not specify more than 1 volume type per source", out);
         }
     }

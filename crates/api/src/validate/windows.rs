@@ -86,11 +86,11 @@ fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], message: &str, out: &m
 /// Validates the `windowsOptions` of a pod or container.
 pub(super) fn options(options: &Field<'_, '_>, out: &mut Causes) {
     options.field("gmsaCredentialSpecName").valid_if_present(names::subdomain, out);
-    let spec = options.field("gmsaCredentialSpec");
-    if spec.is_present() && spec.text().is_empty() {
-        spec.invalid("gmsaCredentialSpec cannot be an empty string", out);
-    } else if spec.text().len() > CREDENTIAL_SPEC_MAX {
-        spec.invalid("gmsaCredentialSpec size must be under 64 KiB", out);
+    let credential_spec = options.field("gmsaCredentialSpec");
+    if credential_spec.is_present() && credential_spec.text().is_empty() {
+        credential_spec.invalid("gmsaCredentialSpec cannot be an empty string", out);
+    } else if credential_spec.text().len() > CREDENTIAL_SPEC_MAX {
+        credential_spec.invalid("gmsaCredentialSpec size must be under 64 KiB", out);
     }
     let user = options.field("runAsUserName");
     if user.is_present()
@@ -142,11 +142,11 @@ fn is_netbios_name(domain: &str) -> bool {
 }
 
 fn is_dns_name(domain: &str) -> bool {
-    let is_valid_label = |l: &str| {
+    let is_valid_label = |label: &str| {
         let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
-        is_valid_edge(l.chars().next())
-            && is_valid_edge(l.chars().last())
-            && l.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        is_valid_edge(label.chars().next())
+            && is_valid_edge(label.chars().last())
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
     domain.split('.').all(is_valid_label)
 }

@@ -12,9 +12,9 @@ const UID_HEADER: &str = "impersonate-uid";
 const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
 const AUTHENTICATION_API_GROUP: &str = "authentication.k8s.io";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
-const AUTHENTICATED: &str = "system:authenticated";
-const ANONYMOUS: &str = "system:anonymous";
-const UNAUTHENTICATED: &str = "system:unauthenticated";
+const AUTHENTICATED_GROUP: &str = "system:authenticated";
+const ANONYMOUS_USER: &str = "system:anonymous";
+const UNAUTHENTICATED_GROUP: &str = "system:unauthenticated";
 
 impl Access {
     /// Returns the effective user of a request: the caller, or the user that the impersonation headers specify.
@@ -71,19 +71,19 @@ fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attribute
         name: name.into(),
         ..Attributes::default()
     };
-    let mut out = Vec::new();
+    let mut requests = Vec::new();
     match parse_service_account(&target.name) {
-        Some((namespace, name)) => out.push(request("", "serviceaccounts", "", namespace, name)),
-        None => out.push(request("", "users", "", "", &target.name)),
+        Some((namespace, name)) => requests.push(request("", "serviceaccounts", "", namespace, name)),
+        None => requests.push(request("", "users", "", "", &target.name)),
     }
-    out.extend(target.groups.iter().map(|g| request("", "groups", "", "", g)));
+    requests.extend(target.groups.iter().map(|g| request("", "groups", "", "", g)));
     if !target.uid.is_empty() {
-        out.push(request(AUTHENTICATION_API_GROUP, "uids", "", "", &target.uid));
+        requests.push(request(AUTHENTICATION_API_GROUP, "uids", "", "", &target.uid));
     }
     for (key, values) in &target.extra {
-        out.extend(values.iter().map(|v| request(AUTHENTICATION_API_GROUP, "userextras", key, "", v)));
+        requests.extend(values.iter().map(|v| request(AUTHENTICATION_API_GROUP, "userextras", key, "", v)));
     }
-    out
+    requests
 }
 
 fn parse_service_account(name: &str) -> Option<(&str, &str)> {
@@ -98,8 +98,8 @@ fn add_implied_groups(mut user: UserInfo) -> UserInfo {
     {
         user.groups = UserInfo::service_account(namespace, name).groups;
     }
-    let group = if user.name == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED };
-    if !user.is_in(UNAUTHENTICATED) && !user.is_in(group) {
+    let group = if user.name == ANONYMOUS_USER { UNAUTHENTICATED_GROUP } else { AUTHENTICATED_GROUP };
+    if !user.is_in(UNAUTHENTICATED_GROUP) && !user.is_in(group) {
         user.groups.push(group.into());
     }
     user
@@ -137,12 +137,12 @@ mod tests {
     #[test]
     fn anonymous_users_stay_unauthenticated() {
         for (name, groups, expected) in [
-            ("jane", vec![], vec![AUTHENTICATED]),
-            ("jane", vec!["dev"], vec!["dev", AUTHENTICATED]),
-            ("jane", vec![UNAUTHENTICATED], vec![UNAUTHENTICATED]),
-            (ANONYMOUS, vec![], vec![UNAUTHENTICATED]),
-            (ANONYMOUS, vec!["dev"], vec!["dev", UNAUTHENTICATED]),
-            (ANONYMOUS, vec![AUTHENTICATED], vec![AUTHENTICATED, UNAUTHENTICATED]),
+            ("jane", vec![], vec![AUTHENTICATED_GROUP]),
+            ("jane", vec!["dev"], vec!["dev", AUTHENTICATED_GROUP]),
+            ("jane", vec![UNAUTHENTICATED_GROUP], vec![UNAUTHENTICATED_GROUP]),
+            (ANONYMOUS_USER, vec![], vec![UNAUTHENTICATED_GROUP]),
+            (ANONYMOUS_USER, vec!["dev"], vec!["dev", UNAUTHENTICATED_GROUP]),
+            (ANONYMOUS_USER, vec![AUTHENTICATED_GROUP], vec![AUTHENTICATED_GROUP, UNAUTHENTICATED_GROUP]),
         ] {
             let groups = groups.into_iter().map(str::to_owned).collect();
             let user = add_implied_groups(UserInfo { name: name.into(), groups, ..UserInfo::default() });
@@ -153,6 +153,6 @@ mod tests {
     #[test]
     fn service_accounts_get_their_implied_groups() {
         let user = add_implied_groups(UserInfo { name: "system:serviceaccount:a:b".into(), ..UserInfo::default() });
-        assert!(user.is_in("system:serviceaccounts:a") && user.is_in(AUTHENTICATED));
+        assert!(user.is_in("system:serviceaccounts:a") && user.is_in(AUTHENTICATED_GROUP));
     }
 }

@@ -19,11 +19,11 @@ impl AdmissionPipeline<'_> {
         if hook.conditions.is_empty() {
             return Ok(true);
         }
-        let (name, documents) = (review.name(), review.cel_variables(&Value::Null, &Value::Null));
+        let (name, variables) = (review.name(), review.cel_variables(&Value::Null, &Value::Null));
         let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
             hook.conditions.all_match(&ExpressionInputs::new(
-                documents,
+                variables,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,
             ))

@@ -24,13 +24,13 @@ impl AdmissionPipeline<'_> {
         obj: Option<&Value>,
     ) -> Option<Resource> {
         let matches_rules = |resource: &Resource| criteria.matches(&self.match_attributes(resource, request));
-        let matched = if matches_rules(self.resource) {
+        let matched_resource = if matches_rules(self.resource) {
             self.resource.clone()
         } else {
             let equivalents = criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
             equivalents?.into_iter().find(matches_rules)?
         };
-        self.matches_selectors(criteria, request, obj).then_some(matched)
+        self.matches_selectors(criteria, request, obj).then_some(matched_resource)
     }
 
     /// Returns the attributes that rules are matched against, as if the request had been made to `resource`.

@@ -58,10 +58,10 @@ impl AdmissionPipeline<'_> {
             return Ok(objects.map(|tree| tree.map(convert).unwrap_or_default()));
         };
         let request_version = self.resource.api_version();
-        let prepared = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
-        let prepared = prepared.collect::<Result<_, _>>().map_err(Status::internal)?;
+        let complete_trees = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
+        let complete_trees = complete_trees.collect::<Result<_, _>>().map_err(Status::internal)?;
         let api_version = matched.api_version();
-        let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, prepared)).await;
+        let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, complete_trees)).await;
         let mut converted = converted.map_err(Status::internal)?.into_iter();
         Ok(objects.map(|tree| tree.and_then(|_| converted.next()).unwrap_or_default()))
     }
@@ -113,9 +113,9 @@ impl AdmissionPipeline<'_> {
         let Some(conversion) = self.conversion().filter(|_| matched_version != request_version) else {
             return Ok(tree);
         };
-        let prepared = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
+        let complete_tree = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
         let converted =
-            Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![prepared])).await;
+            Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![complete_tree])).await;
         let mut tree = converted.map_err(Status::internal)?.pop().unwrap_or_default();
         if let Some(object) = tree.as_object_mut() {
             object.remove("apiVersion");
@@ -129,7 +129,7 @@ impl AdmissionPipeline<'_> {
         let Err(error) = check_managed_fields(&patched["metadata"]["managedFields"]) else { return };
         let metadata = metadata::fields_mut(patched);
         match before["metadata"].get("managedFields") {
-            Some(valid) => metadata.insert("managedFields".into(), valid.clone()),
+            Some(previous_fields) => metadata.insert("managedFields".into(), previous_fields.clone()),
             None => metadata.remove("managedFields"),
         };
         self.auth.warn([format!(

@@ -22,7 +22,7 @@ pub(crate) struct MutationRounds {
 impl MutationRounds {
     /// Returns true if a webhook or a policy has changed the object, so that a second round is needed.
     pub(crate) fn needs_second_round(&self) -> bool {
-        self.webhook_calls.is_needed || self.policy_calls.is_needed
+        self.webhook_calls.is_second_round_needed || self.policy_calls.is_second_round_needed
     }
 }
 
@@ -31,10 +31,10 @@ impl MutationRounds {
 pub(super) struct Reinvocation<K> {
     /// Number of rounds that have started.
     rounds_started: usize,
-    is_needed: bool,
+    is_second_round_needed: bool,
     /// Reinvocable webhooks or policies (`reinvocationPolicy: IfNeeded`) that were called since the object last
     /// changed.
-    called: BTreeSet<K>,
+    called_since_change: BTreeSet<K>,
     /// Webhooks or policies to call in the second round.
     due: BTreeSet<K>,
     /// The object at the end of the first round.
@@ -45,8 +45,8 @@ impl<K> Default for Reinvocation<K> {
     fn default() -> Self {
         Self {
             rounds_started: 0,
-            is_needed: false,
-            called: BTreeSet::new(),
+            is_second_round_needed: false,
+            called_since_change: BTreeSet::new(),
             due: BTreeSet::new(),
             first_round_result: None,
         }
@@ -58,7 +58,7 @@ impl<K: Ord> Reinvocation<K> {
     /// webhooks become due for another call.
     pub(super) fn begin_round(&mut self, obj: Option<&Value>) {
         if self.first_round_result.take().is_some_and(|result| Some(&result) != obj) {
-            self.due.append(&mut self.called);
+            self.due.append(&mut self.called_since_change);
         }
         self.rounds_started += 1;
     }
@@ -80,19 +80,19 @@ impl<K: Ord> Reinvocation<K> {
             self.schedule_reinvocation();
         }
         if is_reinvocable {
-            self.called.insert(webhook);
+            self.called_since_change.insert(webhook);
         }
     }
 
     /// Schedules a second round for all reinvocable webhooks that have been called so far.
     pub(super) fn schedule_reinvocation(&mut self) {
-        self.is_needed = true;
-        self.due.append(&mut self.called);
+        self.is_second_round_needed = true;
+        self.due.append(&mut self.called_since_change);
     }
 
     /// Ends a round. After the first round, saves the object so that `begin_round` can detect later changes.
     pub(super) fn end_round(&mut self, obj: Option<&Value>) {
-        if self.round() == 0 && !self.called.is_empty() {
+        if self.round() == 0 && !self.called_since_change.is_empty() {
             self.first_round_result = obj.cloned();
         }
     }
@@ -114,20 +114,23 @@ mod tests {
             reinvocation.add_call(webhook, *is_reinvocable, *changed);
         }
         reinvocation.end_round(Some(&object));
-        assert_eq!(reinvocation.is_needed, calls.iter().any(|(_, changed)| *changed));
+        assert_eq!(reinvocation.is_second_round_needed, calls.iter().any(|(_, changed)| *changed));
         reinvocation.begin_round(Some(after_plugins));
         (0..calls.len()).filter(|webhook| reinvocation.is_due(webhook)).collect()
     }
 
     #[test]
     fn webhooks_are_reinvoked_after_later_changes() {
-        let (same, changed) = (json!({"a": 1}), json!({"a": 2}));
-        assert_eq!(due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &same), [0]);
+        let (same_object, changed_object) = (json!({"a": 1}), json!({"a": 2}));
         assert_eq!(
-            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &changed),
+            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &same_object),
+            [0]
+        );
+        assert_eq!(
+            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &changed_object),
             [0, 2, 3]
         );
-        assert!(due_in_second_round(&[(false, false), (false, true)], &changed).is_empty());
+        assert!(due_in_second_round(&[(false, false), (false, true)], &changed_object).is_empty());
     }
 
     #[test]

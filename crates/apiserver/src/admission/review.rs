@@ -83,11 +83,11 @@ impl ReviewRequest {
         struct Review<'a> {
             kind: &'a str,
             api_version: String,
-            request: WithUid<'a>,
+            request: RequestWithUid<'a>,
         }
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
-        struct WithUid<'a> {
+        struct RequestWithUid<'a> {
             uid: &'a str,
             #[serde(flatten)]
             attributes: &'a Value,
@@ -95,7 +95,7 @@ impl ReviewRequest {
             old_object: &'a Value,
         }
         let Self { object, old_object, attributes } = self;
-        let request = WithUid { uid, attributes, object, old_object };
+        let request = RequestWithUid { uid, attributes, object, old_object };
         let review = Review { kind: "AdmissionReview", api_version: format!("admission.k8s.io/{version}"), request };
         serde_json::to_vec(&review).map_err(|e| e.to_string())
     }
@@ -324,19 +324,23 @@ mod tests {
 
     #[test]
     fn patches_are_read_from_mutating_webhooks() {
-        let patched = |patch: &str| {
+        let response_with_patch = |patch: &str| {
             let patch = base64::engine::general_purpose::STANDARD.encode(patch);
             json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": patch})
         };
         let operation = r#"[{"op":"remove","path":"/a"}]"#;
-        let read_patch = |patch: &str| read("v1", patched(patch), true).map(|response| response.patch);
+        let read_patch = |patch: &str| read("v1", response_with_patch(patch), true).map(|response| response.patch);
         assert_eq!(read_patch(operation), Ok(Some(json!([{"op": "remove", "path": "/a"}]))));
         assert_eq!((read_patch("[]"), read_patch("null")), (Ok(None), Ok(None)));
         assert!(read_patch("{}").is_err_and(|error| error.starts_with("received undecodable patch")));
-        let numbers = json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": operation.as_bytes()});
-        assert_eq!(read("v1", numbers, true).map(|response| response.patch), read_patch(operation));
-        assert!(read("v1", patched(operation), false).is_err(), "a validating webhook must not return a patch");
-        assert!(read("v1beta1", patched(operation), false).is_ok_and(|response| response.patch.is_none()));
+        let response_with_byte_array =
+            json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": operation.as_bytes()});
+        assert_eq!(read("v1", response_with_byte_array, true).map(|response| response.patch), read_patch(operation));
+        assert!(
+            read("v1", response_with_patch(operation), false).is_err(),
+            "a validating webhook must not return a patch"
+        );
+        assert!(read("v1beta1", response_with_patch(operation), false).is_ok_and(|response| response.patch.is_none()));
     }
 
     #[test]
@@ -346,9 +350,9 @@ mod tests {
             let status = response.expect("a response").denial("a.b.c").expect("a denial");
             (status.code, status.message)
         };
-        let denied = |suffix: &str| format!("admission webhook \"a.b.c\" denied the request{suffix}");
-        assert_eq!(denial(json!({"message": "no", "code": 403, "reason": "Forbidden"})), (403, denied(": no")));
-        assert_eq!(denial(json!({"reason": "Conflict"})), (400, denied(": Conflict")));
-        assert_eq!(denial(Value::Null), (400, denied(" without explanation")));
+        let denial_message = |suffix: &str| format!("admission webhook \"a.b.c\" denied the request{suffix}");
+        assert_eq!(denial(json!({"message": "no", "code": 403, "reason": "Forbidden"})), (403, denial_message(": no")));
+        assert_eq!(denial(json!({"reason": "Conflict"})), (400, denial_message(": Conflict")));
+        assert_eq!(denial(Value::Null), (400, denial_message(" without explanation")));
     }
 }

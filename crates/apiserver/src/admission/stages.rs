@@ -85,10 +85,10 @@ impl AdmissionPipeline<'_> {
         rounds: &mut MutationRounds,
     ) -> Result<(), Status> {
         let is_connect = request.operation == Operation::Connect;
-        let plugins = |chain: &Chain, env: &AdmissionContext<'_>| {
+        let mutating_stage = |chain: &Chain, env: &AdmissionContext<'_>| {
             chain.mutate(request, obj.as_deref_mut().filter(|_| !is_connect), env)
         };
-        self.run_plugins(plugins).await?;
+        self.run_plugins(mutating_stage).await?;
         let request = request_for_review(request);
         if let Some(obj) = obj.as_deref_mut() {
             self.apply_mutating_policies(&request, obj, rounds).await?;

@@ -79,9 +79,9 @@ impl AdmissionPipeline<'_> {
         review: ReviewRequest,
         obj: &mut Option<&mut Value>,
     ) -> Result<bool, Status> {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let response = self.call(call, &review).await;
-        self.auth.add_webhook_time(started.elapsed());
+        self.auth.add_webhook_time(started_at.elapsed());
         let Some(patch) = response?.and_then(|response| response.patch) else { return Ok(false) };
         let hook = &call.webhook.hook;
         let Some(obj) = obj else {
@@ -110,23 +110,23 @@ impl AdmissionPipeline<'_> {
             return Ok(());
         }
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
-        let mut matching = Vec::new();
+        let mut matching_webhooks = Vec::new();
         for webhook in webhooks.iter() {
             let Some(matched) = self.match_resource(&webhook.hook.matches, request, obj) else { continue };
             let review = reviews.get_or_create(self, &matched, request, obj).await?;
             if self.meets_conditions(webhook, &review).await? {
-                matching.push((webhook, review));
+                matching_webhooks.push((webhook, review));
             }
         }
-        let calls = matching.iter().enumerate().map(|(index, (webhook, review))| async move {
+        let calls = matching_webhooks.iter().enumerate().map(|(index, (webhook, review))| async move {
             self.call(&Call { webhook, stage: "validating", round: 0, index }, review).await
         });
         let mut calls: FuturesUnordered<_> = calls.collect();
-        let (mut denial, started) = (None, Instant::now());
+        let (mut denial, started_at) = (None, Instant::now());
         while let Some(response) = calls.next().await {
             denial = denial.or(response.err());
         }
-        self.auth.add_webhook_time(started.elapsed());
+        self.auth.add_webhook_time(started_at.elapsed());
         denial.map_or(Ok(()), Err)
     }
 
@@ -166,14 +166,14 @@ impl AdmissionPipeline<'_> {
     /// Sends a review and reads the response.
     async fn send(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Response, String> {
         let hook = &call.webhook.hook;
-        let failed = |error: String| format!("failed to call webhook: {error}");
+        let call_error = |error: String| format!("failed to call webhook: {error}");
         let version = hook.review_version.ok_or(
             "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)",
         )?;
         let uid = self.server.ids.uid();
-        let body = review.encode(version, &uid).map_err(failed)?;
+        let body = review.encode(version, &uid).map_err(call_error)?;
         let body = self.server.webhook_client.post(&call.webhook.connections, &hook.endpoint, body).await;
-        let body = body.map_err(failed)?;
+        let body = body.map_err(call_error)?;
         Response::read(&body, &uid, version, call.stage == "mutation")
     }
 }

@@ -38,14 +38,14 @@ impl RemoteDocument {
 
     /// Returns true if discovery lists the resource, but without this verb.
     pub(super) fn lacks_verb(&self, resource: &str, verb: &str) -> bool {
-        let verbs = self.resource(resource).map(|found| found["verbs"].as_array().into_iter().flatten());
+        let verbs = self.resource(resource).map(|entry| entry["verbs"].as_array().into_iter().flatten());
         verbs.is_some_and(|mut verbs| !verbs.any(|supported| supported == verb))
     }
 
     /// Returns true if discovery lists the request's resource and subresource, or if it is a non-resource request.
     pub(crate) fn lists(&self, request: &Attributes) -> bool {
-        let Some(found) = self.resource(&request.resource) else { return !request.is_resource() };
-        let mut subresources = found["subresources"].as_array().into_iter().flatten();
+        let Some(resource) = self.resource(&request.resource) else { return !request.is_resource() };
+        let mut subresources = resource["subresources"].as_array().into_iter().flatten();
         request.subresource.is_empty() || subresources.any(|entry| entry["subresource"] == request.subresource)
     }
 }

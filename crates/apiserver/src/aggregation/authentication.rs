@@ -65,8 +65,8 @@ async fn sync_config_map(
         let metadata = json!({"name": NAME, "namespace": NAMESPACE});
         let data = desired_data(authorities, &BTreeMap::new());
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        let created = create_if_missing(client, &config_map_resource(), NAMESPACE, body).await;
-        return created.map_err(|error| Status::internal(error.to_string()));
+        let result = create_if_missing(client, &config_map_resource(), NAMESPACE, body).await;
+        return result.map_err(|error| Status::internal(error.to_string()));
     };
     let stored = stored.data.unwrap_or_default();
     let data = desired_data(authorities, &stored);
@@ -86,21 +86,21 @@ async fn sync_config_map(
 }
 
 fn desired_data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
-    let list = |name: &str| json!([name]).to_string();
+    let json_list = |name: &str| json!([name]).to_string();
     let mut front_proxy_cas = authorities.front_proxy.clone();
     if authorities.is_switching {
         let previous = stored.get(FRONT_PROXY_CA_KEY).map(String::as_str).unwrap_or_default();
-        let missing = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
-        front_proxy_cas.extend(missing);
+        let missing_cas = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
+        front_proxy_cas.extend(missing_cas);
     }
     BTreeMap::from([
         (CLIENT_CA_KEY, authorities.client.clone()),
         (FRONT_PROXY_CA_KEY, front_proxy_cas),
-        ("requestheader-allowed-names", list(FRONT_PROXY_CLIENT)),
-        ("requestheader-username-headers", list(headers::USER)),
-        ("requestheader-uid-headers", list(headers::UID)),
-        ("requestheader-group-headers", list(headers::GROUP)),
-        ("requestheader-extra-headers-prefix", list(headers::EXTRA_PREFIX)),
+        ("requestheader-allowed-names", json_list(FRONT_PROXY_CLIENT)),
+        ("requestheader-username-headers", json_list(headers::USER)),
+        ("requestheader-uid-headers", json_list(headers::UID)),
+        ("requestheader-group-headers", json_list(headers::GROUP)),
+        ("requestheader-extra-headers-prefix", json_list(headers::EXTRA_PREFIX)),
     ])
 }
 

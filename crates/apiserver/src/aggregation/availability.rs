@@ -76,8 +76,8 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
     let mut checks: HashMap<SmolStr, RunningCheck> = HashMap::new();
     while let Some(delta) = changes.recv().await {
         let Some(name) = delta.latest().map(|item| item.object.metadata.name.clone()) else { continue };
-        let service = delta.new.as_ref().and_then(|item| item.object.deserialize::<APIService>().ok());
-        let Some(spec) = service.filter(needs_check).and_then(|service| service.spec) else {
+        let api_service = delta.new.as_ref().and_then(|item| item.object.deserialize::<APIService>().ok());
+        let Some(spec) = api_service.filter(needs_check).and_then(|api_service| api_service.spec) else {
             checks.remove(&name);
             continue;
         };
@@ -92,10 +92,11 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
 
 /// Returns false for a local APIService (one that this API server serves itself) whose `Available` condition is already
 /// correct.
-fn needs_check(service: &APIService) -> bool {
-    let is_local = service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
+fn needs_check(api_service: &APIService) -> bool {
+    let is_local = api_service.spec.as_ref().is_none_or(|spec| spec.service.is_none());
     !is_local
-        || !available_condition(service).is_some_and(|condition| Availability::local().matches_condition(&condition))
+        || !available_condition(api_service)
+            .is_some_and(|condition| Availability::local().matches_condition(&condition))
 }
 
 /// Returns true if only the status has changed and the `Available` condition still exists.
@@ -108,12 +109,12 @@ fn is_status_change(delta: &Delta) -> bool {
         Some(tree)
     };
     let new = delta.new.as_ref().and_then(|item| item.object.deserialize::<APIService>().ok());
-    let has_condition = new.is_some_and(|service| available_condition(&service).is_some());
+    let has_condition = new.is_some_and(|api_service| available_condition(&api_service).is_some());
     has_condition && without_status(&delta.old) == without_status(&delta.new)
 }
 
-fn available_condition(service: &APIService) -> Option<APIServiceCondition> {
-    let conditions = service.status.as_ref()?.conditions.as_ref()?;
+fn available_condition(api_service: &APIService) -> Option<APIServiceCondition> {
+    let conditions = api_service.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|condition| condition.type_ == AVAILABLE).cloned()
 }
 
@@ -259,18 +260,19 @@ impl Check {
     /// Updates the `Available` condition if it differs from `availability`. Keeps other conditions.
     async fn write(&self, availability: &Availability) -> Result<(), Status> {
         let Some(object) = self.server.storage.kinds.get(GROUP, PLURAL, "", &self.name) else { return Ok(()) };
-        let stored = object.deserialize::<APIService>().ok().and_then(|service| available_condition(&service));
-        if stored.as_ref().is_some_and(|condition| availability.matches_condition(condition)) {
+        let stored_condition =
+            object.deserialize::<APIService>().ok().and_then(|api_service| available_condition(&api_service));
+        if stored_condition.as_ref().is_some_and(|condition| availability.matches_condition(condition)) {
             return Ok(());
         }
-        let mut new = json!({
+        let mut new_condition = json!({
             "type": AVAILABLE,
             "status": availability.status,
             "reason": availability.reason,
             "message": availability.message,
         });
-        if stored.as_ref().is_none_or(|condition| condition.status != availability.status) {
-            new["lastTransitionTime"] = time::rfc3339(self.server.clock.now()).into();
+        if stored_condition.as_ref().is_none_or(|condition| condition.status != availability.status) {
+            new_condition["lastTransitionTime"] = time::rfc3339(self.server.clock.now()).into();
         }
         let target = Target {
             resource: Resource::new(GROUP, "v1", PLURAL),
@@ -280,12 +282,12 @@ impl Check {
             query: Vec::new(),
             term: self.term,
         };
-        let patch = json!({"status": {"conditions": [new]}}).to_string();
+        let patch = json!({"status": {"conditions": [new_condition]}}).to_string();
         match self.client.write(&target, Write::Patch(STRATEGIC_MERGE_PATCH, patch.into())).await {
             Err(status) if status.reason != Reason::NotFound => return Err(status),
             _ => {}
         }
-        if availability.status == "False" && stored.is_some_and(|condition| condition.status == "True") {
+        if availability.status == "False" && stored_condition.is_some_and(|condition| condition.status == "True") {
             self.server.metrics.count_unavailable_api_service(&self.name, availability.reason);
         }
         Ok(())
@@ -347,8 +349,8 @@ mod tests {
 
     #[test]
     fn failed_checks_back_off_exponentially() {
-        let times = [0, 1, 2, 3, 12, 14, 90].map(|failures| next_check_delay(failures).as_millis());
-        assert_eq!(times, [30_000, 5, 10, 20, 10_240, 30_000, 30_000]);
+        let delays_ms = [0, 1, 2, 3, 12, 14, 90].map(|failures| next_check_delay(failures).as_millis());
+        assert_eq!(delays_ms, [30_000, 5, 10, 20, 10_240, 30_000, 30_000]);
     }
 
     #[test]
@@ -358,22 +360,24 @@ mod tests {
         let target = ExtensionServer::new(&spec.unwrap()).unwrap();
         let problem = |service: Value, slices: Value| {
             let service: Option<Service> = from_value(service).unwrap();
-            let found = endpoint_problem(&target, service.as_ref(), &from_value::<Vec<_>>(slices).unwrap());
-            found.map(|found| format!("{}: {}", found.reason, found.message)).unwrap_or_default()
+            let availability = endpoint_problem(&target, service.as_ref(), &from_value::<Vec<_>>(slices).unwrap());
+            availability
+                .map(|availability| format!("{}: {}", availability.reason, availability.message))
+                .unwrap_or_default()
         };
         let service = |port: i32| json!({"spec": {"ports": [{"name": "https", "port": port}]}});
         let slice = |port: &str, ready: bool| {
             json!([{"addressType": "IPv4", "ports": [{"name": port, "port": 8443, "protocol": "TCP"}],
             "endpoints": [{"addresses": ["10.42.0.7"], "conditions": {"ready": ready}}]}])
         };
-        let missing =
+        let missing_endpoints =
             r#"MissingEndpoints: endpointslices for service/s in "n" have no addresses with port name "https""#;
         let cases = [
             (Value::Null, json!([]), r#"ServiceNotFound: service/s in "n" is not present"#),
             (service(80), json!([]), r#"ServicePortError: service/s in "n" is not listening on port 443"#),
             (service(443), json!([]), r#"EndpointsNotFound: cannot find endpointslices for service/s in "n""#),
-            (service(443), slice("https", false), missing),
-            (service(443), slice("http", true), missing),
+            (service(443), slice("https", false), missing_endpoints),
+            (service(443), slice("http", true), missing_endpoints),
             (service(443), slice("https", true), ""),
             (json!({"spec": {"type": "NodePort"}}), json!([]), ""),
         ];

@@ -181,8 +181,8 @@ impl ExtensionServer {
             let is_recent = now.saturating_duration_since(connection.last_used) < IDLE_TIMEOUT;
             is_recent && is_current(connection) && !connection.sender.is_closed()
         });
-        let ready = connections.iter().position(|connection| connection.sender.is_ready())?;
-        let mut connection = connections.swap_remove(ready);
+        let index = connections.iter().position(|connection| connection.sender.is_ready())?;
+        let mut connection = connections.swap_remove(index);
         connection.last_used = now;
         Some(connection)
     }

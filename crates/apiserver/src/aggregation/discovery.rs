@@ -133,8 +133,8 @@ pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, serde_json::Erro
         let (name, subresource) = entry.name.split_once('/').map_or((&*entry.name, None), |(a, b)| (a, Some(b)));
         let index = resources.iter().position(|other| other["resource"] == name).unwrap_or_else(|| {
             // Some servers list subresources without their parent resource.
-            let empty = json!({"group": "", "version": "", "kind": ""});
-            let parent = json!({"resource": name, "responseKind": empty, "scope": entry.scope(), "verbs": []});
+            let empty_kind = json!({"group": "", "version": "", "kind": ""});
+            let parent = json!({"resource": name, "responseKind": empty_kind, "scope": entry.scope(), "verbs": []});
             resources.extend(parent.as_object().cloned());
             resources.len() - 1
         });
@@ -167,7 +167,7 @@ pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDoc
         let priority = services.version_priority(&api.group, &api.version);
         (api.group.clone(), Reverse(priority), version_priority(&api.version))
     });
-    let (mut found, mut known_versions) = (Vec::<Resource>::new(), BTreeSet::new());
+    let (mut deletable_resources, mut known_versions) = (Vec::<Resource>::new(), BTreeSet::new());
     for api in apis {
         let document = documents.get(&api.path());
         let Some(resources) = document.and_then(|document| document.resources.as_ref()) else { continue };
@@ -176,13 +176,13 @@ pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDoc
             let verbs = resource["verbs"].as_array().into_iter().flatten();
             let supports = |verb: &str| verbs.clone().any(|supported| supported == verb);
             let name = resource["resource"].as_str().unwrap_or_default();
-            let is_duplicate = found.iter().any(|other| other.group == api.group && other.plural == name);
+            let is_duplicate = deletable_resources.iter().any(|other| other.group == api.group && other.plural == name);
             if resource["scope"] == "Namespaced" && supports("list") && supports("delete") && !is_duplicate {
-                found.push(Resource::new(&api.group, &api.version, name));
+                deletable_resources.push(Resource::new(&api.group, &api.version, name));
             }
         }
     }
-    AggregatedResources { resources: found, known_versions }
+    AggregatedResources { resources: deletable_resources, known_versions }
 }
 
 #[cfg(test)]

@@ -32,11 +32,11 @@ pub(super) async fn run(aggregator: &Aggregator, kinds: &Kinds, informer: &Infor
 }
 
 async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
-    let read_all = services.remote().iter().map(|api| async {
+    let fetches = services.remote().iter().map(|api| async {
         let previous = aggregator.document(api);
         (api.path(), Arc::new(read(&aggregator.connector, api, &previous).await))
     });
-    let documents: RemoteDocuments = join_all(read_all).await.into_iter().collect();
+    let documents: RemoteDocuments = join_all(fetches).await.into_iter().collect();
     let resources = discovery::aggregated_resources(services, &documents);
     aggregator.replace_documents(documents, resources);
 }
@@ -104,8 +104,8 @@ async fn read_spec(
     };
     let spec = RemoteSpec::read(&document.body, path).map_err(|e| e.to_string())?;
     // Reuse the previous `Arc` if the content is unchanged, so that the merged document stays cached.
-    let unchanged = previous.spec.as_ref().filter(|old| old.hash == spec.hash).cloned();
-    Ok((Some(unchanged.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
+    let unchanged_spec = previous.spec.as_ref().filter(|old| old.hash == spec.hash).cloned();
+    Ok((Some(unchanged_spec.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
 }
 
 async fn read_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {

@@ -15,7 +15,7 @@ pub(super) const EXTRA_PREFIX: &str = "X-Remote-Extra-";
 const REMOVED_PREFIXES: [&str; 2] = ["x-remote-", "impersonate-"];
 /// Characters that are percent-encoded in header names: every character that is not allowed there, and the percent
 /// sign.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+const ESCAPED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'!')
     .remove(b'#')
     .remove(b'$')
@@ -53,7 +53,7 @@ pub(super) fn set_user(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), S
         append_header(headers, GROUP, group)?;
     }
     for (key, values) in &user.extra {
-        let name = format!("{EXTRA_PREFIX}{}", utf8_percent_encode(key, ESCAPED));
+        let name = format!("{EXTRA_PREFIX}{}", utf8_percent_encode(key, ESCAPED_CHARACTERS));
         for value in values {
             append_header(headers, &name, value)?;
         }
@@ -89,13 +89,13 @@ mod tests {
         let user = UserInfo { name: "jané".into(), uid: "u".into(), groups: vec!["a".into(), "b".into()], extra };
         let mut headers = HeaderMap::new();
         set_user(&mut headers, &user).unwrap();
-        let all = |name: &str| headers.get_all(name).iter().map(|v| v.as_bytes()).collect::<Vec<_>>();
-        assert_eq!((all(USER), all(UID)), (vec!["jané".as_bytes()], vec![&b"u"[..]]));
+        let values_of = |name: &str| headers.get_all(name).iter().map(|v| v.as_bytes()).collect::<Vec<_>>();
+        assert_eq!((values_of(USER), values_of(UID)), (vec!["jané".as_bytes()], vec![&b"u"[..]]));
         assert_eq!(
-            (all(GROUP), all("x-remote-extra-example.com%2fa%25b")),
+            (values_of(GROUP), values_of("x-remote-extra-example.com%2fa%25b")),
             (vec![&b"a"[..], b"b"], vec![&b"1"[..], b"2"])
         );
-        let broken = UserInfo { name: "a\nb".into(), ..UserInfo::default() };
-        assert!(set_user(&mut headers, &broken).is_err());
+        let user_with_invalid_name = UserInfo { name: "a\nb".into(), ..UserInfo::default() };
+        assert!(set_user(&mut headers, &user_with_invalid_name).is_err());
     }
 }

@@ -81,8 +81,8 @@ impl Registration<'_> {
     async fn sync_custom(&self) -> Result<(), Status> {
         // Wait until all CRDs are loaded. Otherwise the APIService of a CRD that is not loaded yet would be deleted.
         self.storage.wait_for_definitions().await?;
-        let custom = self.storage.kinds.all().into_iter().filter(|kind| kind.def.is_custom());
-        let versions = custom.flat_map(|kind| {
+        let custom_kinds = self.storage.kinds.all().into_iter().filter(|kind| kind.def.is_custom());
+        let versions = custom_kinds.flat_map(|kind| {
             let group = kind.def.group.to_string();
             kind.def.served.iter().map(|served| (group.clone(), served.version.to_string())).collect::<Vec<_>>()
         });
@@ -116,8 +116,8 @@ impl Registration<'_> {
                 "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
                 "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: self.label}}, "spec": spec,
             });
-            let created = create_if_missing(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
-            return created.map_err(|error| Status::internal(error.to_string()));
+            let result = create_if_missing(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
+            return result.map_err(|error| Status::internal(error.to_string()));
         };
         let is_managed = matches!(item.object.metadata.label(AUTOMANAGED_LABEL), Some(ON_START | ALWAYS));
         match reset_patch(&item, spec).filter(|_| is_managed) {
@@ -151,12 +151,12 @@ impl Registration<'_> {
 
 /// Returns the patch that resets an APIService to the local `spec`, or `None` if it already matches.
 fn reset_patch(item: &Item, mut spec: Value) -> Option<Value> {
-    let stored = item.object.deserialize::<APIService>().ok()?.spec?;
-    let is_local = stored.service.is_none()
-        && stored.ca_bundle.is_none_or(|bundle| bundle.0.is_empty())
-        && !stored.insecure_skip_tls_verify.unwrap_or_default();
-    let priorities_match = spec["groupPriorityMinimum"] == stored.group_priority_minimum
-        && spec["versionPriority"] == stored.version_priority;
+    let stored_spec = item.object.deserialize::<APIService>().ok()?.spec?;
+    let is_local = stored_spec.service.is_none()
+        && stored_spec.ca_bundle.is_none_or(|bundle| bundle.0.is_empty())
+        && !stored_spec.insecure_skip_tls_verify.unwrap_or_default();
+    let priorities_match = spec["groupPriorityMinimum"] == stored_spec.group_priority_minimum
+        && spec["versionPriority"] == stored_spec.version_priority;
     if is_local && priorities_match {
         return None;
     }

@@ -74,8 +74,8 @@ pub(crate) async fn send_request(
             })
         }
         _ => {
-            let malformed = |e| Status::internal(format!("cannot decode the extension API server's response: {e}"));
-            VerbOutput::Tree(serde_json::from_slice(&response).map_err(malformed)?, 200)
+            let decode_error = |e| Status::internal(format!("cannot decode the extension API server's response: {e}"));
+            VerbOutput::Tree(serde_json::from_slice(&response).map_err(decode_error)?, 200)
         }
     })
 }

@@ -72,7 +72,7 @@ impl ApiServices {
         let mut services = Self { revision, ..Self::default() };
         for object in kinds.list(GROUP, PLURAL, None) {
             match object.deserialize::<APIService>() {
-                Ok(service) => services.add(service, previous),
+                Ok(api_service) => services.add(api_service, previous),
                 Err(error) => {
                     tracing::error!(name = %object.metadata.name, %error, "cannot decode the stored APIService")
                 }
@@ -81,10 +81,10 @@ impl ApiServices {
         services
     }
 
-    fn add(&mut self, service: APIService, previous: &Self) {
-        let is_available = service.status.as_ref().is_some_and(is_available);
-        self.availability.push((service.metadata.name.unwrap_or_default(), is_available));
-        let Some(spec) = service.spec else { return };
+    fn add(&mut self, api_service: APIService, previous: &Self) {
+        let is_available = api_service.status.as_ref().is_some_and(is_available);
+        self.availability.push((api_service.metadata.name.unwrap_or_default(), is_available));
+        let Some(spec) = api_service.spec else { return };
         let (group, version) = (spec.group.clone().unwrap_or_default(), spec.version.clone().unwrap_or_default());
         self.priorities.push((group.clone(), version.clone(), spec.group_priority_minimum, spec.version_priority));
         // The core group and the APIService group are always served locally.

@@ -32,10 +32,10 @@ impl RemoteSpec {
         let (mut paths, mut all_definitions) = (take("paths"), take("definitions"));
         let prefix = format!("{path}/");
         paths.retain(|path, _| path.starts_with(&prefix));
-        let (mut definitions, mut todo) = (Map::new(), referenced_definitions(&Value::Object(paths.clone())));
-        while let Some(name) = todo.pop_first() {
+        let (mut definitions, mut pending_names) = (Map::new(), referenced_definitions(&Value::Object(paths.clone())));
+        while let Some(name) = pending_names.pop_first() {
             let Some(definition) = all_definitions.remove(&name) else { continue };
-            todo.extend(referenced_definitions(&definition));
+            pending_names.extend(referenced_definitions(&definition));
             definitions.insert(name, definition);
         }
         let content = json!([paths, definitions]).to_string();
@@ -46,14 +46,14 @@ impl RemoteSpec {
     /// already has its name.
     pub(crate) fn merge_into(&self, document: &mut Value) {
         if let Some(existing) = document["definitions"].as_object_mut() {
-            let names = self.new_names(existing);
+            let renames = self.new_names(existing);
             for (name, definition) in &self.definitions {
                 let mut definition = definition.clone();
-                rename_references(&mut definition, &names);
-                existing.entry(names.get(name).unwrap_or(name)).or_insert(definition);
+                rename_references(&mut definition, &renames);
+                existing.entry(renames.get(name).unwrap_or(name)).or_insert(definition);
             }
             let mut paths = Value::Object(self.paths.clone());
-            rename_references(&mut paths, &names);
+            rename_references(&mut paths, &renames);
             if let (Some(all_paths), Value::Object(paths)) = (document["paths"].as_object_mut(), paths) {
                 all_paths.extend(paths);
             }
@@ -63,23 +63,24 @@ impl RemoteSpec {
     /// Returns new names for the definitions that conflict with an existing definition of the same name. A definition
     /// also conflicts if it is identical but refers to a renamed definition.
     fn new_names(&self, existing: &Map<String, Value>) -> BTreeMap<String, String> {
-        let mut names = BTreeMap::new();
+        let mut renames = BTreeMap::new();
         loop {
             let is_conflicting = |(name, definition): &(&String, &Value)| {
-                let uses_renamed = || referenced_definitions(definition).iter().any(|used| names.contains_key(used));
-                let same_name = existing.get(*name);
-                !names.contains_key(*name) && same_name.is_some_and(|other| other != *definition || uses_renamed())
+                let uses_renamed = || referenced_definitions(definition).iter().any(|used| renames.contains_key(used));
+                let existing_definition = existing.get(*name);
+                !renames.contains_key(*name)
+                    && existing_definition.is_some_and(|other| other != *definition || uses_renamed())
             };
             let conflicts: Vec<&String> =
                 self.definitions.iter().filter(is_conflicting).map(|(name, _)| name).collect();
             if conflicts.is_empty() {
-                return names;
+                return renames;
             }
             for name in conflicts {
                 let is_free =
                     |new_name: &String| !existing.contains_key(new_name) && !self.definitions.contains_key(new_name);
                 let new_name = (2..).map(|number: u32| format!("{name}_v{number}")).find(is_free);
-                names.insert(name.clone(), new_name.unwrap_or_default());
+                renames.insert(name.clone(), new_name.unwrap_or_default());
             }
         }
     }
@@ -182,12 +183,12 @@ fn for_each_reference(part: &mut Value, update: &mut impl FnMut(&mut String)) {
     }
 }
 
-fn rename_references(part: &mut Value, names: &BTreeMap<String, String>) {
-    if names.is_empty() {
+fn rename_references(part: &mut Value, renames: &BTreeMap<String, String>) {
+    if renames.is_empty() {
         return;
     }
     for_each_reference(part, &mut |reference| {
-        if let Some(new_name) = reference.strip_prefix(V2_PREFIX).and_then(|name| names.get(name)) {
+        if let Some(new_name) = reference.strip_prefix(V2_PREFIX).and_then(|name| renames.get(name)) {
             *reference = format!("{V2_PREFIX}{new_name}");
         }
     });

@@ -54,8 +54,8 @@ impl AuditDetails {
     /// Returns the annotations that belong in an event logged at `level`.
     pub(super) fn annotations_at(&self, level: Level) -> BTreeMap<String, String> {
         let details = self.0.lock();
-        let logged = details.annotations.iter().filter(|(_, (min_level, _))| *min_level <= level);
-        logged.map(|(key, (_, value))| (key.clone(), value.clone())).collect()
+        let logged_annotations = details.annotations.iter().filter(|(_, (min_level, _))| *min_level <= level);
+        logged_annotations.map(|(key, (_, value))| (key.clone(), value.clone())).collect()
     }
 
     pub(super) fn object(&self) -> ObjectIdentity {

@@ -113,9 +113,9 @@ impl Event {
 
     /// Writes the annotations from admission and authorization, if there are any.
     fn write_annotations(&self, event: &mut ObjectWriter<'_>, is_truncated: bool) {
-        let from_admission = self.details.annotations_at(self.level);
+        let admission_annotations = self.details.annotations_at(self.level);
         let mut annotations: BTreeMap<&str, &str> = BTreeMap::new();
-        for (key, value) in &from_admission {
+        for (key, value) in &admission_annotations {
             annotations.insert(key.as_str(), &value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)]);
         }
         if let Some((decision, reason)) = &self.decision {

@@ -53,7 +53,7 @@ struct Queue {
     /// The events as lines of JSON.
     lines: Vec<u8>,
     /// Number of lines.
-    count: u64,
+    event_count: u64,
     closed: bool,
 }
 
@@ -130,7 +130,7 @@ impl Sink for Log {
         }
         let was_empty = queue.lines.is_empty();
         queue.lines.extend_from_slice(&line);
-        queue.count += 1;
+        queue.event_count += 1;
         drop(queue);
         if was_empty {
             self.shared.not_empty.notify_one();
@@ -148,10 +148,10 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
         if !queue.closed {
             shared.not_empty.wait_for(&mut queue, BATCH_MAX_WAIT);
         }
-        let (closed, count) = (queue.closed, std::mem::take(&mut queue.count));
+        let (closed, event_count) = (queue.closed, std::mem::take(&mut queue.event_count));
         std::mem::swap(&mut queue.lines, &mut lines);
         drop(queue);
-        write(&lines, count, &mut file, &shared.metrics);
+        write(&lines, event_count, &mut file, &shared.metrics);
         lines.clear();
         lines.shrink_to(RETAINED_BYTES);
         if closed {
@@ -160,16 +160,16 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
     }
 }
 
-fn write(lines: &[u8], count: u64, file: &mut RotatingFile, metrics: &Metrics) {
+fn write(lines: &[u8], event_count: u64, file: &mut RotatingFile, metrics: &Metrics) {
     // After a panic, only this batch is lost.
     let result = std::panic::catch_unwind(AssertUnwindSafe(|| file.append(lines))).unwrap_or_else(|panic| {
         kybern_supervise::record("audit-log", &*panic);
         Err(io::Error::other("the writer panicked"))
     });
     match result {
-        Ok(()) => drop(metrics.written.inc_by(count)),
+        Ok(()) => drop(metrics.written.inc_by(event_count)),
         Err(error) => {
-            if metrics.failed.inc_by(count) == 0 {
+            if metrics.failed.inc_by(event_count) == 0 {
                 tracing::error!(%error, path = %file.path().display(), "cannot write the audit log");
             }
         }

@@ -56,7 +56,7 @@ const CREDENTIALS_GROUP: &str = "authentication.k8s.io";
 /// Status code that is logged if the client disconnected before the response.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// Status code that is logged if the handler panicked.
-const PANICKED: u16 = 500;
+const INTERNAL_SERVER_ERROR: u16 = 500;
 
 /// Creates audit records.
 pub(crate) struct Auditor {
@@ -246,7 +246,7 @@ impl Drop for AuditRecord {
         let mut stage = Stage::ResponseComplete;
         if self.event.code == 0 {
             let panicked = std::thread::panicking();
-            self.event.code = if panicked { PANICKED } else { CLIENT_CLOSED_REQUEST };
+            self.event.code = if panicked { INTERNAL_SERVER_ERROR } else { CLIENT_CLOSED_REQUEST };
             if panicked {
                 stage = Stage::Panic;
             }
@@ -271,7 +271,7 @@ impl RequestIds {
     }
 
     fn next(&self) -> String {
-        let n = self.counter.fetch_add(1, Ordering::Relaxed) & 0xffff_ffff_ffff;
-        format!("{}{n:012x}", self.prefix)
+        let sequence_number = self.counter.fetch_add(1, Ordering::Relaxed) & 0xffff_ffff_ffff;
+        format!("{}{sequence_number:012x}", self.prefix)
     }
 }

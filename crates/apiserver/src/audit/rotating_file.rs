@@ -162,14 +162,14 @@ fn list_backups(path: &Path) -> io::Result<Vec<PathBuf>> {
         let time = name.strip_prefix(&stem).and_then(|n| n.strip_prefix('-')).and_then(|n| n.strip_suffix(&extension));
         time.is_some_and(|t| t.len() == "2026-01-02T03-04-05.678".len() && t.starts_with(|c: char| c.is_ascii_digit()))
     };
-    let mut found = Vec::new();
+    let mut backups = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if is_backup(&name) {
-            found.push(path.with_file_name(name));
+            backups.push(path.with_file_name(name));
         }
     }
-    Ok(found)
+    Ok(backups)
 }
 
 #[cfg(test)]
@@ -194,11 +194,11 @@ mod tests {
 
     fn file_sizes(dir: &Path) -> Vec<(String, u64)> {
         let entries = std::fs::read_dir(dir.join("logs")).expect("a directory").map(|e| e.expect("an entry"));
-        let mut all: Vec<_> = entries
+        let mut sizes: Vec<_> = entries
             .map(|e| (e.file_name().to_string_lossy().into_owned(), e.metadata().expect("a size").len()))
             .collect();
-        all.sort();
-        all
+        sizes.sort();
+        sizes
     }
 
     #[test]
@@ -208,11 +208,11 @@ mod tests {
         // Writes 35 lines of 10 bytes at once. A file holds 100 bytes, and two rotated files are kept besides
         // the current one.
         log.append("123456789\n".repeat(35).as_bytes()).expect("written");
-        let found = file_sizes(dir.path());
-        assert_eq!(found.len(), 3, "{found:?}");
-        assert!(found.iter().all(|(_, size)| *size <= 100), "{found:?}");
-        assert_eq!(found.iter().map(|(_, size)| size).sum::<u64>(), 250, "{found:?}");
-        assert!(found.iter().any(|(name, _)| name == "audit-2026-01-02T03-04-05.002.log"), "{found:?}");
+        let files = file_sizes(dir.path());
+        assert_eq!(files.len(), 3, "{files:?}");
+        assert!(files.iter().all(|(_, size)| *size <= 100), "{files:?}");
+        assert_eq!(files.iter().map(|(_, size)| size).sum::<u64>(), 250, "{files:?}");
+        assert!(files.iter().any(|(name, _)| name == "audit-2026-01-02T03-04-05.002.log"), "{files:?}");
         clock.advance(Duration::from_secs(25 * 3600));
         drop(log);
         let mut log = open_log(dir.path(), &clock);
@@ -258,8 +258,8 @@ mod tests {
     #[test]
     fn oversized_line_gets_its_own_chunk() {
         let lines = [b"12\n".as_slice(), &[b'x'; 20], b"\n3\n"].concat();
-        let found: Vec<usize> = split_into_chunks(&lines, 5, 10).iter().map(|p| p.len()).collect();
-        assert_eq!(found, [3, 21, 2]);
+        let chunk_lengths: Vec<usize> = split_into_chunks(&lines, 5, 10).iter().map(|p| p.len()).collect();
+        assert_eq!(chunk_lengths, [3, 21, 2]);
         assert!(split_into_chunks(b"", 5, 10).is_empty());
     }
 }

@@ -167,13 +167,13 @@ mod tests {
     use kybern_api::external::HttpFuture;
     use serde_json::{Value, json};
 
-    /// Records the number of events in each batch. Fails the first `failures` requests, and panics once if
+    /// Records the number of events in each batch. Fails the first `remaining_failures` requests, and panics once if
     /// `should_panic` is set.
     #[derive(Default)]
     struct FakeEndpoint {
-        failures: Mutex<u32>,
+        remaining_failures: Mutex<u32>,
         should_panic: Mutex<bool>,
-        batches: Mutex<Vec<usize>>,
+        batch_sizes: Mutex<Vec<usize>>,
     }
 
     impl HttpClient for FakeEndpoint {
@@ -182,21 +182,24 @@ mod tests {
         }
         fn post<'a>(&'a self, _: &'a str, body: Vec<u8>) -> HttpFuture<'a> {
             assert!(!std::mem::take(&mut *self.should_panic.lock()), "the test has requested a panic");
-            let mut failures = self.failures.lock();
-            if *failures > 0 {
-                *failures -= 1;
+            let mut remaining_failures = self.remaining_failures.lock();
+            if *remaining_failures > 0 {
+                *remaining_failures -= 1;
                 return Box::pin(std::future::ready(Err("down".to_owned())));
             }
             let list: Value = serde_json::from_slice(&body).expect("JSON");
             assert_eq!((&list["kind"], &list["apiVersion"]), (&json!("EventList"), &json!("audit.k8s.io/v1")));
             assert_eq!(list["items"][0]["kind"], "Event");
-            self.batches.lock().push(list["items"].as_array().map_or(0, Vec::len));
+            self.batch_sizes.lock().push(list["items"].as_array().map_or(0, Vec::len));
             Box::pin(std::future::ready(Ok(Vec::new())))
         }
     }
 
-    fn start(failures: u32) -> (Arc<FakeEndpoint>, Arc<Webhook>, CancellationToken, tokio::task::JoinHandle<()>) {
-        let endpoint = Arc::new(FakeEndpoint { failures: Mutex::new(failures), ..FakeEndpoint::default() });
+    fn start(
+        remaining_failures: u32,
+    ) -> (Arc<FakeEndpoint>, Arc<Webhook>, CancellationToken, tokio::task::JoinHandle<()>) {
+        let endpoint =
+            Arc::new(FakeEndpoint { remaining_failures: Mutex::new(remaining_failures), ..FakeEndpoint::default() });
         let webhook = Webhook::new("https://hook.example/audit", endpoint.clone(), &mut Registry::default());
         let cancel = CancellationToken::new();
         let task = tokio::spawn(webhook.clone().run(cancel.clone()));
@@ -208,11 +211,11 @@ mod tests {
         let (endpoint, webhook, cancel, task) = start(0);
         (0..900).for_each(|_| webhook.push(Event::default()));
         tokio::time::sleep(Duration::from_secs(2)).await;
-        assert_eq!(*endpoint.batches.lock(), [400, 400, 100]);
+        assert_eq!(*endpoint.batch_sizes.lock(), [400, 400, 100]);
         webhook.push(Event::default());
         cancel.cancel();
         task.await.expect("ended");
-        assert_eq!(*endpoint.batches.lock(), [400, 400, 100, 1]);
+        assert_eq!(*endpoint.batch_sizes.lock(), [400, 400, 100, 1]);
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (901, 0));
     }
 
@@ -221,8 +224,8 @@ mod tests {
         let (endpoint, webhook, cancel, task) = start(4);
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!((endpoint.batches.lock().len(), webhook.sent.get()), (1, 1), "the fifth attempt succeeds");
-        *endpoint.failures.lock() = 5;
+        assert_eq!((endpoint.batch_sizes.lock().len(), webhook.sent.get()), (1, 1), "the fifth attempt succeeds");
+        *endpoint.remaining_failures.lock() = 5;
         webhook.push(Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, 1), "the batch is dropped after five attempts");

@@ -78,7 +78,7 @@ pub struct KindCache {
     state: RwLock<State>,
     /// Revision of the last change. Written while `state` is locked, so that a reader never sees a state older than
     /// this revision.
-    changed: AtomicU64,
+    last_change_revision: AtomicU64,
     /// Wakes the watchers when changes are appended or the cache is reset.
     pub(super) notifier: Arc<WatchNotifier>,
     /// Cancelled to end the watches when the kind is removed or its definition changes.
@@ -101,7 +101,7 @@ impl KindCache {
             indexed_field,
             bounds,
             state: RwLock::new(state),
-            changed: AtomicU64::new(0),
+            last_change_revision: AtomicU64::new(0),
             notifier: WatchNotifier::new(),
             closed: CancellationToken::new(),
         }
@@ -163,7 +163,7 @@ impl KindCache {
         // window.
         let first_index = state.window.end() + 1;
         state.window = Window::new(revision, first_index, self.bounds);
-        self.changed.store(revision, Ordering::Release);
+        self.last_change_revision.store(revision, Ordering::Release);
     }
 
     /// Applies the changes that were made in one revision. `now` is the current time in seconds.
@@ -200,7 +200,7 @@ impl KindCache {
         if has_gap {
             self.restart_window(&mut state, revision);
         }
-        self.changed.store(revision, Ordering::Release);
+        self.last_change_revision.store(revision, Ordering::Release);
     }
 
     /// Tries again to decode the undecodable objects, since this server may have received a missing encryption key.
@@ -228,7 +228,7 @@ impl KindCache {
 
     /// Returns the revision of the kind's last change.
     pub fn changed_at(&self) -> u64 {
-        self.changed.load(Ordering::Acquire)
+        self.last_change_revision.load(Ordering::Acquire)
     }
 
     /// Returns the object with this key suffix (namespace and name).
@@ -236,11 +236,11 @@ impl KindCache {
         self.state.read().objects.get(suffix).cloned()
     }
 
-    /// Returns the current state. `applied` is the revision that all caches have reached. It must be read *before* this
+    /// Returns the current state. `applied_revision` is the revision that all caches have reached. It must be read *before* this
     /// call, so that the state contains every change up to it, and possibly later changes to this kind.
-    pub fn snapshot(&self, applied: u64) -> Snapshot {
+    pub fn snapshot(&self, applied_revision: u64) -> Snapshot {
         let state = self.state.read();
-        Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }
+        Snapshot { revision: applied_revision.max(self.changed_at()), objects: state.objects.clone() }
     }
 
     /// Returns the state at an earlier revision, or `None` if the window of recent changes does not reach back that
@@ -272,9 +272,12 @@ impl KindCache {
     }
 
     /// Returns the current state, and the position in the window that the next change will have.
-    pub(super) fn snapshot_and_position(&self, applied: u64) -> (Snapshot, u64) {
+    pub(super) fn snapshot_and_position(&self, applied_revision: u64) -> (Snapshot, u64) {
         let state = self.state.read();
-        (Snapshot { revision: applied.max(self.changed_at()), objects: state.objects.clone() }, state.window.end())
+        (
+            Snapshot { revision: applied_revision.max(self.changed_at()), objects: state.objects.clone() },
+            state.window.end(),
+        )
     }
 
     /// Copies up to `limit` changes to `out`, starting at `position`. Returns false if they were already dropped from

@@ -74,9 +74,9 @@ impl WatchNotifier {
         if throttle.scheduled {
             return;
         }
-        let due =
+        let notify_at =
             throttle.last_notified.filter(|_| delay >= MIN_DELAY).map_or(now, |last_notified| last_notified + delay);
-        if due <= now {
+        if notify_at <= now {
             throttle.last_notified = Some(now);
             drop(throttle);
             return self.throttled.notify_waiters();
@@ -85,7 +85,7 @@ impl WatchNotifier {
         drop(throttle);
         let notifier = Arc::clone(self);
         tokio::spawn(async move {
-            tokio::time::sleep_until(due).await;
+            tokio::time::sleep_until(notify_at).await;
             *notifier.throttle.lock() = Throttle { last_notified: Some(Instant::now()), scheduled: false };
             notifier.throttled.notify_waiters();
         });
@@ -123,7 +123,7 @@ mod tests {
         let notifier = WatchNotifier::new();
         let subscriptions: Vec<Subscription> = (0..watcher_count).map(|_| notifier.subscribe(false)).collect();
         let start = Instant::now();
-        let ms = |at: Instant| u64::try_from((at - start).as_millis()).expect("a short test");
+        let millis_since_start = |at: Instant| u64::try_from((at - start).as_millis()).expect("a short test");
         let mut times = Vec::new();
         for at in change_times {
             tokio::time::sleep_until(start + Duration::from_millis(*at)).await;
@@ -132,7 +132,7 @@ mod tests {
             notified.as_mut().enable();
             notifier.notify();
             notified.await;
-            times.push(ms(Instant::now()));
+            times.push(millis_since_start(Instant::now()));
         }
         times
     }

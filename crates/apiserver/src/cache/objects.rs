@@ -120,9 +120,10 @@ impl Objects {
             return Box::new(self.range_with_labels(prefix, start, bloom_bits(selector.required_labels())));
         };
         let value = SmolStr::new(value);
-        let found = self.by_field.range((value.clone(), range_start(prefix, start))..);
-        let found = found.take_while(move |(v, suffix)| *v == value && suffix.starts_with(prefix.as_bytes()));
-        Box::new(found.filter_map(|(_, suffix)| Some((suffix, self.get(suffix)?))))
+        let index_entries = self.by_field.range((value.clone(), range_start(prefix, start))..);
+        let index_entries =
+            index_entries.take_while(move |(v, suffix)| *v == value && suffix.starts_with(prefix.as_bytes()));
+        Box::new(index_entries.filter_map(|(_, suffix)| Some((suffix, self.get(suffix)?))))
     }
 }
 
@@ -160,10 +161,10 @@ mod tests {
         assert_eq!(matches_and_candidates("tier=web"), (1000, 1000));
         assert_eq!(matches_and_candidates("app in (a1,a2)"), (20, 1000));
         assert_eq!(matches_and_candidates("app!=a1,!none"), (990, 1000));
-        let (found, examined) = matches_and_candidates("app=a1,tier=web");
-        assert!(found == 10 && examined < 300, "{found} of {examined}");
-        let (found, examined) = matches_and_candidates("app=none");
-        assert!(found == 0 && examined < 300, "{examined}");
+        let (match_count, candidate_count) = matches_and_candidates("app=a1,tier=web");
+        assert!(match_count == 10 && candidate_count < 300, "{match_count} of {candidate_count}");
+        let (match_count, candidate_count) = matches_and_candidates("app=none");
+        assert!(match_count == 0 && candidate_count < 300, "{candidate_count}");
     }
 
     #[test]
@@ -173,8 +174,8 @@ mod tests {
         let mut objects = Objects::new(def.indexed_field);
         let pods_on = |objects: &Objects, node: &str, prefix: &str, start: Option<&str>| {
             let selector = Selector::parse(def, "", &format!("spec.nodeName={node}")).expect("a selector");
-            let found = objects.candidates(prefix, start.map(str::as_bytes), &selector);
-            found.map(|(suffix, _)| String::from_utf8_lossy(suffix).into_owned()).collect::<Vec<_>>().join(" ")
+            let candidates = objects.candidates(prefix, start.map(str::as_bytes), &selector);
+            candidates.map(|(suffix, _)| String::from_utf8_lossy(suffix).into_owned()).collect::<Vec<_>>().join(" ")
         };
         for (suffix, node) in [("a/1", ""), ("a/2", "n1"), ("b/1", "n1"), ("b/2", "n2"), ("a/1", "n1")] {
             objects.insert(Bytes::from_static(suffix.as_bytes()), pod(node));

@@ -31,7 +31,7 @@ struct CacheEntry {
     decoder: Arc<dyn Decoder>,
 }
 
-type Table = HashMap<Bytes, Arc<CacheEntry>>;
+type CachesByPrefix = HashMap<Bytes, Arc<CacheEntry>>;
 
 /// Samples of the applied revision, as (time in seconds, revision), oldest first.
 #[derive(Default)]
@@ -41,18 +41,18 @@ impl PastRevisions {
     /// Records the revision at `now`. Returns the newest recorded revision that is older than the age limit for a
     /// cache's window of recent changes.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
-        let expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
+        let is_expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
         self.0.push_back((now, revision));
-        while self.0.get(1).is_some_and(expired) {
+        while self.0.get(1).is_some_and(is_expired) {
             self.0.pop_front();
         }
-        self.0.front().filter(|sample| expired(sample)).map(|sample| sample.1)
+        self.0.front().filter(|sample| is_expired(sample)).map(|sample| sample.1)
     }
 }
 
 /// The caches of all kinds, and the revision that all of them have reached.
 pub struct Caches {
-    table: ArcSwap<Table>,
+    table: ArcSwap<CachesByPrefix>,
     applied: watch::Sender<u64>,
     oldest_listable_revision: AtomicU64,
     clock: Arc<dyn Clock>,
@@ -78,10 +78,10 @@ impl Caches {
     /// Adds the cache of a kind. It is filled when the reflector starts or restarts.
     pub fn add(&self, cache: Arc<KindCache>, decoder: Arc<dyn Decoder>) {
         let entry = Arc::new(CacheEntry { cache, decoder });
-        self.table.rcu(|t| {
-            let mut t = Table::clone(t);
-            t.insert(entry.cache.keys().prefix().clone(), entry.clone());
-            t
+        self.table.rcu(|table| {
+            let mut table = CachesByPrefix::clone(table);
+            table.insert(entry.cache.keys().prefix().clone(), entry.clone());
+            table
         });
     }
 
@@ -96,13 +96,13 @@ impl Caches {
 
     /// Removes a cache.
     pub(crate) fn remove(&self, cache: &Arc<KindCache>) {
-        self.table.rcu(|t| {
-            let mut t = Table::clone(t);
+        self.table.rcu(|table| {
+            let mut table = CachesByPrefix::clone(table);
             let prefix = cache.keys().prefix();
-            if t.get(prefix).is_some_and(|entry| Arc::ptr_eq(&entry.cache, cache)) {
-                t.remove(prefix);
+            if table.get(prefix).is_some_and(|entry| Arc::ptr_eq(&entry.cache, cache)) {
+                table.remove(prefix);
             }
-            t
+            table
         });
     }
 
@@ -203,14 +203,14 @@ impl Caches {
                     cache.drop_old_changes(now);
                     cache.retry_undecodable(&|entry| try_decode(decoder.as_ref(), entry), revision);
                 }
-                if let Some(expired) = past_revisions.add(now, revision) {
-                    self.oldest_listable_revision.fetch_max(expired, Ordering::Relaxed);
+                if let Some(expired_revision) = past_revisions.add(now, revision) {
+                    self.oldest_listable_revision.fetch_max(expired_revision, Ordering::Relaxed);
                 }
                 last_pruned = now;
             }
-            self.applied.send_if_modified(|r| {
-                let advanced = revision > *r;
-                *r = revision.max(*r);
+            self.applied.send_if_modified(|applied_revision| {
+                let advanced = revision > *applied_revision;
+                *applied_revision = revision.max(*applied_revision);
                 advanced
             });
         }
@@ -223,11 +223,11 @@ impl Caches {
         while let Some(first) = rest.first() {
             // Consecutive events for the same kind are applied together. Few transactions change several kinds.
             let prefix = resource_prefix(&first.key);
-            let group_len = rest.iter().take_while(|e| resource_prefix(&e.key) == prefix).count();
-            let (group, others) = rest.split_at(group_len);
+            let same_kind_count = rest.iter().take_while(|e| resource_prefix(&e.key) == prefix).count();
+            let (same_kind_events, others) = rest.split_at(same_kind_count);
             rest = others;
             let Some(cache_entry) = prefix.and_then(|p| table.get(p)) else { continue };
-            let changes = group.iter().map(|e| {
+            let changes = same_kind_events.iter().map(|e| {
                 let value = match &e.current {
                     Some(entry) => decode_entry(cache_entry.decoder.as_ref(), entry),
                     None => StoredValue::Deleted,
@@ -301,12 +301,12 @@ mod tests {
                 Op::Put { key: "/registry/x".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: None };
             store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
         }
-        let newest = store.view().revision();
+        let newest_revision = store.view().revision();
         let caches = Caches::new(Arc::new(SystemClock::default()));
         let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
         caches.add(pods.clone(), Arc::new(NoopDecoder));
         caches.load(store.as_ref());
-        assert!(pods.oldest() < newest, "clients can resume their watches after a restart");
+        assert!(pods.oldest() < newest_revision, "clients can resume their watches after a restart");
         let mut applied = caches.applied.subscribe();
         tokio::select! {
             biased;
@@ -314,7 +314,7 @@ mod tests {
             () = caches.run(store.clone(), 1) => panic!("the store has not stopped"),
             changed = applied.changed() => changed.expect("the caches still exist"),
         }
-        assert_eq!((pods.oldest(), caches.applied()), (newest, newest));
+        assert_eq!((pods.oldest(), caches.applied()), (newest_revision, newest_revision));
     }
 
     /// Panics on the value `bad`.

@@ -45,20 +45,21 @@ impl<P: AdmissionPolicy> PolicyCache<P> {
     pub(super) fn load(&self, kinds: &Kinds) -> Arc<[BoundPolicy<P>]> {
         let revisions = (kinds.last_revision(GROUP, P::POLICIES), kinds.last_revision(GROUP, P::BINDINGS));
         let mut cache = self.0.lock();
-        if let Some((_, bound)) = cache.as_ref().filter(|(cached_revisions, _)| *cached_revisions == revisions) {
-            return Arc::clone(bound);
+        if let Some((_, bound_policies)) = cache.as_ref().filter(|(cached_revisions, _)| *cached_revisions == revisions)
+        {
+            return Arc::clone(bound_policies);
         }
         let trees = |plural| kinds.list(GROUP, plural, None).into_iter().filter_map(|object| object.tree().ok());
         let mut bindings: BTreeMap<String, Vec<Binding>> = BTreeMap::new();
         for binding in trees(P::BINDINGS).map(|tree| Binding::parse(&tree)) {
             bindings.entry(binding.policy.clone()).or_default().push(binding);
         }
-        let bound = trees(P::POLICIES).filter_map(|tree| {
+        let bound_policies = trees(P::POLICIES).filter_map(|tree| {
             let bindings = bindings.remove(tree["metadata"]["name"].as_str().unwrap_or_default())?;
             Some(BoundPolicy { policy: P::parse(&tree), bindings })
         });
-        let bound: Arc<[BoundPolicy<P>]> = bound.collect();
-        *cache = Some((revisions, Arc::clone(&bound)));
-        bound
+        let bound_policies: Arc<[BoundPolicy<P>]> = bound_policies.collect();
+        *cache = Some((revisions, Arc::clone(&bound_policies)));
+        bound_policies
     }
 }

@@ -56,12 +56,12 @@ impl AdmissionPipeline<'_> {
     /// or binding yields an `Err` at its position, unless the `failurePolicy` is `Ignore`.
     async fn find_invocations<'p, P: AdmissionPolicy>(
         &self,
-        bound: &'p [BoundPolicy<P>],
+        bound_policies: &'p [BoundPolicy<P>],
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Vec<Result<Invocation<'p, P>, ConfigurationError<'p>>> {
         let mut invocations = Vec::new();
-        for BoundPolicy { policy, bindings } in bound {
+        for BoundPolicy { policy, bindings } in bound_policies {
             let common = policy.common();
             let Some(matched) = self.match_resource(&common.matches, request, obj) else { continue };
             if self.is_excluded(&common.matches, request) {
@@ -101,35 +101,38 @@ impl AdmissionPipeline<'_> {
     /// Returns true if the binding applies the policy to the request. The binding's rules and the policy's rules may
     /// match different versions of the resource.
     fn binding_matches(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
-        let Some(matches) = &binding.matches else { return true };
-        let is_covered = matches.has_no_rules() || self.matches_any_version(matches, request, MatchResources::matches);
-        is_covered && !self.is_excluded(matches, request) && self.matches_selectors(matches, request, obj)
+        let Some(criteria) = &binding.matches else { return true };
+        let is_covered =
+            criteria.has_no_rules() || self.matches_any_version(criteria, request, MatchResources::matches);
+        is_covered && !self.is_excluded(criteria, request) && self.matches_selectors(criteria, request, obj)
     }
 
     /// Returns true if one of the `excludeResourceRules` matches the request.
-    fn is_excluded(&self, matches: &MatchResources, request: &Request<'_>) -> bool {
-        matches.has_exclusions() && self.matches_any_version(matches, request, MatchResources::excludes)
+    fn is_excluded(&self, criteria: &MatchResources, request: &Request<'_>) -> bool {
+        criteria.has_exclusions() && self.matches_any_version(criteria, request, MatchResources::excludes)
     }
 
     /// Returns true if `predicate` holds for the requested version of the resource or, if the `matchPolicy` is
     /// `Equivalent`, for any other version.
     fn matches_any_version(
         &self,
-        matches: &MatchResources,
+        criteria: &MatchResources,
         request: &Request<'_>,
         predicate: impl Fn(&MatchResources, &MatchAttributes<'_>) -> bool,
     ) -> bool {
-        let holds = |resource: &Resource| predicate(matches, &self.match_attributes(resource, request));
+        let holds = |resource: &Resource| predicate(criteria, &self.match_attributes(resource, request));
         holds(self.resource)
-            || (matches.matches_equivalent && self.server.storage.kinds.equivalents(self.resource).iter().any(holds))
+            || (criteria.matches_equivalent && self.server.storage.kinds.equivalents(self.resource).iter().any(holds))
     }
 
     /// Returns the Namespace object for the request, without managed fields and owner references; null for
     /// cluster-scoped resources.
     fn namespace_object(&self) -> Value {
-        let found = (!self.namespace.is_empty() && !self.is_namespace_request())
+        let cached_namespace = (!self.namespace.is_empty() && !self.is_namespace_request())
             .then(|| self.server.storage.kinds.get("", "namespaces", "", self.namespace));
-        let Some(mut tree) = found.flatten().and_then(|namespace| namespace.tree().ok()) else { return Value::Null };
+        let Some(mut tree) = cached_namespace.flatten().and_then(|namespace| namespace.tree().ok()) else {
+            return Value::Null;
+        };
         if let Some(metadata) = tree["metadata"].as_object_mut() {
             metadata.remove("managedFields");
             metadata.remove("ownerReferences");
@@ -141,8 +144,8 @@ impl AdmissionPipeline<'_> {
 
     /// Finds the resource for a policy's `paramKind`, given its API version and kind.
     fn parameter_resource(&self, (api_version, kind): &(String, String)) -> Result<Resource, String> {
-        let found = self.server.storage.kinds.find_by_kind(api_version, kind);
-        found.ok_or_else(|| format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'"))
+        let resource = self.server.storage.kinds.find_by_kind(api_version, kind);
+        resource.ok_or_else(|| format!("failed to find resource referenced by paramKind: '{api_version}, Kind={kind}'"))
     }
 
     /// Returns the parameter objects that a binding's `paramRef` selects, in the version that the policy's `paramKind`
@@ -167,8 +170,11 @@ impl AdmissionPipeline<'_> {
             match &param_ref.name {
                 Some(name) => storage.kinds.get(&def.group, &def.plural, namespace, name).into_iter().collect(),
                 None => {
-                    let all = storage.kinds.list(&def.group, &def.plural, Some(namespace));
-                    all.into_iter().filter(|object| param_ref.selector.matches(object.metadata.as_ref())).collect()
+                    let candidates = storage.kinds.list(&def.group, &def.plural, Some(namespace));
+                    candidates
+                        .into_iter()
+                        .filter(|object| param_ref.selector.matches(object.metadata.as_ref()))
+                        .collect()
                 }
             }
         };

@@ -95,19 +95,19 @@ impl AdmissionPipeline<'_> {
         let calls = &mut rounds.policy_calls;
         calls.begin_round(Some(obj));
         let load = || self.server.admission.mutating_policies.load(&self.server.storage.kinds);
-        let bound = load();
-        let reloaded;
-        let mut matching = self.find_invocations(&bound, request, Some(obj)).await;
-        if matching.iter().any(Result::is_err) {
+        let bound_policies = load();
+        let reloaded_policies;
+        let mut invocation_results = self.find_invocations(&bound_policies, request, Some(obj)).await;
+        if invocation_results.iter().any(Result::is_err) {
             // A missing parameter may have just been written through another API server.
             self.server.storage.cache_barrier().await?;
-            reloaded = load();
-            matching = self.find_invocations(&reloaded, request, Some(obj)).await;
+            reloaded_policies = load();
+            invocation_results = self.find_invocations(&reloaded_policies, request, Some(obj)).await;
         }
         // As in Kubernetes, all configuration errors are listed before mutation errors. (Validating policies report
         // errors in evaluation order.)
         let (mut invocations, mut denials) = (Vec::new(), Vec::new());
-        for invocation in matching {
+        for invocation in invocation_results {
             match invocation {
                 Ok(invocation) => invocations.push(invocation),
                 Err(error) => denials.push(configuration_denial(&error)),
@@ -176,10 +176,10 @@ impl AdmissionPipeline<'_> {
         let review = ReviewRequest::new(self, &invocation.matched, request, Some(obj)).await;
         let review = review.map_err(|status| status.message)?;
         let request_resource = self.request_resource(review.name());
-        let documents = review.cel_variables(&invocation.parameter, namespace);
+        let variables = review.cel_variables(&invocation.parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
             policy.meets_conditions(ExpressionInputs::new(
-                documents,
+                variables,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,
             ))
@@ -230,12 +230,12 @@ impl AdmissionPipeline<'_> {
         namespace: &Value,
     ) -> Result<Patch, String> {
         let request_resource = self.request_resource(review.name());
-        let documents = review.cel_variables(&invocation.parameter, namespace);
+        let variables = review.cel_variables(&invocation.parameter, namespace);
         let policy = invocation.policy;
         let decide = |calls: &ExternalCalls<'_>| {
             policy.evaluate(
                 mutation,
-                ExpressionInputs::new(documents, &RequestAuthorizer { admission: self, calls }, &request_resource),
+                ExpressionInputs::new(variables, &RequestAuthorizer { admission: self, calls }, &request_resource),
             )
         };
         self.server.access.resolve_decision(decide).await
@@ -250,9 +250,9 @@ impl AdmissionPipeline<'_> {
         let definition = definition_of(&sub.group, &sub.version, &sub.kind);
         let node = schema::node(&definition).ok_or_else(|| {
             let kind = format!("{}/{}, Kind={}", sub.group, sub.version, sub.kind);
-            let delay = "There can be a delay between when CustomResourceDefinitions are created and when they are \
+            let hint = "There can be a delay between when CustomResourceDefinitions are created and when they are \
                          available.";
-            Status::new(Reason::ServiceUnavailable, format!("Resource kind {kind} not found. {delay}"))
+            Status::new(Reason::ServiceUnavailable, format!("Resource kind {kind} not found. {hint}"))
         })?;
         Ok(MergeSchema { definition, node })
     }

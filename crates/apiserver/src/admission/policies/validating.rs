@@ -56,8 +56,8 @@ impl AdmissionPipeline<'_> {
         obj: Option<&Value>,
         reviews: &mut ReviewCache,
     ) -> Result<PolicyReport<'r>, Status> {
-        let bound = self.server.admission.validating_policies.load(&self.server.storage.kinds);
-        let invocations = self.find_invocations(&bound, request, obj).await;
+        let bound_policies = self.server.admission.validating_policies.load(&self.server.storage.kinds);
+        let invocations = self.find_invocations(&bound_policies, request, obj).await;
         let namespace = if invocations.iter().any(Result::is_ok) { self.namespace_object() } else { Value::Null };
         let mut report = PolicyReport::new(self, request.name);
         for invocation in &invocations {
@@ -85,10 +85,10 @@ impl AdmissionPipeline<'_> {
         namespace: &Value,
     ) -> Result<PolicyDecision, String> {
         let request_resource = self.request_resource(review.name());
-        let documents = review.cel_variables(parameter, namespace);
+        let variables = review.cel_variables(parameter, namespace);
         let decide = |calls: &ExternalCalls<'_>| {
             policy.evaluate(ExpressionInputs::new(
-                documents,
+                variables,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,
             ))
