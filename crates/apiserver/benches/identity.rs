@@ -233,15 +233,15 @@ fn bench_handshakes(signature_micros: f64) {
 async fn bench_quotas() {
     const BATCHES: usize = 20;
     let server = Builder::default().start().await;
-    for name in ["free", "counted"] {
+    for name in ["no-quota", "with-quota"] {
         create(&server, "/api/v1/namespaces", &objects::namespace(name)).await;
     }
     let hard = json!({"pods": "1000000", "requests.cpu": "1000000", "limits.memory": "1000000Gi"});
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
-    create(&server, "/api/v1/namespaces/counted/resourcequotas", &quota).await;
+    create(&server, "/api/v1/namespaces/with-quota/resourcequotas", &quota).await;
     let mut elapsed = [Duration::ZERO; 2];
     for batch in 0..BATCHES {
-        for (namespace, elapsed) in ["free", "counted"].into_iter().zip(&mut elapsed) {
+        for (namespace, elapsed) in ["no-quota", "with-quota"].into_iter().zip(&mut elapsed) {
             let start = cpu_time();
             for i in 0..PODS / BATCHES {
                 let mut pod = objects::pod(&format!("p-{batch}-{i}"));

@@ -243,8 +243,8 @@ fn validate_projected_volume(source: &Field<'_, '_>, out: &mut Causes) {
 fn validate_token_projection(token: &Field<'_, '_>, path: &Field<'_, '_>, out: &mut Causes) {
     let expiration = token.field("expirationSeconds");
     match expiration.int() {
-        Some(s) if s < 10 * 60 => expiration.invalid("may not specify a duration less than 10 minutes", out),
-        Some(s) if s > 1 << 32 => expiration.invalid("may not specify a duration larger than 2^32 seconds", out),
+        Some(secs) if secs < 10 * 60 => expiration.invalid("may not specify a duration less than 10 minutes", out),
+        Some(secs) if secs > 1 << 32 => expiration.invalid("may not specify a duration larger than 2^32 seconds", out),
         _ => {}
     }
     path.require(out);

@@ -330,15 +330,16 @@ fn endpoint_problem(
         let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");
         return problem("EndpointsNotFound", message);
     }
-    let port = port.name.as_deref().unwrap_or_default();
+    let port_name = port.name.as_deref().unwrap_or_default();
     let is_usable = |slice: &EndpointSlice| {
-        slice.port(port, "TCP").is_some() && slice.endpoints.iter().any(|e| e.is_ready() && !e.addresses.is_empty())
+        slice.port(port_name, "TCP").is_some()
+            && slice.endpoints.iter().any(|e| e.is_ready() && !e.addresses.is_empty())
     };
     if slices.iter().any(is_usable) {
         return None;
     }
     let message =
-        format!("endpointslices for service/{name} in {namespace:?} have no addresses with port name {port:?}");
+        format!("endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}");
     problem("MissingEndpoints", message)
 }
 

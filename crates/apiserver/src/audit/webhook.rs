@@ -167,7 +167,7 @@ mod tests {
     use kybern_api::external::HttpFuture;
     use serde_json::{Value, json};
 
-    /// Records the number of events in each batch. Fails the first `remaining_failures` requests, and panics once if
+    /// Records the number of events in each batch. Fails the next `remaining_failures` requests, and panics once if
     /// `should_panic` is set.
     #[derive(Default)]
     struct FakeEndpoint {

@@ -236,8 +236,8 @@ impl KindCache {
         self.state.read().objects.get(suffix).cloned()
     }
 
-    /// Returns the current state. `applied_revision` is the revision that all caches have reached. It must be read *before* this
-    /// call, so that the state contains every change up to it, and possibly later changes to this kind.
+    /// Returns the current state. `applied_revision` is the revision that all caches have reached. It must be read
+    /// *before* this call, so that the state contains every change up to it, and possibly later changes to this kind.
     pub fn snapshot(&self, applied_revision: u64) -> Snapshot {
         let state = self.state.read();
         Snapshot { revision: applied_revision.max(self.changed_at()), objects: state.objects.clone() }

@@ -227,12 +227,12 @@ impl Caches {
             let (same_kind_events, others) = rest.split_at(same_kind_count);
             rest = others;
             let Some(cache_entry) = prefix.and_then(|p| table.get(p)) else { continue };
-            let changes = same_kind_events.iter().map(|e| {
-                let value = match &e.current {
+            let changes = same_kind_events.iter().map(|event| {
+                let value = match &event.current {
                     Some(entry) => decode_entry(cache_entry.decoder.as_ref(), entry),
                     None => StoredValue::Deleted,
                 };
-                (cache_entry.cache.keys().suffix_of(&e.key), value)
+                (cache_entry.cache.keys().suffix_of(&event.key), value)
             });
             cache_entry.cache.apply(changes, revision, now);
             cache_entry.cache.notifier.notify();

@@ -61,7 +61,7 @@ impl From<Status> for MutationError {
 
 /// The state of one round of mutating admission, in which all matching policies are applied.
 struct PolicyRound<'r> {
-    calls: &'r mut Reinvocation<PolicyCall>,
+    reinvocation: &'r mut Reinvocation<PolicyCall>,
     /// The Namespace object for the request.
     namespace: Value,
     /// The message and reason for each denial so far.
@@ -92,8 +92,8 @@ impl AdmissionPipeline<'_> {
         if request.operation == Operation::Delete || self.is_exempt_from_policies() {
             return Ok(());
         }
-        let calls = &mut rounds.policy_calls;
-        calls.begin_round(Some(obj));
+        let reinvocation = &mut rounds.policy_calls;
+        reinvocation.begin_round(Some(obj));
         let load = || self.server.admission.mutating_policies.load(&self.server.storage.kinds);
         let bound_policies = load();
         let reloaded_policies;
@@ -114,15 +114,15 @@ impl AdmissionPipeline<'_> {
             }
         }
         let namespace = if invocations.is_empty() { Value::Null } else { self.namespace_object() };
-        let mut round = PolicyRound { calls, namespace, denials, has_mutated: false };
+        let mut round = PolicyRound { reinvocation, namespace, denials, has_mutated: false };
         for invocation in &invocations {
             self.apply_mutating_policy(invocation, request, obj, &mut round).await?;
         }
         // Kubernetes reruns all reinvocable policies after any mutation, even one that changed nothing.
         if round.has_mutated {
-            round.calls.schedule_reinvocation();
+            round.reinvocation.schedule_reinvocation();
         }
-        round.calls.end_round(Some(obj));
+        round.reinvocation.end_round(Some(obj));
         self.reject_if_denied(request.name, round.denials)
     }
 
@@ -144,7 +144,7 @@ impl AdmissionPipeline<'_> {
             }
         }
         let call = policy_call(invocation);
-        if !round.calls.is_due(&call) {
+        if !round.reinvocation.is_due(&call) {
             return Ok(());
         }
         let mut has_changed = false;
@@ -158,7 +158,7 @@ impl AdmissionPipeline<'_> {
                 Err(MutationError::Request(status)) => return Err(status),
             }
         }
-        round.calls.add_call(call, invocation.policy.reinvoke_if_needed, has_changed);
+        round.reinvocation.add_call(call, invocation.policy.reinvoke_if_needed, has_changed);
         Ok(())
     }
 
