@@ -23,7 +23,8 @@ pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes
     meta::labels(&metadata.field("labels"), out);
     meta::annotations(&metadata.field("annotations"), out);
     let spec = template.field("spec");
-    pod_spec(&spec, false, out);
+    let is_pod = false;
+    pod_spec(&spec, is_pod, out);
     let ephemeral = spec.field("ephemeralContainers");
     if !ephemeral.is_empty() {
         ephemeral.forbidden("ephemeral containers not allowed in pod template", out);

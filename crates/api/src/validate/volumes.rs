@@ -189,7 +189,8 @@ fn validate_downward_api_file(file: &Field<'_, '_>, out: &mut Causes) {
             file.invalid_value(&"resource".into(), text, out);
         }
     } else if resource_ref.is_present() {
-        validate_resource_field_ref(&resource_ref, true, out);
+        let in_volume = true;
+        validate_resource_field_ref(&resource_ref, in_volume, out);
     } else {
         file.required("one of fieldRef and resourceFieldRef is required", out);
     }

@@ -103,6 +103,11 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    const REINVOCABLE: bool = true;
+    const CALLED_ONCE: bool = false;
+    const CHANGES: bool = true;
+    const NO_CHANGE: bool = false;
+
     /// Returns the webhooks that are due in the second round. `calls` says for each webhook whether it is reinvocable
     /// and whether it changes the object. `after_plugins` is the object at the start of the second round.
     fn due_in_second_round(calls: &[(bool, bool)], after_plugins: &Value) -> Vec<usize> {
@@ -122,15 +127,11 @@ mod tests {
     #[test]
     fn webhooks_are_reinvoked_after_later_changes() {
         let (same_object, changed_object) = (json!({"a": 1}), json!({"a": 2}));
-        assert_eq!(
-            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &same_object),
-            [0]
-        );
-        assert_eq!(
-            due_in_second_round(&[(true, false), (false, true), (true, true), (true, false)], &changed_object),
-            [0, 2, 3]
-        );
-        assert!(due_in_second_round(&[(false, false), (false, true)], &changed_object).is_empty());
+        let calls =
+            [(REINVOCABLE, NO_CHANGE), (CALLED_ONCE, CHANGES), (REINVOCABLE, CHANGES), (REINVOCABLE, NO_CHANGE)];
+        assert_eq!(due_in_second_round(&calls, &same_object), [0]);
+        assert_eq!(due_in_second_round(&calls, &changed_object), [0, 2, 3]);
+        assert!(due_in_second_round(&[(CALLED_ONCE, NO_CHANGE), (CALLED_ONCE, CHANGES)], &changed_object).is_empty());
     }
 
     #[test]
@@ -138,13 +139,13 @@ mod tests {
         let object = json!({});
         let mut reinvocation = Reinvocation::<usize>::default();
         reinvocation.begin_round(Some(&object));
-        reinvocation.add_call(0, true, false);
-        reinvocation.add_call(1, true, true);
-        reinvocation.add_call(2, true, false);
+        reinvocation.add_call(0, REINVOCABLE, NO_CHANGE);
+        reinvocation.add_call(1, REINVOCABLE, CHANGES);
+        reinvocation.add_call(2, REINVOCABLE, NO_CHANGE);
         reinvocation.end_round(Some(&object));
         reinvocation.begin_round(Some(&object));
         assert!(reinvocation.is_due(&0) && !reinvocation.is_due(&2));
-        reinvocation.add_call(0, true, true);
+        reinvocation.add_call(0, REINVOCABLE, CHANGES);
         assert!(reinvocation.is_due(&1) && reinvocation.is_due(&2));
     }
 }

@@ -308,6 +308,10 @@ impl Response {
 mod tests {
     use super::*;
 
+    // The values of `may_patch` for the two kinds of webhook.
+    const MUTATING: bool = true;
+    const VALIDATING: bool = false;
+
     fn read(version: &str, response: Value, may_patch: bool) -> Result<Response, String> {
         let review = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
         Response::read(review.to_string().as_bytes(), "1", version, may_patch)
@@ -315,11 +319,11 @@ mod tests {
 
     #[test]
     fn malformed_responses_are_rejected() {
-        assert!(read("v1", json!({"uid": "1", "allowed": true}), false).is_ok());
-        let error = read("v1", json!({"uid": "2", "allowed": true}), false).expect_err("the uid does not match");
+        assert!(read("v1", json!({"uid": "1", "allowed": true}), VALIDATING).is_ok());
+        let error = read("v1", json!({"uid": "2", "allowed": true}), VALIDATING).expect_err("the uid does not match");
         assert_eq!(error, r#"received invalid webhook response: expected response.uid="1", got "2""#);
-        assert!(read("v1beta1", json!({"allowed": true}), false).is_ok());
-        assert!(Response::read(b"<html>", "1", "v1", false).is_err());
+        assert!(read("v1beta1", json!({"allowed": true}), VALIDATING).is_ok());
+        assert!(Response::read(b"<html>", "1", "v1", VALIDATING).is_err());
     }
 
     #[test]
@@ -329,24 +333,29 @@ mod tests {
             json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": patch})
         };
         let operation = r#"[{"op":"remove","path":"/a"}]"#;
-        let read_patch = |patch: &str| read("v1", response_with_patch(patch), true).map(|response| response.patch);
+        let read_patch = |patch: &str| read("v1", response_with_patch(patch), MUTATING).map(|response| response.patch);
         assert_eq!(read_patch(operation), Ok(Some(json!([{"op": "remove", "path": "/a"}]))));
         assert_eq!((read_patch("[]"), read_patch("null")), (Ok(None), Ok(None)));
         assert!(read_patch("{}").is_err_and(|error| error.starts_with("received undecodable patch")));
         let response_with_byte_array =
             json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": operation.as_bytes()});
-        assert_eq!(read("v1", response_with_byte_array, true).map(|response| response.patch), read_patch(operation));
+        assert_eq!(
+            read("v1", response_with_byte_array, MUTATING).map(|response| response.patch),
+            read_patch(operation)
+        );
         assert!(
-            read("v1", response_with_patch(operation), false).is_err(),
+            read("v1", response_with_patch(operation), VALIDATING).is_err(),
             "a validating webhook must not return a patch"
         );
-        assert!(read("v1beta1", response_with_patch(operation), false).is_ok_and(|response| response.patch.is_none()));
+        assert!(
+            read("v1beta1", response_with_patch(operation), VALIDATING).is_ok_and(|response| response.patch.is_none())
+        );
     }
 
     #[test]
     fn denial_contains_the_status_from_the_webhook() {
         let denial = |status: Value| {
-            let response = read("v1", json!({"uid": "1", "allowed": false, "status": status}), false);
+            let response = read("v1", json!({"uid": "1", "allowed": false, "status": status}), VALIDATING);
             let status = response.expect("a response").denial("a.b.c").expect("a denial");
             (status.code, status.message)
         };

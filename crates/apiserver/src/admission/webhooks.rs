@@ -174,6 +174,7 @@ impl AdmissionPipeline<'_> {
         let body = review.encode(version, &uid).map_err(call_error)?;
         let body = self.server.webhook_client.post(&call.webhook.connections, &hook.endpoint, body).await;
         let body = body.map_err(call_error)?;
-        Response::read(&body, &uid, version, call.stage == "mutation")
+        let may_patch = call.stage == "mutation";
+        Response::read(&body, &uid, version, may_patch)
     }
 }

@@ -32,10 +32,11 @@ pub(super) async fn run(server: &ServerState, client: &Arc<dyn Transport>, term:
     let selection = Selection { namespace: NAMESPACE.into(), fields, ..Selection::default() };
     let stop = server.tasks.stop.child_token();
     let informer = Informer::start(Arc::clone(client), config_map_resource(), selection, None, stop.clone());
-    let _stop = stop.drop_guard();
+    let _stop_guard = stop.drop_guard();
     informer.wait_for_sync().await;
     let mut changes = informer.subscribe();
     loop {
+        // Discard queued notifications, because the sync below covers all changes so far.
         while changes.try_recv().is_ok() {}
         let desired = authorities.borrow_and_update().clone();
         if let Err(error) = sync_config_map(client.as_ref(), &informer, &desired, term).await {
@@ -88,6 +89,7 @@ async fn sync_config_map(
 fn desired_data(authorities: &ClientAuthorities, stored: &BTreeMap<String, String>) -> BTreeMap<&'static str, String> {
     let json_list = |name: &str| json!([name]).to_string();
     let mut front_proxy_cas = authorities.front_proxy.clone();
+    // During a CA rotation, the CAs that were published before must stay trusted.
     if authorities.is_switching {
         let previous = stored.get(FRONT_PROXY_CA_KEY).map(String::as_str).unwrap_or_default();
         let missing_cas = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));

@@ -172,9 +172,10 @@ impl Check {
         // The informers must also end after a panic, because the next run starts its own.
         let _stop_guard = stop.clone().drop_guard();
         let Some(target) = self.target.clone() else { return self.mark_local_available().await };
-        let services = self.start_informer(Resource::new("", "v1", "services"), &target, true, &stop);
-        let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
-        let slices = self.start_informer(slices, &target, false, &stop);
+        let (by_name, by_label) = (true, false);
+        let services = self.start_informer(Resource::new("", "v1", "services"), &target, by_name, &stop);
+        let slice_resource = Resource::new("discovery.k8s.io", "v1", "endpointslices");
+        let slices = self.start_informer(slice_resource, &target, by_label, &stop);
         tokio::join!(services.wait_for_sync(), slices.wait_for_sync());
         let (mut service_changes, mut slice_changes) = (services.subscribe(), slices.subscribe());
         let mut failures = 0;

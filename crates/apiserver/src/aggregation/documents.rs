@@ -21,6 +21,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) async fn run(aggregator: &Aggregator, kinds: &Kinds, informer: &Informer) {
     let mut changes = informer.subscribe();
     loop {
+        // Discard queued notifications, because the refresh below covers all changes so far.
         while changes.try_recv().is_ok() {}
         let services = aggregator.services(kinds);
         refresh(aggregator, &services).await;

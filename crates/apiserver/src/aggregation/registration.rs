@@ -53,6 +53,7 @@ pub(super) async fn run(storage: &Storage, client: &dyn Transport, informer: &In
     let (mut kinds, mut changes) = (storage.custom_kinds.kinds.subscribe(), informer.subscribe());
     let registration = Registration { storage, client, informer, label: ALWAYS, term };
     loop {
+        // Discard queued notifications, because the sync below covers all changes so far.
         kinds.borrow_and_update();
         while changes.try_recv().is_ok() {}
         if let Err(error) = registration.sync_custom().await {

@@ -20,6 +20,8 @@ const MAX_OBJECT_BYTES: usize = 100 << 10;
 const MAX_TEXT_CHARS: usize = 1024;
 /// Maximum length of an annotation from admission, in bytes. Longer values are truncated.
 const MAX_ANNOTATION_BYTES: usize = 100 << 10;
+/// Estimated heap size of the fields that `Event::approximate_size` does not measure, in bytes.
+const OTHER_FIELDS_BYTES: usize = 512;
 
 /// An audit event: what is known about a request at one stage.
 #[derive(Debug, Clone, Default)]
@@ -32,10 +34,12 @@ pub struct Event {
     pub(super) impersonated_user: Option<UserInfo>,
     pub(super) source_ips: Vec<IpAddr>,
     pub(super) user_agent: String,
+    /// The HTTP status code; 0 until there is a response.
     pub(super) code: u16,
     pub(super) failure: Option<Box<Status>>,
     pub(super) request_object: Option<Bytes>,
     pub(super) response_object: Option<Bytes>,
+    /// The authorizer's decision (`allow` or `forbid`) and its reason.
     pub(super) decision: Option<(&'static str, String)>,
     pub(super) details: AuditDetails,
     pub(super) omit_managed_fields: bool,
@@ -48,7 +52,7 @@ impl Event {
     pub(super) fn approximate_size(&self) -> usize {
         let object_size = |o: &Option<Bytes>| o.as_ref().map_or(0, Bytes::len);
         size_of::<Self>()
-            + 512
+            + OTHER_FIELDS_BYTES
             + self.uri.len()
             + self.user_agent.len()
             + self.details.size()

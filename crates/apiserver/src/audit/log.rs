@@ -121,7 +121,8 @@ impl Sink for Log {
         let mut queue = self.shared.queue.lock();
         if queue.closed || queue.lines.len() + line.len() > QUEUE_BYTES {
             drop(queue);
-            if self.shared.metrics.dropped.inc() == 0 {
+            let previously_dropped = self.shared.metrics.dropped.inc();
+            if previously_dropped == 0 {
                 tracing::warn!(
                     "the audit log's queue is full: events are dropped and counted in apiserver_audit_dropped_total"
                 );
@@ -169,7 +170,8 @@ fn write(lines: &[u8], event_count: u64, file: &mut RotatingFile, metrics: &Metr
     match result {
         Ok(()) => drop(metrics.written.inc_by(event_count)),
         Err(error) => {
-            if metrics.failed.inc_by(event_count) == 0 {
+            let previously_failed = metrics.failed.inc_by(event_count);
+            if previously_failed == 0 {
                 tracing::error!(%error, path = %file.path().display(), "cannot write the audit log");
             }
         }

@@ -267,6 +267,7 @@ struct RequestIds {
 impl RequestIds {
     fn new(ids: &dyn IdGenerator) -> Self {
         let uid = ids.uid();
+        // The counter replaces the last 12 of the UUID's 36 characters, so that an ID has the form of a UUID.
         Self { prefix: uid.get(..24).unwrap_or(&uid).to_owned(), counter: AtomicU64::new(0) }
     }
 

@@ -99,9 +99,10 @@ impl RotatingFile {
         backups.sort();
         let excess_count = backups.len().saturating_sub(self.settings.max_backups);
         let cutoff = self.clock.now().saturating_sub(self.settings.max_age).unwrap_or(Timestamp::MIN);
-        let cutoff = backup_path(&self.settings.path, cutoff);
+        // The names sort by time, so a file is too old if its path sorts before this one.
+        let cutoff_path = backup_path(&self.settings.path, cutoff);
         for (i, path) in backups.iter().enumerate() {
-            if i < excess_count || *path < cutoff {
+            if i < excess_count || *path < cutoff_path {
                 match std::fs::remove_file(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => log_error(&error),
                     _ => {}

@@ -13,6 +13,7 @@ impl Lister for Kinds {
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
         let Some(kind) = self.by_plural(group, resource) else { return Vec::new() };
         let prefix = kind.cache.keys().namespace(namespace);
+        // Only the objects are used, so the snapshot's revision does not matter.
         kind.cache.snapshot(0).range(&prefix, None).map(|(_, o)| o.clone()).collect()
     }
 

@@ -117,11 +117,14 @@ impl Drop for Subscription {
 mod tests {
     use super::*;
 
+    const IMMEDIATE: bool = true;
+    const THROTTLED: bool = false;
+
     /// Returns the times at which `watcher_count` throttled watchers are notified of changes at `change_times`. All
     /// times are in milliseconds.
     async fn notification_times(watcher_count: usize, change_times: &[u64]) -> Vec<u64> {
         let notifier = WatchNotifier::new();
-        let subscriptions: Vec<Subscription> = (0..watcher_count).map(|_| notifier.subscribe(false)).collect();
+        let subscriptions: Vec<Subscription> = (0..watcher_count).map(|_| notifier.subscribe(THROTTLED)).collect();
         let start = Instant::now();
         let millis_since_start = |at: Instant| u64::try_from((at - start).as_millis()).expect("a short test");
         let mut times = Vec::new();
@@ -148,8 +151,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn immediate_watchers_are_never_delayed_and_dropping_unsubscribes() {
         let notifier = WatchNotifier::new();
-        let throttled: Vec<Subscription> = (0..1_000).map(|_| notifier.subscribe(false)).collect();
-        let immediate = notifier.subscribe(true);
+        let throttled: Vec<Subscription> = (0..1_000).map(|_| notifier.subscribe(THROTTLED)).collect();
+        let immediate = notifier.subscribe(IMMEDIATE);
         for _ in 0..3 {
             let notified = immediate.notified();
             tokio::pin!(notified);
