@@ -30,16 +30,16 @@ pub(crate) async fn run(
     auth: &AuthorizedRequest,
 ) -> Result<VerbOutput, Status> {
     let (def, attributes) = (resource.def(), &auth.attributes);
-    let all = statuses(storage).await;
+    let all_statuses = statuses(storage).await;
     match auth.verb {
         Verb::Get => {
-            let found = all.into_iter().find(|o| o.metadata.name == attributes.name);
+            let found = all_statuses.into_iter().find(|o| o.metadata.name == attributes.name);
             let missing = || Status::not_found(&def.group, &def.plural, &attributes.name);
             found.map(|o| VerbOutput::Object(o, 200)).ok_or_else(missing)
         }
         Verb::List => {
             let selector = Selector::parse(def, &attributes.label_selector, &attributes.field_selector)?;
-            let items = all.into_iter().filter(|o| selector.matches(&o.metadata)).collect();
+            let items = all_statuses.into_iter().filter(|o| selector.matches(&o.metadata)).collect();
             Ok(VerbOutput::List(ListPage {
                 revision: storage.caches.applied(),
                 items,

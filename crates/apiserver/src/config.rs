@@ -64,10 +64,10 @@ pub struct ClientAuthorities {
 }
 
 impl Config {
-    /// Returns the defaults for a server reachable at `advertise`.
-    pub fn new(advertise: SocketAddr) -> Self {
+    /// Returns the defaults for a server reachable at `advertise_address`.
+    pub fn new(advertise_address: SocketAddr) -> Self {
         Self {
-            advertise_address: advertise,
+            advertise_address,
             member_id: 0,
             ranges: ServiceRanges::default(),
             max_body: 3 << 20,

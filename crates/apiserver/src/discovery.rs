@@ -20,7 +20,7 @@ pub fn wants_aggregated(accept: &str) -> bool {
     accept.split(',').any(|media| {
         let mut parts = media.split(';').map(str::trim);
         let is_json = matches!(parts.next(), Some("application/json" | "application/*" | "*/*"));
-        is_json && parameters.iter().all(|p| parts.clone().any(|part| part == *p))
+        is_json && parameters.iter().all(|parameter| parts.clone().any(|part| part == *parameter))
     })
 }
 
@@ -94,12 +94,12 @@ pub fn kinds_in_version<'a>(
     group: &str,
     version: &str,
 ) -> Vec<(&'a KindDef, &'a ServedVersion)> {
-    let mut found: Vec<_> = served(kinds, group).filter_map(|def| Some((def, def.version(version)?))).collect();
+    let mut found: Vec<_> = served_kinds(kinds, group).filter_map(|def| Some((def, def.version(version)?))).collect();
     found.sort_by(|a, b| a.0.plural.cmp(&b.0.plural));
     found
 }
 
-fn served<'a>(kinds: &[&'a KindDef], group: &str) -> impl Iterator<Item = &'a KindDef> {
+fn served_kinds<'a>(kinds: &[&'a KindDef], group: &str) -> impl Iterator<Item = &'a KindDef> {
     kinds.iter().copied().filter(move |def| def.group == group && def.support != Support::NotServed)
 }
 
@@ -114,7 +114,7 @@ fn groups<'a>(kinds: &[&'a KindDef]) -> Vec<&'a str> {
 /// Returns the versions of a group in the order in which its kinds list them, preferred first.
 fn versions<'a>(kinds: &[&'a KindDef], group: &str) -> Vec<&'a str> {
     let mut versions: Vec<&str> = Vec::new();
-    let mut group_kinds: Vec<&KindDef> = served(kinds, group).collect();
+    let mut group_kinds: Vec<&KindDef> = served_kinds(kinds, group).collect();
     // The kinds with the most versions determine the order.
     group_kinds.sort_by_key(|def| std::cmp::Reverse(def.served.len()));
     // A custom resource has a separate `KindDef` for each version.

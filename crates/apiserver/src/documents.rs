@@ -82,7 +82,9 @@ pub(crate) async fn serve(
         "" => Ok(Negotiated { pretty: true, ..Negotiated::default() }),
         _ => negotiate(&parts.headers, query, Offer::Document),
     };
-    Some(negotiated.and_then(|n| Ok(conditional_response(encode_document(body, &n)?, n.media.as_str(), parts))))
+    Some(negotiated.and_then(|negotiated_format| {
+        Ok(conditional_response(encode_document(body, &negotiated_format)?, negotiated_format.media.as_str(), parts))
+    }))
 }
 
 /// Encodes a document in the negotiated format.
@@ -129,16 +131,16 @@ fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
             paths.extend([format!("/apis/{group}"), format!("/apis/{group}/{version}")]);
         }
     }
-    let remote = services.remote().iter().map(|api| api.path());
-    paths.extend(remote.flat_map(|path| [path.rsplit_once('/').map_or("", |(group, _)| group).to_owned(), path]));
+    let remote_paths = services.remote().iter().map(|api| api.path());
+    paths.extend(remote_paths.flat_map(|path| [path.rsplit_once('/').map_or("", |(group, _)| group).to_owned(), path]));
     paths.sort_unstable();
     paths.dedup();
     json!({"paths": paths})
 }
 
 async fn serve_openapi_v2(openapi: OpenApi, parts: &Parts) -> Result<Response<Body>, Status> {
-    let protobuf = wants_protobuf(&header_text(parts, header::ACCEPT));
-    let document = run_blocking(move || openapi.v2(protobuf)).await?;
+    let is_protobuf = wants_protobuf(&header_text(parts, header::ACCEPT));
+    let document = run_blocking(move || openapi.v2(is_protobuf)).await?;
     Ok(document_response(&document, parts))
 }
 

@@ -24,14 +24,14 @@ const HOP_BY_HOP: [&str; 8] = [
 
 /// Removes the hop-by-hop headers, including those that `Connection` names.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let listed: Vec<String> = headers
+    let listed_headers: Vec<String> = headers
         .get_all(header::CONNECTION)
         .iter()
         .filter_map(|v| v.to_str().ok())
         .flat_map(|v| v.split(','))
         .map(|n| n.trim().to_ascii_lowercase())
         .collect();
-    for name in HOP_BY_HOP.into_iter().chain(listed.iter().map(String::as_str)) {
+    for name in HOP_BY_HOP.into_iter().chain(listed_headers.iter().map(String::as_str)) {
         headers.remove(name);
     }
 }

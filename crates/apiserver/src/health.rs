@@ -47,11 +47,11 @@ pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Op
     let only_check = parts.next();
     let mut report = String::new();
     let mut healthy = true;
-    let mut matched = false;
-    for (check, name) in
-        checks(endpoint, &server.health_checks).filter(|(_, name)| only_check.is_none_or(|o| o == *name))
+    let mut found_check = false;
+    for (check, name) in checks(endpoint, &server.health_checks)
+        .filter(|(_, name)| only_check.is_none_or(|only_name| only_name == *name))
     {
-        matched = true;
+        found_check = true;
         if query.values("exclude").any(|e| e == name) {
             writeln!(report, "[+]{name} excluded: ok").ok();
             continue;
@@ -65,7 +65,7 @@ pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Op
             }
         };
     }
-    if !matched {
+    if !found_check {
         return Some(respond::page_not_found());
     }
     Some(health_response(endpoint, healthy, query.contains("verbose"), report))

@@ -292,21 +292,23 @@ fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
     let count_updates =
         |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
     while count_updates(entries) > MAX_UPDATE_ENTRIES {
-        let oldest = (0..entries.len())
+        let oldest_index = (0..entries.len())
             .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_MANAGER)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
-        let Some(oldest) = oldest else { return };
-        let old = entries.remove(oldest);
+        let Some(oldest_index) = oldest_index else { return };
+        let oldest_entry = entries.remove(oldest_index);
         let ancient = entries.iter_mut().find(|e| {
-            e.manager == ANCIENT_MANAGER && e.api_version == old.api_version && e.subresource == old.subresource
+            e.manager == ANCIENT_MANAGER
+                && e.api_version == oldest_entry.api_version
+                && e.subresource == oldest_entry.subresource
         });
         match ancient {
             Some(ancient) => {
-                ancient.fields.unite(&old.fields);
-                ancient.time = ancient.time.clone().max(old.time);
+                ancient.fields.unite(&oldest_entry.fields);
+                ancient.time = ancient.time.clone().max(oldest_entry.time);
             }
             // Renaming the entry does not reduce the count yet, but later iterations can merge into it.
-            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_MANAGER.to_owned(), ..old }),
+            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_MANAGER.to_owned(), ..oldest_entry }),
         }
     }
 }

@@ -11,9 +11,9 @@ use jiff::SignedDuration;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::{EncodeLabelSet, text::encode};
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::duration_histogram::Histogram;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -98,7 +98,7 @@ const LIFETIME_BUCKETS: [f64; 14] = [
     360.0 * DAY,
 ];
 
-fn histogram() -> Histogram {
+fn duration_histogram() -> Histogram {
     Histogram::new(DURATION_BUCKETS)
 }
 
@@ -153,12 +153,12 @@ struct PriorityLevelMetrics {
 impl PriorityLevelMetrics {
     fn register(registry: &mut Registry) -> Self {
         let metrics = Self::default();
-        let mut add = |name: &str, help: &str, family: &Family<LevelLabel, Gauge>| {
+        let mut register_gauge = |name: &str, help: &str, family: &Family<LevelLabel, Gauge>| {
             registry.register(format!("apiserver_flowcontrol_{name}"), help, family.clone());
         };
-        add("nominal_limit_seats", "Nominal number of seats, by priority level.", &metrics.nominal);
-        add("current_executing_requests", "Executing requests, by priority level.", &metrics.executing);
-        add("current_inqueue_requests", "Queued requests, by priority level.", &metrics.waiting);
+        register_gauge("nominal_limit_seats", "Nominal number of seats, by priority level.", &metrics.nominal);
+        register_gauge("current_executing_requests", "Executing requests, by priority level.", &metrics.executing);
+        register_gauge("current_inqueue_requests", "Queued requests, by priority level.", &metrics.waiting);
         metrics
     }
     fn set(&self, counts: Vec<(String, usize, usize, usize)>) {
@@ -197,17 +197,18 @@ struct OutcomeLabel {
 /// The results of the health checks, which run on each scrape of `/metrics/slis`.
 struct HealthCheckMetrics {
     registry: Registry,
-    last: Family<CheckLabel, Gauge>,
+    last_results: Family<CheckLabel, Gauge>,
     total: Family<OutcomeLabel, Counter>,
 }
 
 impl Default for HealthCheckMetrics {
     fn default() -> Self {
         let mut registry = Registry::default();
-        let (last, total) = (Family::<CheckLabel, Gauge>::default(), Family::<OutcomeLabel, Counter>::default());
-        registry.register("kubernetes_healthcheck", "Result of a health check: 1 for success.", last.clone());
+        let (last_results, total) =
+            (Family::<CheckLabel, Gauge>::default(), Family::<OutcomeLabel, Counter>::default());
+        registry.register("kubernetes_healthcheck", "Result of a health check: 1 for success.", last_results.clone());
         registry.register("kubernetes_healthchecks", "Number of health checks by result.", total.clone());
-        Self { registry, last, total }
+        Self { registry, last_results, total }
     }
 }
 
@@ -232,8 +233,9 @@ impl Metrics {
     /// store.
     pub fn new(mut registry: Registry) -> Self {
         let requests = Family::<ResponseLabels, Counter>::default();
-        let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
-        let sli_durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
+        let durations = Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(duration_histogram);
+        let sli_durations =
+            Family::<RequestLabels, Histogram, fn() -> Histogram>::new_with_constructor(duration_histogram);
         let terminations = Family::<ResponseLabels, Counter>::default();
         let certificate_lifetimes = Histogram::new(LIFETIME_BUCKETS);
         let inflight = Gauge::default();
@@ -321,7 +323,7 @@ impl Metrics {
 
     /// Records the result of a health check.
     pub(crate) fn observe_check(&self, r#type: &'static str, name: &'static str, is_healthy: bool) {
-        self.checks.last.get_or_create(&CheckLabel { name, r#type }).set(is_healthy.into());
+        self.checks.last_results.get_or_create(&CheckLabel { name, r#type }).set(is_healthy.into());
         let status = if is_healthy { "success" } else { "error" };
         self.checks.total.get_or_create(&OutcomeLabel { name, r#type, status }).inc();
     }

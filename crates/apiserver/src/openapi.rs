@@ -133,20 +133,20 @@ impl OpenApi {
         if self.cache.documents.lock().is_empty() && self.cache.parts.lock().is_empty() {
             return;
         }
-        let (kinds, current) = (self.defs(), Hashes::new(&self.kinds, &self.remote));
-        let mut paths: HashSet<String> = v3_paths(&kinds).into_iter().map(|(path, _)| path).collect();
-        paths.extend([Format::Json, Format::Protobuf].map(|format| cache_key(format).to_owned()));
-        let is_current = |key: &str, etag: &str| paths.contains(key) && etag == quoted(&current.get(key));
+        let (kinds, current_hashes) = (self.defs(), Hashes::new(&self.kinds, &self.remote));
+        let mut current_keys: HashSet<String> = v3_paths(&kinds).into_iter().map(|(path, _)| path).collect();
+        current_keys.extend([Format::Json, Format::Protobuf].map(|format| cache_key(format).to_owned()));
+        let is_current = |key: &str, etag: &str| current_keys.contains(key) && etag == quoted(&current_hashes.get(key));
         self.cache.documents.lock().retain(|key, document| is_current(key, &document.etag));
         let custom = self.kinds.iter().filter(|kind| kind.def.is_custom());
         let identities: HashSet<String> = custom.map(ServedKind::identity).collect();
         self.cache.parts.lock().retain(|(identity, _), _| identity.is_empty() || identities.contains(identity));
     }
 
-    /// Returns the `/openapi/v2` document as JSON, or as an `openapi.v2.Document` if `protobuf` is true.
-    pub fn v2(&self, protobuf: bool) -> Arc<Document> {
+    /// Returns the `/openapi/v2` document as JSON, or as an `openapi.v2.Document` if `is_protobuf` is true.
+    pub fn v2(&self, is_protobuf: bool) -> Arc<Document> {
         let (format, media) =
-            if protobuf { (Format::Protobuf, V2_PROTOBUF) } else { (Format::Json, "application/json") };
+            if is_protobuf { (Format::Protobuf, V2_PROTOBUF) } else { (Format::Json, "application/json") };
         self.cached(cache_key(format), media, || {
             let mut parts = self.parts(format);
             if !self.remote.is_empty() {
@@ -202,20 +202,21 @@ impl OpenApi {
         let kinds = self.defs();
         let (_, subject) = v3_paths(&kinds).into_iter().find(|(served, _)| served == path)?;
         Some(self.cached(path, "application/json", || {
-            let (mut paths, mut custom) = (Paths::new(SpecVersion::V3), Map::new());
+            let (mut paths, mut custom_definitions) = (Paths::new(SpecVersion::V3), Map::new());
             match subject {
                 DocumentSubject::Version(group, version) => {
                     paths.add_version(&kinds, group, version);
                     let custom_defs = kinds.iter().filter(|def| def.is_custom() && def.group == group);
                     let custom_defs = custom_defs.filter(|def| def.version(version).is_some());
-                    custom.extend(custom_defs.flat_map(|def| definitions::custom_resource(def, SpecVersion::V3)));
+                    custom_definitions
+                        .extend(custom_defs.flat_map(|def| definitions::custom_resource(def, SpecVersion::V3)));
                 }
                 DocumentSubject::Discovery(discovery_path, operation) => {
                     paths.add(discovery_path, std::slice::from_ref(&*operation))
                 }
             }
             let mut stream = Stream::new();
-            stream.add(v3_tree(&kinds, paths, custom).to_string().as_bytes());
+            stream.add(v3_tree(&kinds, paths, custom_definitions).to_string().as_bytes());
             stream.finish()
         }))
     }
@@ -264,9 +265,9 @@ impl<'a> Hashes<'a> {
     /// Returns the hash of the document with this cache key. A v3 document depends only on the built-in kinds and on
     /// the custom kinds in its own group version.
     fn get(&self, key: &str) -> String {
-        let version = key.strip_prefix("apis/").and_then(|path| path.split_once('/'));
+        let group_version = key.strip_prefix("apis/").and_then(|path| path.split_once('/'));
         let is_in_document = |kind: &&&ServedKind| {
-            key.starts_with("v2.") || version.is_some_and(|(group, name)| kind.is_in(group, name))
+            key.starts_with("v2.") || group_version.is_some_and(|(group, version_name)| kind.is_in(group, version_name))
         };
         let mut hasher = self.built_in.clone();
         hasher.update(key);

@@ -44,9 +44,10 @@ impl PatchType {
     /// (`is_built_in` is false).
     pub fn from_content_type(content_type: &str, is_built_in: bool) -> Result<Self, Status> {
         let media = content_type.split(';').next().unwrap_or_default().trim();
-        let allowed = || CONTENT_TYPES.iter().filter(|(_, t)| is_built_in || *t != Self::Strategic);
-        allowed().find(|(m, _)| *m == media).map(|(_, t)| *t).ok_or_else(|| {
-            let list: Vec<&str> = allowed().map(|(m, _)| *m).collect();
+        let allowed_types =
+            || CONTENT_TYPES.iter().filter(|(_, patch_type)| is_built_in || *patch_type != Self::Strategic);
+        allowed_types().find(|(name, _)| *name == media).map(|(_, patch_type)| *patch_type).ok_or_else(|| {
+            let list: Vec<&str> = allowed_types().map(|(name, _)| *name).collect();
             let text = format!(
                 "the body of the request was in an unknown format - accepted media types include: {}",
                 list.join(", ")

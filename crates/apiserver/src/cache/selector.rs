@@ -59,9 +59,9 @@ impl Selector {
     /// Returns the event type of a change as seen through this selector: an object that starts to match is added, and
     /// one that stops matching is deleted. Returns `None` if the object matches neither before nor after the change.
     pub fn event_type(&self, change: &Change) -> Option<EventType> {
-        let matched = change.previous.as_ref().is_some_and(|o| self.matches(&o.metadata));
-        let matches = change.current.as_ref().is_some_and(|o| self.matches(&o.metadata));
-        match (matched, matches) {
+        let matched_before = change.previous.as_ref().is_some_and(|o| self.matches(&o.metadata));
+        let matches_now = change.current.as_ref().is_some_and(|o| self.matches(&o.metadata));
+        match (matched_before, matches_now) {
             (false, false) => None,
             (false, true) => Some(EventType::Added),
             (true, true) => Some(EventType::Modified),

@@ -73,9 +73,9 @@ pub struct Watcher {
     position: u64,
     start_revision: u64,
     delivered_revision: u64,
-    bookmark_at: Instant,
-    last_bookmark_sent: bool,
-    scratch: Vec<Arc<Change>>,
+    next_bookmark_at: Instant,
+    final_bookmark_sent: bool,
+    change_buffer: Vec<Arc<Change>>,
     /// Set if the start revision is older than the window. The first call to `next` returns this error.
     start_error: Option<Status>,
 }
@@ -89,7 +89,7 @@ impl std::fmt::Debug for Watcher {
 /// Interval between bookmarks.
 const BOOKMARK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
 /// How long before the deadline the last bookmark is sent.
-const LAST_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
+const FINAL_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns the error for a watch from a revision that is no longer in the window.
 pub fn too_old(requested: u64, oldest: u64) -> Status {
@@ -116,7 +116,7 @@ impl Watcher {
             }
         };
         let subscription = Arc::new(cache.notifier.subscribe(options.immediate));
-        let bookmark_at = (Instant::now() + BOOKMARK_INTERVAL).min(options.deadline - LAST_BOOKMARK_MARGIN);
+        let next_bookmark_at = (Instant::now() + BOOKMARK_INTERVAL).min(options.deadline - FINAL_BOOKMARK_MARGIN);
         Self {
             caches,
             cache,
@@ -126,9 +126,9 @@ impl Watcher {
             position,
             start_revision,
             delivered_revision: start_revision,
-            bookmark_at,
-            last_bookmark_sent: false,
-            scratch: Vec::new(),
+            next_bookmark_at,
+            final_bookmark_sent: false,
+            change_buffer: Vec::new(),
             start_error,
         }
     }
@@ -161,7 +161,7 @@ impl Watcher {
                 () = tokio::time::sleep_until(self.options.deadline) => return Ok(false),
                 () = self.options.stop.cancelled() => return Ok(false),
                 () = self.cache.closed() => return Ok(false),
-                () = tokio::time::sleep_until(self.bookmark_at), if self.options.bookmarks && !self.last_bookmark_sent => {
+                () = tokio::time::sleep_until(self.next_bookmark_at), if self.options.bookmarks && !self.final_bookmark_sent => {
                     self.bookmark(out)?;
                     return Ok(true);
                 }
@@ -192,7 +192,7 @@ impl Watcher {
 
     fn take_changes(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         loop {
-            let mut changes = std::mem::take(&mut self.scratch);
+            let mut changes = std::mem::take(&mut self.change_buffer);
             if !self.cache.read(self.position, BATCH_SIZE, &mut changes) {
                 return Err(too_old(self.delivered_revision, self.cache.oldest()));
             }
@@ -208,7 +208,7 @@ impl Watcher {
                     out.push(WatcherEvent::Change(event_type, change));
                 }
             }
-            self.scratch = changes;
+            self.change_buffer = changes;
             if is_last_batch || !out.is_empty() {
                 return Ok(());
             }
@@ -218,13 +218,13 @@ impl Watcher {
     /// Delivers the pending changes, or, if there are none, a bookmark with the revision that all caches have reached.
     /// A bookmark is unnecessary after a change, which carries a revision too.
     fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
-        let applied = self.caches.applied();
+        let applied_revision = self.caches.applied();
         self.take_changes(out)?;
-        let last_bookmark_at = self.options.deadline - LAST_BOOKMARK_MARGIN;
-        self.last_bookmark_sent = self.bookmark_at >= last_bookmark_at;
-        self.bookmark_at = (self.bookmark_at + BOOKMARK_INTERVAL).min(last_bookmark_at);
+        let final_bookmark_at = self.options.deadline - FINAL_BOOKMARK_MARGIN;
+        self.final_bookmark_sent = self.next_bookmark_at >= final_bookmark_at;
+        self.next_bookmark_at = (self.next_bookmark_at + BOOKMARK_INTERVAL).min(final_bookmark_at);
         if out.is_empty() {
-            out.push(WatcherEvent::Bookmark(applied.max(self.delivered_revision), false));
+            out.push(WatcherEvent::Bookmark(applied_revision.max(self.delivered_revision), false));
         }
         Ok(())
     }

@@ -114,16 +114,16 @@ impl Window {
     pub fn push(&mut self, change: Change, now: i64) {
         self.bytes += change.approximate_size();
         self.changes.push_back((now, Arc::new(change)));
-        if let Some(at) = self.changes.len().checked_sub(MAX_CHANGES_WITH_FRAMES) {
-            self.changes[at].1.drop_frames();
+        if let Some(index) = self.changes.len().checked_sub(MAX_CHANGES_WITH_FRAMES) {
+            self.changes[index].1.drop_frames();
         }
         self.drop_old_changes(now);
     }
 
     /// Drops the oldest changes until the window is within its limits.
     pub fn drop_old_changes(&mut self, now: i64) {
-        while let Some((at, oldest)) = self.changes.front() {
-            if self.bytes <= self.bounds.bytes && now - at <= self.bounds.age {
+        while let Some((added_at, oldest)) = self.changes.front() {
+            if self.bytes <= self.bounds.bytes && now - added_at <= self.bounds.age {
                 break;
             }
             self.bytes -= oldest.approximate_size();
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn drops_changes_by_age_and_reports_them_as_gone() {
         let mut window = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
-        for (revision, at) in [(11, 0), (15, 100), (20, 350)] {
-            window.push(change(revision), at);
+        for (revision, now) in [(11, 0), (15, 100), (20, 350)] {
+            window.push(change(revision), now);
         }
         assert_eq!(window.base(), 11, "the change at second 0 is too old at second 350");
         assert_eq!(window.index_after(10), None);
@@ -198,9 +198,9 @@ mod tests {
 
     #[test]
     fn a_frame_is_built_once() {
-        let c = change(1);
+        let recent_change = change(1);
         let key = FrameKey { kind: EventType::Added, resource: 0, version: 0, representation: 0 };
-        let first = c.frame(key, || Bytes::from_static(b"x"));
-        assert_eq!(c.frame(key, || unreachable!("already built")), first);
+        let first = recent_change.frame(key, || Bytes::from_static(b"x"));
+        assert_eq!(recent_change.frame(key, || unreachable!("already built")), first);
     }
 }

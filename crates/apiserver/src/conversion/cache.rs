@@ -102,8 +102,8 @@ impl ConversionCache {
                 continue;
             }
             match state.pending.get(key) {
-                Some(other) if Arc::ptr_eq(other, &claim.call) => {}
-                Some(other) => claim.other_call = Some(other.clone()),
+                Some(other_call) if Arc::ptr_eq(other_call, &claim.call) => {}
+                Some(other_call) => claim.other_call = Some(other_call.clone()),
                 None => {
                     state.pending.insert(key.clone(), claim.call.clone());
                     claim.keys.push(key.clone());
@@ -172,17 +172,17 @@ mod tests {
     #[tokio::test]
     async fn concurrent_requests_share_one_conversion() {
         let cache = ConversionCache::default();
-        let (mut first, mut second) = (vec![None, None], vec![None]);
-        let claim = cache.claim(&[key(1), key(1)], &mut first);
+        let (mut first_slots, mut second_slots) = (vec![None, None], vec![None]);
+        let claim = cache.claim(&[key(1), key(1)], &mut first_slots);
         assert_eq!(claim.indexes(), [0], "an object that is requested twice is converted once");
-        let waiting = cache.claim(&[key(1)], &mut second);
-        let call = waiting.other_call().expect("the first call");
-        drop(waiting);
-        claim.finish(Ok(vec![object(1, 1)]), &mut first).expect("an object");
+        let second_claim = cache.claim(&[key(1)], &mut second_slots);
+        let call = second_claim.other_call().expect("the first call");
+        drop(second_claim);
+        claim.finish(Ok(vec![object(1, 1)]), &mut first_slots).expect("an object");
         call.wait().await.expect("an object");
-        cache.claim(&[key(1), key(1)], &mut first);
-        cache.claim(&[key(1)], &mut second);
-        assert!(first.iter().chain(&second).all(Option::is_some));
+        cache.claim(&[key(1), key(1)], &mut first_slots);
+        cache.claim(&[key(1)], &mut second_slots);
+        assert!(first_slots.iter().chain(&second_slots).all(Option::is_some));
     }
 
     #[tokio::test]
@@ -209,9 +209,9 @@ mod tests {
             let mut slot = vec![None];
             let claim = cache.claim(&[key(revision)], &mut slot);
             claim.finish(Ok(vec![object(revision, size)]), &mut slot).expect("an object");
-            let mut used = vec![None];
-            cache.claim(&[key(0)], &mut used);
-            assert!(used[0].is_some(), "{revision}");
+            let mut reused_slot = vec![None];
+            cache.claim(&[key(0)], &mut reused_slot);
+            assert!(reused_slot[0].is_some(), "{revision}");
         }
         let state = cache.0.lock();
         assert!(state.recent.len() + state.older.len() <= 9);

@@ -25,26 +25,26 @@ pub(crate) async fn list_page(
     let start = options.start.as_deref().map(str::as_bytes);
     let matches_name = |object: &Object| selector.name().is_none_or(|name| object.metadata.name == name);
     let found = snapshot.range(prefix, start).filter(|(_, object)| matches_name(object));
-    let (suffixes, stored): (Vec<Bytes>, Vec<Object>) = found.map(|(s, o)| (s.clone(), o.clone())).unzip();
+    let (suffixes, stored_objects): (Vec<Bytes>, Vec<Object>) = found.map(|(s, o)| (s.clone(), o.clone())).unzip();
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
     let mut page =
         ListPage { revision: snapshot.revision, items: Vec::new(), continue_token: None, remaining_item_count: None };
-    let (mut index, mut last_index) = (0, 0);
-    while index < stored.len() {
+    let (mut index, mut last_item_index) = (0, 0);
+    while index < stored_objects.len() {
         // Convert one object more than the limit to find out whether there is another page.
-        let batch = &stored[index..stored.len().min(index.saturating_add(limit).saturating_add(1))];
+        let batch = &stored_objects[index..stored_objects.len().min(index.saturating_add(limit).saturating_add(1))];
         for object in converter.convert_objects(resource, batch.to_vec()).await? {
             if selector.matches(&object.metadata) {
                 if page.items.len() == limit {
                     let revision = i64::try_from(snapshot.revision).unwrap_or(i64::MAX);
                     // The next page starts right after this key, even if the object is deleted meanwhile.
-                    let start = format!("{}\0", String::from_utf8_lossy(&suffixes[last_index]));
+                    let start = format!("{}\0", String::from_utf8_lossy(&suffixes[last_item_index]));
                     page.continue_token = Some(encode_continue(revision, &start));
-                    page.remaining_item_count = selector.is_everything().then(|| (stored.len() - index) as u64);
+                    page.remaining_item_count = selector.is_everything().then(|| (stored_objects.len() - index) as u64);
                     return Ok(page);
                 }
                 page.items.push(object);
-                last_index = index;
+                last_item_index = index;
             }
             index += 1;
         }

@@ -114,9 +114,9 @@ impl Converter {
             objects.iter().map(|object| needs_no_conversion(object).then(|| object.clone())).collect();
         while converted.iter().any(Option::is_none) {
             let claim = self.cache.claim(&keys, &mut converted);
-            let claimed: Vec<Object> = claim.indexes().iter().map(|index| objects[*index].clone()).collect();
-            if !claimed.is_empty() {
-                let result = Box::pin(self.convert_uncached(resource, conversion, storage, claimed)).await;
+            let claimed_objects: Vec<Object> = claim.indexes().iter().map(|index| objects[*index].clone()).collect();
+            if !claimed_objects.is_empty() {
+                let result = Box::pin(self.convert_uncached(resource, conversion, storage, claimed_objects)).await;
                 claim.finish(result, &mut converted)?;
             } else if let Some(call) = claim.other_call() {
                 drop(claim);

@@ -66,18 +66,18 @@ impl WatchConversion {
     /// 500 if an object cannot be converted.
     async fn convert(&self, events: &mut Vec<WatcherEvent>) -> Result<(), Status> {
         events.retain(|event| self.matches_name(event));
-        let mut stored = Vec::new();
+        let mut stored_objects = Vec::new();
         for event in events.iter() {
             match event {
-                WatcherEvent::Initial(object) => stored.push(object.clone()),
-                WatcherEvent::Change(_, change) => stored.extend(current_and_previous(change).cloned()),
+                WatcherEvent::Initial(object) => stored_objects.push(object.clone()),
+                WatcherEvent::Change(_, change) => stored_objects.extend(current_and_previous(change).cloned()),
                 WatcherEvent::Bookmark(..) => {}
             }
         }
-        if stored.is_empty() {
+        if stored_objects.is_empty() {
             return Ok(());
         }
-        let mut converted = self.converter.convert_objects(&self.resource, stored).await?.into_iter();
+        let mut converted = self.converter.convert_objects(&self.resource, stored_objects).await?.into_iter();
         let selected = std::mem::take(events).into_iter().filter_map(|event| self.select(event, &mut converted));
         *events = selected.collect();
         Ok(())

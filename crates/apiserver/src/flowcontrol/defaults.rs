@@ -14,7 +14,7 @@ const LIMITED_LEVELS: [(&str, u32, u32, u32, u32); 7] = [
     ("global-default", 20, 50, 128, 6),
     ("catch-all", 5, 0, 0, 0),
 ];
-const ALL_USERS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
+const ALL_USER_GROUPS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 const COORDINATION_GROUP: &str = "coordination.k8s.io";
 const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
@@ -112,7 +112,7 @@ fn flow_schema(name: &str, precedence: u32, level: &str, distinguisher: &str, ru
 
 fn schemas() -> Vec<Value> {
     let probes = json!({
-        "subjects": group_subjects(&ALL_USERS),
+        "subjects": group_subjects(&ALL_USER_GROUPS),
         "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
     });
     let endpoints = json!({
@@ -144,8 +144,8 @@ fn schemas() -> Vec<Value> {
         flow_schema("kube-scheduler", 800, "workload-high", "ByNamespace", from_user(scheduler)),
         flow_schema("kube-system-service-accounts", 900, "workload-high", "ByNamespace", from_groups(&system_accounts)),
         flow_schema("service-accounts", 9000, "workload-low", "ByUser", from_groups(&["system:serviceaccounts"])),
-        flow_schema("global-default", 9900, "global-default", "ByUser", from_groups(&ALL_USERS)),
-        flow_schema("catch-all", 10000, "catch-all", "ByUser", from_groups(&ALL_USERS)),
+        flow_schema("global-default", 9900, "global-default", "ByUser", from_groups(&ALL_USER_GROUPS)),
+        flow_schema("catch-all", 10000, "catch-all", "ByUser", from_groups(&ALL_USER_GROUPS)),
     ]
 }
 

@@ -41,8 +41,8 @@ pub(super) fn uid_header(uid: Option<&str>) -> Option<HeaderValue> {
 struct LevelShares {
     level: PriorityLevel,
     shares: usize,
-    lendable: usize,
-    borrowing: Option<usize>,
+    lendable_percent: usize,
+    borrowing_limit_percent: Option<usize>,
 }
 
 impl LevelShares {
@@ -57,8 +57,9 @@ impl LevelShares {
         };
         if level.exempt {
             let exempt = spec.exempt.unwrap_or_default();
-            let (shares, lendable) = (number(exempt.nominal_concurrency_shares, 0), number(exempt.lendable_percent, 0));
-            return Some(Self { level, shares, lendable, borrowing: None });
+            let (shares, lendable_percent) =
+                (number(exempt.nominal_concurrency_shares, 0), number(exempt.lendable_percent, 0));
+            return Some(Self { level, shares, lendable_percent, borrowing_limit_percent: None });
         }
         let limited = spec.limited.unwrap_or_default();
         level.queuing = limited.limit_response.filter(|r| r.type_ == "Queue").map(|response| {
@@ -73,8 +74,8 @@ impl LevelShares {
         Some(Self {
             level,
             shares: number(limited.nominal_concurrency_shares, 30),
-            lendable: number(limited.lendable_percent, 0),
-            borrowing: limited.borrowing_limit_percent.and_then(|p| usize::try_from(p).ok()),
+            lendable_percent: number(limited.lendable_percent, 0),
+            borrowing_limit_percent: limited.borrowing_limit_percent.and_then(|p| usize::try_from(p).ok()),
         })
     }
 }
@@ -82,14 +83,22 @@ impl LevelShares {
 /// Distributes `capacity` seats among the priority levels.
 pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, capacity: usize) -> Vec<PriorityLevel> {
     let shares: Vec<LevelShares> = configurations.into_iter().filter_map(LevelShares::from_api).collect();
-    let total: usize = shares.iter().map(|s| s.shares).sum::<usize>().max(1);
-    let seats = |s: LevelShares| {
-        let nominal = capacity.saturating_mul(s.shares).div_ceil(total);
-        let percent = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
-        let (lendable, borrowing_limit) = (percent(s.lendable.min(100)), s.borrowing.map(percent));
-        PriorityLevel { nominal, reserved: nominal.saturating_sub(lendable), borrowing_limit, ..s.level }
+    let total_shares: usize = shares.iter().map(|level_shares| level_shares.shares).sum::<usize>().max(1);
+    let with_seats = |level_shares: LevelShares| {
+        let nominal = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);
+        let percent_of_nominal = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
+        let (lendable_percent, borrowing_limit) = (
+            percent_of_nominal(level_shares.lendable_percent.min(100)),
+            level_shares.borrowing_limit_percent.map(percent_of_nominal),
+        );
+        PriorityLevel {
+            nominal,
+            reserved: nominal.saturating_sub(lendable_percent),
+            borrowing_limit,
+            ..level_shares.level
+        }
     };
-    shares.into_iter().map(seats).collect()
+    shares.into_iter().map(with_seats).collect()
 }
 
 #[cfg(test)]
@@ -99,14 +108,14 @@ mod tests {
 
     #[test]
     fn seats_are_divided_in_proportion_to_shares() {
-        let all = json!([
+        let configurations = json!([
             {"metadata": {"name": "exempt"}, "spec": {"type": "Exempt"}},
             {"metadata": {"name": "a"}, "spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 30,
                 "lendablePercent": 33, "limitResponse": {"type": "Queue", "queuing": {"queues": 4, "handSize": 2}}}}},
             {"metadata": {"name": "b"}, "spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 5,
                 "borrowingLimitPercent": 50, "limitResponse": {"type": "Reject"}}}},
         ]);
-        let levels = allocate_seats(from_value(all).expect("levels"), 100);
+        let levels = allocate_seats(from_value(configurations).expect("levels"), 100);
         let seats: Vec<_> =
             levels.iter().map(|l| (&*l.name, l.exempt, l.nominal, l.reserved, l.borrowing_limit)).collect();
         assert_eq!(seats, [("exempt", true, 0, 0, None), ("a", false, 86, 58, None), ("b", false, 15, 15, Some(8))]);

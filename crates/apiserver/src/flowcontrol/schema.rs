@@ -86,10 +86,10 @@ fn contains_value_or_wildcard(list: &[String], value: &str) -> bool {
 }
 
 fn matches_resource_rule(rule: &ResourcePolicyRule, request: &Attributes) -> bool {
-    let sub = request.subresource.as_str();
+    let request_subresource = request.subresource.as_str();
     let matches_resource = |rule: &String| match rule.split_once('/') {
-        Some((resource, subresource)) => resource == request.resource && subresource == sub,
-        None => rule == WILDCARD || sub.is_empty() && *rule == request.resource,
+        Some((resource, subresource)) => resource == request.resource && subresource == request_subresource,
+        None => rule == WILDCARD || request_subresource.is_empty() && *rule == request.resource,
     };
     let is_in_scope = if request.namespace.is_empty() {
         rule.cluster_scope.unwrap_or(false)
@@ -103,11 +103,11 @@ fn matches_resource_rule(rule: &ResourcePolicyRule, request: &Attributes) -> boo
 }
 
 fn matches_non_resource_rule(rule: &NonResourcePolicyRule, request: &Attributes) -> bool {
-    let covers = |url: &String| match url.strip_suffix('*') {
+    let matches_path = |url: &String| match url.strip_suffix('*') {
         Some(prefix) => request.path.starts_with(prefix),
         None => *url == request.path,
     };
-    contains_value_or_wildcard(&rule.verbs, &request.verb) && rule.non_resource_urls.iter().any(covers)
+    contains_value_or_wildcard(&rule.verbs, &request.verb) && rule.non_resource_urls.iter().any(matches_path)
 }
 
 #[cfg(test)]

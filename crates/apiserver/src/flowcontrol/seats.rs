@@ -74,9 +74,9 @@ impl QueueSet {
     fn configure(&mut self, level: PriorityLevel) {
         let queues = level.queuing.map_or(1, |q| q.queues);
         if self.queues.len() != queues {
-            let waiting: Vec<_> = self.queues.drain(..).flat_map(|q| q.requests).collect();
+            let waiting_requests: Vec<_> = self.queues.drain(..).flat_map(|q| q.requests).collect();
             self.queues.resize_with(queues, Queue::default);
-            for (i, request) in waiting.into_iter().enumerate() {
+            for (i, request) in waiting_requests.into_iter().enumerate() {
                 self.queues[i % queues].requests.push_back(request);
             }
             self.virtual_time = 0;
@@ -84,7 +84,7 @@ impl QueueSet {
         self.level = level;
     }
     /// Returns the number of free seats that are reserved for the level.
-    fn reserved_free(&self) -> usize {
+    fn free_reserved_seats(&self) -> usize {
         self.level.reserved.saturating_sub(self.seats_in_use)
     }
     fn enqueue(&mut self, queuing: Queuing, flow_hash: u64) -> Option<oneshot::Receiver<Seat>> {
@@ -124,12 +124,15 @@ impl State {
         if queue_set.seats_in_use < queue_set.level.reserved {
             return true;
         }
-        let limit = queue_set.level.borrowing_limit.map_or(capacity, |b| queue_set.level.nominal + b);
+        let limit = queue_set
+            .level
+            .borrowing_limit
+            .map_or(capacity, |borrowing_limit| queue_set.level.nominal + borrowing_limit);
         let reserved_for_others: usize = self
             .levels
             .values()
             .filter(|set| set.level.name != queue_set.level.name)
-            .map(QueueSet::reserved_free)
+            .map(QueueSet::free_reserved_seats)
             .sum();
         queue_set.seats_in_use < limit && self.seats_in_use + reserved_for_others < capacity
     }
@@ -142,11 +145,11 @@ impl State {
     /// Returns the next request that may run, with its level.
     fn next_request(&mut self, capacity: usize) -> Option<(String, oneshot::Sender<Seat>)> {
         loop {
-            let ready = self.levels.values().filter(|set| set.waiting > 0 && self.can_take_seat(set, capacity));
+            let ready_levels = self.levels.values().filter(|set| set.waiting > 0 && self.can_take_seat(set, capacity));
             let rank = |set: &&QueueSet| {
                 (set.seats_in_use >= set.level.nominal, set.seats_in_use * 1000 / set.level.nominal.max(1))
             };
-            let level = ready.min_by_key(rank)?.level.name.clone();
+            let level = ready_levels.min_by_key(rank)?.level.name.clone();
             let queue_set = self.levels.get_mut(&level)?;
             let request = queue_set.dequeue();
             queue_set.waiting = queue_set.queues.iter().map(|q| q.requests.len()).sum();
@@ -245,19 +248,19 @@ fn hash(flow: (&str, &str)) -> u64 {
 
 /// Picks `hand_size` distinct queue indexes from the hash of a flow (shuffle sharding, KEP-1040).
 fn deal_hand(mut flow_hash: u64, queues: usize, hand_size: usize) -> Vec<usize> {
-    let mut dealt: Vec<usize> = Vec::with_capacity(hand_size);
+    let mut hand: Vec<usize> = Vec::with_capacity(hand_size);
     for remaining in ((queues - hand_size + 1)..=queues).rev() {
         let remaining = remaining as u64;
-        let mut card = usize::try_from(flow_hash % remaining).unwrap_or_default();
+        let mut queue_index = usize::try_from(flow_hash % remaining).unwrap_or_default();
         flow_hash /= remaining;
-        let mut sorted = dealt.clone();
-        sorted.sort_unstable();
-        for taken in sorted {
-            card += usize::from(taken <= card);
+        let mut sorted_hand = hand.clone();
+        sorted_hand.sort_unstable();
+        for taken_index in sorted_hand {
+            queue_index += usize::from(taken_index <= queue_index);
         }
-        dealt.push(card);
+        hand.push(queue_index);
     }
-    dealt
+    hand
 }
 
 #[cfg(test)]
@@ -315,13 +318,13 @@ mod tests {
     fn a_seat_goes_to_the_level_below_its_share_first() {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 0, 9), level("b", 1, 0, 9)]);
-        let mut taken: Vec<Seat> = (0..2).map(|_| expect_seat(seats.request_seat("a", ("s", "x")))).collect();
+        let mut taken_seats: Vec<Seat> = (0..2).map(|_| expect_seat(seats.request_seat("a", ("s", "x")))).collect();
         let (mut waiting_a, mut waiting_b) =
             (expect_queued(seats.request_seat("a", ("s", "x"))), expect_queued(seats.request_seat("b", ("s", "y"))));
-        taken.pop();
+        taken_seats.pop();
         let _seat_in_level_b = waiting_b.try_recv().expect("b is below its share");
         assert!(waiting_a.try_recv().is_err());
-        taken.pop();
+        taken_seats.pop();
         assert!(waiting_a.try_recv().is_ok());
     }
 
@@ -378,12 +381,12 @@ mod tests {
     fn levels_can_be_reconfigured_while_requests_are_in_flight() {
         let seats = Seats::new(2);
         seats.configure_levels(&[level("a", 1, 1, 9), level("b", 1, 1, 9)]);
-        let (one, _two) =
+        let (seat_in_level_a, _seat_in_level_b) =
             (expect_seat(seats.request_seat("a", ("s", "x"))), expect_seat(seats.request_seat("b", ("s", "x"))));
         let mut waiting = expect_queued(seats.request_seat("a", ("s", "x")));
         seats.configure_levels(&[level("b", 1, 1, 9)]);
         assert!(matches!(seats.request_seat("c", ("s", "x")), SeatDecision::Reject(_)));
-        drop(one);
+        drop(seat_in_level_a);
         let last = waiting.try_recv().expect("a request stays queued when its level is removed");
         let levels = || seats.counts().into_iter().map(|counts| counts.0).collect::<BTreeSet<_>>();
         assert!(levels().iter().eq(["a", "b"]));

@@ -93,7 +93,7 @@ impl Subscription {
         let mut revision = subscribe.resource_version;
         loop {
             match self.list_and_watch(&resource, &selection, revision).await {
-                Ok(last) => revision = last,
+                Ok(last_revision) => revision = last_revision,
                 Err(WatchEnd::Failed(status)) if matches!(status.reason, Reason::Expired | Reason::Gone) => {
                     revision = 0
                 }

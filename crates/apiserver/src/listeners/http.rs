@@ -26,7 +26,7 @@ const MAX_AUDIT_ID_LENGTH: usize = 64;
 pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Response<Body> {
     let started = Instant::now();
     let in_flight = server.metrics.start_request();
-    let (method, head_only) = (request.method().clone(), request.method() == Method::HEAD);
+    let (method, is_head) = (request.method().clone(), request.method() == Method::HEAD);
     let id = request_id(server, request.headers());
     // Wrapping a future moves it in memory. This future is large, so pin it first and wrap only the pointer.
     let pipeline = pin!(build_response(server, request, id.clone()));
@@ -44,13 +44,13 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
         response.headers_mut().insert(AUDIT_ID_HEADER.clone(), id);
     }
     tracing::debug!(%method, code = response.status().as_u16(), "request served");
-    if head_only { response.map(|_| Body::empty()) } else { response }
+    if is_head { response.map(|_| Body::empty()) } else { response }
 }
 
 /// Returns the client-supplied audit ID if it is valid, or a new one.
 fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
-    let client_id = headers.get(&AUDIT_ID_HEADER).and_then(|v| v.to_str().ok());
-    client_id
+    let supplied_id = headers.get(&AUDIT_ID_HEADER).and_then(|v| v.to_str().ok());
+    supplied_id
         .filter(|id| (1..=MAX_AUDIT_ID_LENGTH).contains(&id.len()))
         .map_or_else(|| server.access.auditor.next_id(), str::to_owned)
 }
@@ -73,9 +73,10 @@ async fn build_response(
                 let labels = context.labels.clone().unwrap_or_default();
                 server.metrics.count_termination(labels, StatusCode::GATEWAY_TIMEOUT);
             }
-            let mut failure = respond::error_response(&status, &Negotiated { gzip: false, ..context.negotiated });
-            add_warnings(failure.headers_mut(), &context.feedback.take_warnings());
-            failure
+            let mut error_response =
+                respond::error_response(&status, &Negotiated { gzip: false, ..context.negotiated });
+            add_warnings(error_response.headers_mut(), &context.feedback.take_warnings());
+            error_response
         }
     };
     context.flow.add_headers(response.headers_mut());

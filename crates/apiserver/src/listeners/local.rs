@@ -112,7 +112,7 @@ impl Transport for LocalTransport {
         let info = RequestInfo::for_resource(Verb::Get, resource, namespace, name, "", Query::default());
         let response = self.send(info, 0, RequestBody::default()).await?;
         match response.output {
-            VerbOutput::Object(object, _) => convert(response.resource.as_ref(), object),
+            VerbOutput::Object(object, _) => to_requested_version(response.resource.as_ref(), object),
             _ => Err(unexpected_output()),
         }
     }
@@ -122,9 +122,11 @@ impl Transport for LocalTransport {
         let Response { output, resource, .. } = self.send(info, 0, RequestBody::default()).await?;
         let VerbOutput::List(page) = output else { return Err(unexpected_output()) };
         let items = match &resource {
-            Some(served) if !served.is_stored_form() => {
-                page.items.into_iter().map(|object| convert(Some(served), object)).collect::<Result<_, _>>()?
-            }
+            Some(served) if !served.is_stored_form() => page
+                .items
+                .into_iter()
+                .map(|object| to_requested_version(Some(served), object))
+                .collect::<Result<_, _>>()?,
             _ => page.items,
         };
         Ok(List { revision: page.revision, items })
@@ -179,7 +181,7 @@ fn unexpected_output() -> Status {
 }
 
 /// Returns an object in the requested version. Encodes it again only if the stored form differs.
-fn convert(resource: Option<&ServedResource>, object: Object) -> Result<Object, Status> {
+fn to_requested_version(resource: Option<&ServedResource>, object: Object) -> Result<Object, Status> {
     let Some(resource) = resource.filter(|resource| !resource.is_stored_form()) else { return Ok(object) };
     let mut bytes = Vec::with_capacity(object.bytes.len());
     write_item(resource, &object, &mut bytes)?;
@@ -191,7 +193,7 @@ struct EventStreamState {
     /// The resource, if its objects must be converted from their stored form.
     resource: Option<ServedResource>,
     /// Events that have been received, but not returned yet.
-    ready: VecDeque<WatcherEvent>,
+    buffered_events: VecDeque<WatcherEvent>,
     ended: bool,
     _record: Option<AuditRecord>,
 }
@@ -200,7 +202,7 @@ impl EventStreamState {
     /// Returns the next event, or `None` if the watch has ended.
     async fn next(&mut self) -> Option<Result<WatchEvent, Status>> {
         loop {
-            while let Some(item) = self.ready.pop_front() {
+            while let Some(item) = self.buffered_events.pop_front() {
                 if let Some(event) = to_watch_event(item, self.resource.as_ref()).transpose() {
                     return Some(event);
                 }
@@ -210,7 +212,7 @@ impl EventStreamState {
             }
             let mut items = Vec::new();
             match self.watcher.next(&mut items).await {
-                Ok(true) => self.ready.extend(items),
+                Ok(true) => self.buffered_events.extend(items),
                 Ok(false) => return None,
                 Err(status) => {
                     self.ended = true;
@@ -227,7 +229,7 @@ fn event_stream(
     resource: Option<ServedResource>,
     record: Option<AuditRecord>,
 ) -> BoxStream<'static, Result<WatchEvent, Status>> {
-    let state = EventStreamState { watcher, resource, ready: VecDeque::new(), ended: false, _record: record };
+    let state = EventStreamState { watcher, resource, buffered_events: VecDeque::new(), ended: false, _record: record };
     futures::stream::unfold(state, |mut state| async move { Some((state.next().await?, state)) }).boxed()
 }
 
@@ -237,6 +239,6 @@ fn to_watch_event(item: WatcherEvent, resource: Option<&ServedResource>) -> Resu
         WatcherEvent::Change(event_type, change) => (event_type, event_object(event_type, &change)),
         WatcherEvent::Bookmark(revision, _) => return Ok(Some(WatchEvent::Bookmark(revision))),
     };
-    let object = object.map(|object| convert(resource, object)).transpose()?;
+    let object = object.map(|object| to_requested_version(resource, object)).transpose()?;
     Ok(object.map(|object| WatchEvent::Object(event_type, object)))
 }

@@ -29,30 +29,31 @@ impl Relay for RelayService {
             return Err(tonic::Status::permission_denied("servers only"));
         }
         let mut frames = request.into_inner();
-        let first = frames.message().await?.ok_or_else(|| tonic::Status::invalid_argument("no frame"))?;
-        let (id, target) = match first.frame {
+        let first_frame = frames.message().await?.ok_or_else(|| tonic::Status::invalid_argument("no frame"))?;
+        let (channel_id, target) = match first_frame.frame {
             Some(ToNode { channel, frame: Some(to_node::Frame::Open(open)) }) => (channel, open.stream_target),
             _ => return Err(tonic::Status::invalid_argument("the first frame must open a channel")),
         };
         let target = target.ok_or_else(|| tonic::Status::invalid_argument("nothing to open"))?;
         let (out, queue) = mpsc::unbounded_channel();
-        let node_channel = match self.0.0.connections.nodes.open_local(&first.node, target).await {
+        let node_channel = match self.0.0.connections.nodes.open_local(&first_frame.node, target).await {
             Ok(Some(channel)) => channel,
             Ok(None) => return Err(tonic::Status::not_found("the node is not connected here")),
             // Report the error as the node itself would: close the channel before it is open.
             Err(status) => {
-                let text = String::from_utf8(status.to_json()).unwrap_or_default();
-                out.send(from_body(id, FrameBody::Close(text))).ok();
+                let status_json = String::from_utf8(status.to_json()).unwrap_or_default();
+                out.send(from_body(channel_id, FrameBody::Close(status_json))).ok();
                 return Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()));
             }
         };
-        out.send(FromNode { channel: id, frame: Some(from_node::Frame::Opened(node_channel.opened)) }).ok();
-        let link = Link::new(Box::new(move |id, body| out.send(from_body(id, body)).is_ok()));
-        let peer_channel = link.register(id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
+        out.send(FromNode { channel: channel_id, frame: Some(from_node::Frame::Opened(node_channel.opened)) }).ok();
+        let link = Link::new(Box::new(move |channel_id, body| out.send(from_body(channel_id, body)).is_ok()));
+        let peer_channel =
+            link.register(channel_id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
         let read_frames = async move {
             while let Ok(Some(frame)) = frames.message().await {
                 if let Some(body) = frame.frame.and_then(|f| f.frame).and_then(to_mux_body) {
-                    link.deliver(id, body);
+                    link.deliver(channel_id, body);
                 }
             }
             link.close();

@@ -48,22 +48,29 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
         codec::normalize_zeros(node, &mut empty_object);
     }
     let mut walk = Walk::default();
-    let empty = Map::new();
+    let empty_map = Map::new();
     let (old, new) =
-        (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
+        (as_map(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty_map), as_map(Some(new)).unwrap_or(&empty_map));
     for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()).filter(|(key, ..)| scope.covers(key)) {
         let (node, always_present) = member(node, key);
         if key == "metadata" {
-            let (old_value, new_value) = (members(old_value).unwrap_or(&empty), members(new_value).unwrap_or(&empty));
-            let metadata = walk.begin(Element::Field(key));
+            let (old_value, new_value) =
+                (as_map(old_value).unwrap_or(&empty_map), as_map(new_value).unwrap_or(&empty_map));
+            let start_positions = walk.begin(Element::Field(key));
             for (key, old_value, new_value) in
                 paired_entries(old_value.iter(), new_value.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
             {
-                walk.child(Element::Field(key), node.member(key).unwrap_or(&ANY), old_value, new_value, false);
+                walk.compare_element(
+                    Element::Field(key),
+                    node.member(key).unwrap_or(&ANY),
+                    old_value,
+                    new_value,
+                    false,
+                );
             }
-            walk.end(metadata);
+            walk.end(start_positions);
         } else {
-            walk.child(Element::Field(key), node, old_value, new_value, always_present);
+            walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
         }
     }
     Changes { touched: walk.touched.finish(), removed: walk.removed.finish() }
@@ -75,7 +82,7 @@ pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) 
     for (key, value) in config.as_object().into_iter().flatten().filter(|(key, _)| scope.covers(key)) {
         let Some(mut children) = claimed_below(node.member(key).unwrap_or(&ANY), value) else { continue };
         if key == "metadata" {
-            children.retain(|k, _| !UNTRACKED_METADATA.iter().any(|u| k.strip_prefix("f:") == Some(*u)));
+            children.retain(|k, _| !UNTRACKED_METADATA.iter().any(|name| k.strip_prefix("f:") == Some(*name)));
             if children.is_empty() {
                 continue;
             }
@@ -85,7 +92,7 @@ pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) 
     FieldSet::from_map(&set)
 }
 
-fn members(tree: Option<&Value>) -> Option<&Map<String, Value>> {
+fn as_map(tree: Option<&Value>) -> Option<&Map<String, Value>> {
     tree.and_then(Value::as_object)
 }
 
@@ -131,7 +138,7 @@ impl Walk {
 
     /// Compares the old and new value of one element. `always_present` marks structs that are not optional in
     /// Kubernetes' types: setting such a struct takes ownership of its members, not of the struct itself.
-    fn child(
+    fn compare_element(
         &mut self,
         element: Element<'_>,
         node: &SchemaNode,
@@ -148,12 +155,12 @@ impl Walk {
             (None, Some(new)) => add_paths(&mut self.touched, element, node, new),
             (Some(old), None) => add_paths(&mut self.removed, element, node, old),
             (Some(old), Some(new)) if old != new => {
-                let nested = self.begin(element);
-                if self.descend(node, old, new) {
-                    self.end(nested);
+                let start_positions = self.begin(element);
+                if self.compare_children(node, old, new) {
+                    self.end(start_positions);
                 } else {
                     self.touched.end();
-                    self.removed.end_non_member(nested.1);
+                    self.removed.end_non_member(start_positions.1);
                 }
             }
             _ => {}
@@ -161,7 +168,7 @@ impl Walk {
     }
 
     /// Compares the fields or items of two values. Returns false, without comparing them, if the value is atomic.
-    fn descend(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
+    fn compare_children(&mut self, node: &SchemaNode, old: &Value, new: &Value) -> bool {
         if node.is_atomic_for(new) {
             return false;
         }
@@ -169,7 +176,7 @@ impl Walk {
             (Value::Object(old), Value::Object(new)) => {
                 for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()) {
                     let (member_node, always_present) = member(node, key);
-                    self.child(Element::Field(key), member_node, old_value, new_value, always_present);
+                    self.compare_element(Element::Field(key), member_node, old_value, new_value, always_present);
                 }
                 true
             }
@@ -178,7 +185,7 @@ impl Walk {
                 let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 let [old_items, new_items] = [&old, &new].map(|items| items.iter().map(|(key, value)| (key, *value)));
                 for (key, old_value, new_value) in paired_entries(old_items, new_items) {
-                    self.child(Element::Item(key), item_node, old_value, new_value, false);
+                    self.compare_element(Element::Item(key), item_node, old_value, new_value, false);
                 }
                 true
             }
@@ -197,16 +204,16 @@ fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
 
 /// Returns the items of a list, sorted by their keys. If several items have the same key, the last one wins.
 fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> Vec<(String, &'a Value)> {
-    let mut keyed: Vec<(String, &Value)> = items.iter().map(|item| (item_key(node, item), item)).collect();
-    keyed.sort_by(|a, b| a.0.cmp(&b.0));
-    keyed.dedup_by(|later, earlier| {
+    let mut keyed_items: Vec<(String, &Value)> = items.iter().map(|item| (item_key(node, item), item)).collect();
+    keyed_items.sort_by(|a, b| a.0.cmp(&b.0));
+    keyed_items.dedup_by(|later, earlier| {
         let is_duplicate = later.0 == earlier.0;
         if is_duplicate {
             earlier.1 = later.1;
         }
         is_duplicate
     });
-    keyed
+    keyed_items
 }
 
 /// Returns the path element (`k:{..}` or `v:VALUE`) that identifies an item in a keyed list or a set.

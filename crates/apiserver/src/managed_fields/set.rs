@@ -90,7 +90,7 @@ fn is_well_formed(map: &Map<String, Value>) -> bool {
     map.iter().all(|(key, value)| match value {
         Value::Object(children) if key == SELF => children.is_empty(),
         Value::Object(children) => {
-            ["f:", "k:", "v:", "i:"].iter().any(|p| key.starts_with(p)) && is_well_formed(children)
+            ["f:", "k:", "v:", "i:"].iter().any(|prefix| key.starts_with(prefix)) && is_well_formed(children)
         }
         _ => false,
     })
@@ -333,11 +333,11 @@ mod tests {
             ),
         ];
         for (a, b, expected_union, expected_difference) in cases {
-            let (mut united, mut difference) = (set(&a), set(&a));
-            united.unite(&set(&b));
-            difference.subtract(&set(&b));
+            let (mut actual_union, mut actual_difference) = (set(&a), set(&a));
+            actual_union.unite(&set(&b));
+            actual_difference.subtract(&set(&b));
             assert_eq!(
-                (united.as_json(), difference.as_json()),
+                (actual_union.as_json(), actual_difference.as_json()),
                 (&*expected_union.to_string(), &*expected_difference.to_string()),
                 "{a} {b}"
             );
@@ -349,8 +349,8 @@ mod tests {
         let sets = [json!({}), json!({".": {}, "f:a": {"k:{}": {}, "v:1": {}}, "i:0": {}})];
         assert!(sets.iter().all(|value| FieldSet::read(value).is_some_and(|set| set.to_value() == *value)));
         let dot_with_children = json!({".": {"f:a": {}}});
-        for other in [json!(null), json!("{}"), json!([]), json!({"a": {}}), json!({"f:a": 1}), dot_with_children] {
-            assert_eq!(FieldSet::read(&other), None, "{other}");
+        for malformed in [json!(null), json!("{}"), json!([]), json!({"a": {}}), json!({"f:a": 1}), dot_with_children] {
+            assert_eq!(FieldSet::read(&malformed), None, "{malformed}");
         }
     }
 

@@ -81,9 +81,9 @@ mod tests {
             encode(&mut text, &registry).expect("text");
             text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect::<Vec<_>>()
         };
-        let all = scrape(&[("v1.a.b", false), ("v1.c.d", true)]);
-        assert!(all.contains(&r#"aggregator_unavailable_apiservice{name="v1.a.b"} 1"#.to_owned()), "{all:?}");
-        assert!(all.contains(&r#"aggregator_unavailable_apiservice{name="v1.c.d"} 0"#.to_owned()), "{all:?}");
+        let lines = scrape(&[("v1.a.b", false), ("v1.c.d", true)]);
+        assert!(lines.contains(&r#"aggregator_unavailable_apiservice{name="v1.a.b"} 1"#.to_owned()), "{lines:?}");
+        assert!(lines.contains(&r#"aggregator_unavailable_apiservice{name="v1.c.d"} 0"#.to_owned()), "{lines:?}");
         let expected = [
             r#"aggregator_unavailable_apiservice{name="v1.a.b"} 0"#,
             r#"aggregator_unavailable_apiservice_total{name="v1.a.b",reason="MissingEndpoints"} 1"#,

@@ -59,7 +59,7 @@ impl NodeChannel {
 /// The nodes that this server can reach.
 #[derive(Default)]
 pub struct Nodes {
-    local: Mutex<HashMap<String, Arc<NodeLink>>>,
+    links: Mutex<HashMap<String, Arc<NodeLink>>>,
     peers: OnceLock<Arc<dyn Peers>>,
 }
 
@@ -91,7 +91,7 @@ impl Nodes {
     }
     /// Returns the sorted names of the connected nodes.
     pub fn connected(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.local.lock().keys().cloned().collect();
+        let mut names: Vec<String> = self.links.lock().keys().cloned().collect();
         names.sort();
         names
     }
@@ -101,7 +101,7 @@ impl Nodes {
     pub fn attach(&self, node: &str) -> (Arc<NodeLink>, mpsc::UnboundedReceiver<ToNode>) {
         let (out, queue) = mpsc::unbounded_channel();
         let link = NodeLink::new(out);
-        let previous = self.local.lock().insert(node.to_owned(), link.clone());
+        let previous = self.links.lock().insert(node.to_owned(), link.clone());
         if let Some(previous) = previous {
             previous.close();
         }
@@ -111,9 +111,9 @@ impl Nodes {
     /// Removes a stream that has ended, unless the node has a newer one.
     pub fn detach(&self, node: &str, link: &Arc<NodeLink>) {
         link.close();
-        let mut local = self.local.lock();
-        if local.get(node).is_some_and(|l| Arc::ptr_eq(l, link)) {
-            local.remove(node);
+        let mut links = self.links.lock();
+        if links.get(node).is_some_and(|l| Arc::ptr_eq(l, link)) {
+            links.remove(node);
             tracing::info!(node, "node disconnected");
         }
     }
@@ -138,7 +138,7 @@ impl Nodes {
     /// # Errors
     /// The node's error.
     pub async fn open_local(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
-        let Some(link) = self.local.lock().get(node).cloned() else { return Ok(None) };
+        let Some(link) = self.links.lock().get(node).cloned() else { return Ok(None) };
         match link.open(target).await {
             Ok(channel) => Ok(Some(channel)),
             Err(OpenError::Lost) => Ok(None),
@@ -200,9 +200,9 @@ impl NodeLink {
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);
         let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { stream_target: Some(target) })) };
-        let sent = self.out.send(frame).is_ok() && !self.link.is_closed();
+        let is_sent = self.out.send(frame).is_ok() && !self.link.is_closed();
         let result =
-            if sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };
+            if is_sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };
         self.pending.lock().remove(&id);
         match result {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),

@@ -78,9 +78,9 @@ impl Peers for GrpcPeers {
 async fn relay(channel: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
-    let mut name = Some(node.to_owned());
+    let mut name_for_first_frame = Some(node.to_owned());
     let frames = UnboundedReceiverStream::new(queue)
-        .map(move |frame| RelayFrame { node: name.take().unwrap_or_default(), frame: Some(frame) });
+        .map(move |frame| RelayFrame { node: name_for_first_frame.take().unwrap_or_default(), frame: Some(frame) });
     let open_channel = link.open(target);
     let call_relay = async {
         match RelayClient::new(channel).open(frames).await {

@@ -94,12 +94,12 @@ async fn fetch_summary(nodes: &Nodes, node: &str) -> Result<Summary, Status> {
     let request = pb::Http { method: "GET".into(), path: "/stats/summary".into(), ..Default::default() };
     let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
     let mut body = Vec::new();
-    let failed = |e: &dyn std::fmt::Display| Status::internal(format!("statistics of node \"{node}\": {e}"));
-    while let Some(data) = channel.receiver.recv().await.map_err(|e| failed(&e))? {
+    let to_status = |e: &dyn std::fmt::Display| Status::internal(format!("statistics of node \"{node}\": {e}"));
+    while let Some(data) = channel.receiver.recv().await.map_err(|e| to_status(&e))? {
         if body.len() + data.bytes.len() > MAX_SUMMARY_BYTES {
-            return Err(failed(&"too long"));
+            return Err(to_status(&"too long"));
         }
         body.extend_from_slice(&data.bytes);
     }
-    serde_json::from_slice(&body).map_err(|e| failed(&e))
+    serde_json::from_slice(&body).map_err(|e| to_status(&e))
 }

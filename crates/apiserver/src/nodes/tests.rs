@@ -3,7 +3,7 @@ use bytes::Bytes;
 use kybern_stream::mux::Data;
 use kybern_wire::node as pb;
 
-fn dial() -> open::StreamTarget {
+fn dial_target() -> open::StreamTarget {
     open::StreamTarget::Dial(pb::Dial { ip: "10.42.0.7".into(), port: 80 })
 }
 
@@ -25,7 +25,7 @@ async fn channel_carries_data_to_the_node_and_back() {
     let nodes = Nodes::new();
     let (link, queue) = nodes.attach("n1");
     tokio::spawn(echo_node(link, queue));
-    let mut channel = nodes.open("n1", dial()).await.expect("open").channel;
+    let mut channel = nodes.open("n1", dial_target()).await.expect("open").channel;
     channel.sender.send(0, Bytes::from("hello")).await.expect("send");
     let received = channel.receiver.recv().await.expect("recv");
     assert_eq!(received, Some(Data { stream: 0, bytes: Bytes::from("hello"), end: false }));
@@ -35,7 +35,7 @@ async fn channel_carries_data_to_the_node_and_back() {
 
 #[tokio::test]
 async fn unknown_node_returns_503_with_its_name() {
-    let status = Nodes::new().open("n9", dial()).await.expect_err("no such node");
+    let status = Nodes::new().open("n9", dial_target()).await.expect_err("no such node");
     assert_eq!((status.code, status.message.contains("\"n9\"")), (503, true));
 }
 
@@ -50,7 +50,7 @@ async fn rejected_channel_returns_the_status_from_the_node() {
             link.deliver(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) });
         }
     });
-    let status = nodes.open("n1", dial()).await.expect_err("rejected");
+    let status = nodes.open("n1", dial_target()).await.expect_err("rejected");
     assert_eq!((status.code, status.message.as_str()), (400, "container \"c\" is waiting to start"));
 }
 
@@ -59,7 +59,7 @@ async fn new_stream_replaces_the_old_stream() {
     let nodes = Nodes::new();
     let (old, old_queue) = nodes.attach("n1");
     let echo = tokio::spawn(echo_node(old.clone(), old_queue));
-    let mut channel = nodes.open("n1", dial()).await.expect("open").channel;
+    let mut channel = nodes.open("n1", dial_target()).await.expect("open").channel;
     let (_new, _queue) = nodes.attach("n1");
     assert_eq!(channel.receiver.recv().await, Err(ChannelError::Lost));
     nodes.detach("n1", &old);
@@ -71,6 +71,6 @@ async fn new_stream_replaces_the_old_stream() {
 async fn unresponsive_node_times_out() {
     let nodes = Nodes::new();
     let (_link, _queue) = nodes.attach("n1");
-    let status = nodes.open("n1", dial()).await.expect_err("no response");
+    let status = nodes.open("n1", dial_target()).await.expect_err("no response");
     assert_eq!(status.code, 504);
 }

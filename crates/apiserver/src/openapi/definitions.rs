@@ -104,10 +104,12 @@ fn add_shared_descriptions(
     if definition.gvk.is_none() {
         return;
     }
-    let list: &[&str] = if definition.name.ends_with("List") { &["items", "metadata"] } else { &[] };
-    for (from, fields) in [(TYPE_META.0, &TYPE_META.1[..]), (LIST, list)] {
+    let list_fields: &[&str] = if definition.name.ends_with("List") { &["items", "metadata"] } else { &[] };
+    for (source_definition, fields) in [(TYPE_META.0, &TYPE_META.1[..]), (LIST, list_fields)] {
         for field in fields {
-            if let Some(text) = descriptions.get(from).and_then(|field_descriptions| field_descriptions.get(field)) {
+            if let Some(text) =
+                descriptions.get(source_definition).and_then(|field_descriptions| field_descriptions.get(field))
+            {
                 field_descriptions.entry(field).or_insert_with(|| text.clone());
             }
         }

@@ -29,16 +29,16 @@ impl Descriptions {
     /// empty field name.
     pub(super) fn by_definition(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
         let mut all: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
-        let mut current = "";
+        let mut current_definition = "";
         for line in self.text.lines() {
             let Some((name, text)) = line.get(1..).and_then(|l| l.split_once('\t')) else { continue };
             let field = if line.starts_with('=') {
-                current = name;
+                current_definition = name;
                 ""
             } else {
                 name
             };
-            all.entry(current).or_default().insert(field, text.replace('\u{1}', "\n"));
+            all.entry(current_definition).or_default().insert(field, text.replace('\u{1}', "\n"));
         }
         all
     }

@@ -78,8 +78,8 @@ impl Stream {
 
     /// Returns the stream in chunks that are shared with the pieces.
     pub(super) fn finish(mut self) -> Vec<Bytes> {
-        let [sum, amount] = [self.checksum.sum(), self.checksum.amount()].map(u32::to_le_bytes);
-        self.chunks.push([&FINAL_BLOCK[..], &sum, &amount].concat().into());
+        let [crc32, uncompressed_length] = [self.checksum.sum(), self.checksum.amount()].map(u32::to_le_bytes);
+        self.chunks.push([&FINAL_BLOCK[..], &crc32, &uncompressed_length].concat().into());
         self.chunks
     }
 }

@@ -106,18 +106,18 @@ impl Paths {
 
 /// Returns the discovery paths outside any group version, each with its single operation.
 pub(super) fn discovery(groups: &[&str]) -> Vec<(String, Operation)> {
-    let fixed = [
+    let fixed_paths = [
         ("/api/", "getCoreAPIVersions", "core", Some("APIVersions")),
         ("/apis/", "getAPIVersions", "apis", Some("APIGroupList")),
         ("/version/", "getCodeVersion", "version", Some("Info")),
         ("/openid/v1/jwks/", "getServiceAccountIssuerOpenIDKeyset", "openid", None),
         ("/.well-known/openid-configuration/", "getServiceAccountIssuerOpenIDConfiguration", "WellKnown", None),
     ];
-    let fixed = fixed.map(|(path, id, tag, response)| {
+    let fixed_paths = fixed_paths.map(|(path, id, tag, response)| {
         (path.to_owned(), Operation::discovery(id.to_owned(), tag.to_owned(), response))
     });
     let groups = groups.iter().filter(|group| !group.is_empty()).map(|group| discovery_of_group(group));
-    fixed.into_iter().chain(groups).collect()
+    fixed_paths.into_iter().chain(groups).collect()
 }
 
 /// Returns the path that lists a group's versions, and its operation.
@@ -188,7 +188,7 @@ impl KindVersion<'_> {
 
     fn list_all_namespaces(&self) -> Vec<Operation> {
         let list = self.allowed_operations(&COLLECTION_ACTIONS[..1]).into_iter();
-        list.map(|o| Operation { id: self.id("list", "", "ForAllNamespaces"), ..o }).collect()
+        list.map(|operation| Operation { id: self.id("list", "", "ForAllNamespaces"), ..operation }).collect()
     }
 
     fn watch_operation(&self, action: &'static str, middle: &str, suffix: &str) -> Operation {

@@ -66,7 +66,7 @@ impl Operation {
     fn produces(&self) -> &'static [&'static str] {
         match (self.action, &self.response) {
             // `/version` and the OpenID documents are only available as JSON.
-            (None, response) if response.as_ref().is_none_or(|a| a.ends_with(".Info")) => &[JSON],
+            (None, response) if response.as_ref().is_none_or(|definition| definition.ends_with(".Info")) => &[JSON],
             (Some("watch" | "watchlist"), _) if self.is_custom => &[JSON, "application/json;stream=watch"],
             _ if self.is_custom => &[JSON, "application/yaml"],
             (Some("connect"), _) => &["*/*"],

@@ -11,11 +11,11 @@ use serde_json::Value;
 #[derive(Clone, Copy)]
 enum FieldType {
     /// A string.
-    Text,
+    String,
     /// A boolean.
-    Flag,
+    Bool,
     /// A list of strings, as a repeated field.
-    TextList,
+    StringList,
     /// One `Any` message per list item, which holds the item as YAML.
     AnyList,
     /// A nested message with the given descriptor.
@@ -39,32 +39,32 @@ enum FieldType {
 struct Message {
     fields: &'static [(&'static str, u32, FieldType)],
     /// The field number for vendor extensions, or 0 if the message has none.
-    extensions: u32,
+    extensions_field: u32,
 }
 
 static DOCUMENT: Message = Message {
     fields: &[
-        ("swagger", 1, FieldType::Text),
+        ("swagger", 1, FieldType::String),
         ("info", 2, FieldType::Message(&INFO)),
         ("paths", 8, FieldType::EntriesIn(2, &PATH)),
         ("definitions", 9, FieldType::Entries(&SCHEMA)),
         ("security", 12, FieldType::SecurityRequirements),
         ("securityDefinitions", 13, FieldType::Entries(&SECURITY)),
     ],
-    extensions: 16,
+    extensions_field: 16,
 };
 static INFO: Message =
-    Message { fields: &[("title", 1, FieldType::Text), ("version", 2, FieldType::Text)], extensions: 7 };
+    Message { fields: &[("title", 1, FieldType::String), ("version", 2, FieldType::String)], extensions_field: 7 };
 /// `SecurityDefinitionsItem`: a `oneof` in which field 2 holds an API key.
-static SECURITY: Message = Message { fields: &[("", 2, FieldType::Message(&API_KEY))], extensions: 0 };
+static SECURITY: Message = Message { fields: &[("", 2, FieldType::Message(&API_KEY))], extensions_field: 0 };
 static API_KEY: Message = Message {
     fields: &[
-        ("type", 1, FieldType::Text),
-        ("name", 2, FieldType::Text),
-        ("in", 3, FieldType::Text),
-        ("description", 4, FieldType::Text),
+        ("type", 1, FieldType::String),
+        ("name", 2, FieldType::String),
+        ("in", 3, FieldType::String),
+        ("description", 4, FieldType::String),
     ],
-    extensions: 5,
+    extensions_field: 5,
 };
 static PATH: Message = Message {
     fields: &[
@@ -77,33 +77,33 @@ static PATH: Message = Message {
         ("patch", 8, FieldType::Message(&OPERATION)),
         ("parameters", 9, FieldType::Parameters),
     ],
-    extensions: 10,
+    extensions_field: 10,
 };
 static OPERATION: Message = Message {
     fields: &[
-        ("tags", 1, FieldType::TextList),
-        ("description", 3, FieldType::Text),
-        ("operationId", 5, FieldType::Text),
-        ("produces", 6, FieldType::TextList),
-        ("consumes", 7, FieldType::TextList),
+        ("tags", 1, FieldType::StringList),
+        ("description", 3, FieldType::String),
+        ("operationId", 5, FieldType::String),
+        ("produces", 6, FieldType::StringList),
+        ("consumes", 7, FieldType::StringList),
         ("parameters", 8, FieldType::Parameters),
         ("responses", 9, FieldType::Entries(&RESPONSE_VALUE)),
-        ("schemes", 10, FieldType::TextList),
+        ("schemes", 10, FieldType::StringList),
     ],
-    extensions: 13,
+    extensions_field: 13,
 };
 /// `ResponseValue`: a `oneof` in which field 1 holds a response.
-static RESPONSE_VALUE: Message = Message { fields: &[("", 1, FieldType::Message(&RESPONSE))], extensions: 0 };
+static RESPONSE_VALUE: Message = Message { fields: &[("", 1, FieldType::Message(&RESPONSE))], extensions_field: 0 };
 static RESPONSE: Message = Message {
-    fields: &[("description", 1, FieldType::Text), ("schema", 2, FieldType::Wrapped(&SCHEMA))],
-    extensions: 5,
+    fields: &[("description", 1, FieldType::String), ("schema", 2, FieldType::Wrapped(&SCHEMA))],
+    extensions_field: 5,
 };
 static SCHEMA: Message = Message {
     fields: &[
-        ("$ref", 1, FieldType::Text),
-        ("format", 2, FieldType::Text),
-        ("description", 4, FieldType::Text),
-        ("required", 19, FieldType::TextList),
+        ("$ref", 1, FieldType::String),
+        ("format", 2, FieldType::String),
+        ("description", 4, FieldType::String),
+        ("required", 19, FieldType::StringList),
         ("enum", 20, FieldType::AnyList),
         ("additionalProperties", 21, FieldType::Wrapped(&SCHEMA)),
         ("type", 22, FieldType::TypeItem),
@@ -111,39 +111,39 @@ static SCHEMA: Message = Message {
         ("allOf", 24, FieldType::MessageList(&SCHEMA)),
         ("properties", 25, FieldType::Entries(&SCHEMA)),
     ],
-    extensions: 31,
+    extensions_field: 31,
 };
 static BODY_PARAMETER: Message = Message {
     fields: &[
-        ("description", 1, FieldType::Text),
-        ("name", 2, FieldType::Text),
-        ("in", 3, FieldType::Text),
-        ("required", 4, FieldType::Flag),
+        ("description", 1, FieldType::String),
+        ("name", 2, FieldType::String),
+        ("in", 3, FieldType::String),
+        ("required", 4, FieldType::Bool),
         ("schema", 5, FieldType::Message(&SCHEMA)),
     ],
-    extensions: 6,
+    extensions_field: 6,
 };
 static QUERY_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, FieldType::Flag),
-        ("in", 2, FieldType::Text),
-        ("description", 3, FieldType::Text),
-        ("name", 4, FieldType::Text),
-        ("type", 6, FieldType::Text),
-        ("uniqueItems", 20, FieldType::Flag),
+        ("required", 1, FieldType::Bool),
+        ("in", 2, FieldType::String),
+        ("description", 3, FieldType::String),
+        ("name", 4, FieldType::String),
+        ("type", 6, FieldType::String),
+        ("uniqueItems", 20, FieldType::Bool),
     ],
-    extensions: 23,
+    extensions_field: 23,
 };
 static PATH_PARAMETER: Message = Message {
     fields: &[
-        ("required", 1, FieldType::Flag),
-        ("in", 2, FieldType::Text),
-        ("description", 3, FieldType::Text),
-        ("name", 4, FieldType::Text),
-        ("type", 5, FieldType::Text),
-        ("uniqueItems", 19, FieldType::Flag),
+        ("required", 1, FieldType::Bool),
+        ("in", 2, FieldType::String),
+        ("description", 3, FieldType::String),
+        ("name", 4, FieldType::String),
+        ("type", 5, FieldType::String),
+        ("uniqueItems", 19, FieldType::Bool),
     ],
-    extensions: 22,
+    extensions_field: 22,
 };
 
 /// Encodes a document, or the part of it that `tree` holds.
@@ -180,9 +180,9 @@ fn encode_message(descriptor: &Message, value: &Value) -> Vec<u8> {
             write_field(&mut out, *number, *field_type, found);
         }
     }
-    if descriptor.extensions > 0 {
+    if descriptor.extensions_field > 0 {
         for (key, value) in value.as_object().into_iter().flatten().filter(|(k, _)| k.starts_with("x-")) {
-            write_bytes(&mut out, descriptor.extensions, &encode_named(key, &encode_any(value)));
+            write_bytes(&mut out, descriptor.extensions_field, &encode_named(key, &encode_any(value)));
         }
     }
     out
@@ -198,12 +198,12 @@ fn encode_any(value: &Value) -> Vec<u8> {
 fn write_field(out: &mut Vec<u8>, number: u32, field_type: FieldType, value: &Value) {
     let items = || value.as_array().into_iter().flatten();
     match field_type {
-        FieldType::Text => write_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
-        FieldType::Flag => {
+        FieldType::String => write_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
+        FieldType::Bool => {
             encode_key(number, WireType::Varint, out);
             encode_varint(u64::from(value.as_bool().unwrap_or_default()), out);
         }
-        FieldType::TextList => {
+        FieldType::StringList => {
             items().filter_map(Value::as_str).for_each(|text| write_bytes(out, number, text.as_bytes()))
         }
         FieldType::AnyList => items().for_each(|item| write_bytes(out, number, &encode_any(item))),

@@ -162,7 +162,8 @@ fn operation_ids_match_kubernetes() {
     let paths = document["paths"].as_object().unwrap();
     let format_line = |(path, item): (&String, &Value)| {
         let methods = item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters");
-        let ids = methods.map(|(method, o)| format!(" {method}:{}", o["operationId"].as_str().unwrap()));
+        let ids =
+            methods.map(|(method, operation)| format!(" {method}:{}", operation["operationId"].as_str().unwrap()));
         path.clone() + &ids.collect::<String>()
     };
     let expected: Vec<&str> = include_str!("ids.txt").lines().filter(|l| !l.starts_with('#')).collect();
@@ -198,7 +199,7 @@ fn field_payload(message: &[u8], number: u32) -> Vec<u8> {
 
 /// Returns the value of the entry called `name` in the repeated field `number`, which holds `{name, value}` messages.
 fn entry(message: &[u8], number: u32, name: &str) -> Vec<u8> {
-    let has_name = |m: &&(u32, Vec<u8>)| m.0 == number && field_payload(&m.1, 1) == name.as_bytes();
+    let has_name = |field: &&(u32, Vec<u8>)| field.0 == number && field_payload(&field.1, 1) == name.as_bytes();
     field_payload(&decode_fields(message).iter().find(has_name).unwrap().1, 2)
 }
 
@@ -215,8 +216,9 @@ fn the_protobuf_document_has_the_patch_parameters_and_merge_keys() {
     let gvk = entry(&patch, 13, "x-kubernetes-group-version-kind");
     assert_eq!(field_payload(&gvk, 2), br#"{"group":"","kind":"Pod","version":"v1"}"#);
     // ParametersItem.parameter.non_body_parameter.query_parameter_sub_schema.name
-    let first = field_payload(&field_payload(&field_payload(&field_payload(&field_payload(&patch, 8), 1), 2), 3), 4);
-    assert_eq!(first, b"dryRun");
+    let first_parameter_name =
+        field_payload(&field_payload(&field_payload(&field_payload(&field_payload(&patch, 8), 1), 2), 3), 4);
+    assert_eq!(first_parameter_name, b"dryRun");
     let spec = entry(&field_payload(&document, 9), 1, "io.k8s.api.core.v1.PodSpec");
     let containers = entry(&field_payload(&spec, 25), 1, "containers");
     assert_eq!(field_payload(&entry(&containers, 31, "x-kubernetes-patch-merge-key"), 2), br#""name""#);
@@ -257,8 +259,9 @@ fn only_documents_of_changed_kinds_are_rebuilt() {
     let after = openapi_with(vec![custom_served_kind("foos", "2")]);
     after.drop_outdated();
     let new = documents(&after);
-    let same: Vec<&str> = (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
-    assert_eq!(same, ["api", "apis", "apis/example.com", "apis/apps/v1", "version"]);
+    let reused_paths: Vec<&str> =
+        (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
+    assert_eq!(reused_paths, ["api", "apis", "apis/example.com", "apis/apps/v1", "version"]);
     assert_ne!(after.v2(false).etag, v2.etag);
     assert_eq!(cache.parts.lock().len(), 2, "the built-in kinds and the custom resource");
     openapi_with(Vec::new()).drop_outdated();

@@ -71,9 +71,9 @@ impl Part {
         specs.iter().for_each(|spec| spec.merge_into(&mut document));
         let [paths, definitions] =
             [("paths", &local_names[0]), ("definitions", &local_names[1])].map(|(field, local_names)| {
-                let Value::Object(mut all) = document[field].take() else { return Map::new() };
-                all.retain(|name, _| !local_names.contains(name));
-                all
+                let Value::Object(mut entries) = document[field].take() else { return Map::new() };
+                entries.retain(|name, _| !local_names.contains(name));
+                entries
             });
         Self::new(paths, definitions, format)
     }

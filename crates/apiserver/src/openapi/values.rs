@@ -63,7 +63,7 @@ impl FieldValues {
     }
 }
 
-fn list(values: &str) -> Value {
+fn split_into_array(values: &str) -> Value {
     values.split(',').collect()
 }
 

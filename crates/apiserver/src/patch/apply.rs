@@ -32,28 +32,28 @@ pub fn apply(
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     let scope = OwnershipScope::of(def, writer.subresource);
-    let claimed = managed_fields::claimed_fields(node, &config, scope);
+    let claimed_fields = managed_fields::claimed_fields(node, &config, scope);
     let entries = live.map(|live| live_entries(node, live, scope, writer)).unwrap_or_default();
-    let (own_entries, mut others): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
+    let (own_entries, mut other_entries): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
         entries.into_iter().partition(|e| e.belongs_to(writer, Operation::Apply));
     // The manager has one entry for each version in which it has applied the object.
-    let previous = own_entries.into_iter().reduce(|mut all, entry| {
-        all.fields.unite(&entry.fields);
-        all
+    let previous_entry = own_entries.into_iter().reduce(|mut merged_entry, entry| {
+        merged_entry.fields.unite(&entry.fields);
+        merged_entry
     });
 
     let kubectl_config = last_applied::is_kubectl_apply(writer).then(|| config.clone());
     let mut merged = merge_root(node, live, config, scope);
-    if let Some(previous) = &previous {
-        prune(node, &mut merged, previous, &claimed, &others);
+    if let Some(previous_entry) = &previous_entry {
+        prune(node, &mut merged, previous_entry, &claimed_fields, &other_entries);
     }
     let changes = managed_fields::changes(node, live, &merged, scope);
-    resolve_conflicts(&mut others, &changes, force, || last_applied::unchanged_fields(def, node, live, writer))?;
-    others.push(applied_entry(writer, claimed, previous, &changes));
+    resolve_conflicts(&mut other_entries, &changes, force, || last_applied::unchanged_fields(def, node, live, writer))?;
+    other_entries.push(applied_entry(writer, claimed_fields, previous_entry, &changes));
     if let Some(config) = kubectl_config {
         last_applied::update_annotation(def, writer, config, &mut merged);
     }
-    managed_fields::put_entries(&mut merged, others);
+    managed_fields::put_entries(&mut merged, other_entries);
     Ok(merged)
 }
 
@@ -80,13 +80,13 @@ fn live_entries(
 /// apply writes nothing. If the manager has never changed the object, the entry has no time.
 fn applied_entry(
     writer: &Writer<'_>,
-    claimed: FieldSet,
-    previous: Option<ManagedFieldsEntry>,
+    claimed_fields: FieldSet,
+    previous_entry: Option<ManagedFieldsEntry>,
     changes: &Changes,
 ) -> ManagedFieldsEntry {
-    let mut entry = ManagedFieldsEntry::new(writer, Operation::Apply, claimed);
+    let mut entry = ManagedFieldsEntry::new(writer, Operation::Apply, claimed_fields);
     if changes.is_empty() {
-        entry.time = previous.map(|previous| previous.time).unwrap_or_default();
+        entry.time = previous_entry.map(|previous_entry| previous_entry.time).unwrap_or_default();
     }
     entry
 }
@@ -94,17 +94,17 @@ fn applied_entry(
 /// Takes the changed fields away from the other managers. Without `force`, changing a field that another manager owns
 /// is a conflict, unless `exempt_fields` returns that field.
 fn resolve_conflicts(
-    others: &mut [ManagedFieldsEntry],
+    other_entries: &mut [ManagedFieldsEntry],
     changes: &Changes,
     force: bool,
     exempt_fields: impl FnOnce() -> Option<FieldSet>,
 ) -> Result<(), Status> {
-    if !force && !conflicts(others, &changes.touched).is_empty() {
-        let mut contested = changes.touched.clone();
-        contested.subtract(&exempt_fields().unwrap_or_default());
-        check_conflicts(others, &contested)?;
+    if !force && !conflicts(other_entries, &changes.touched).is_empty() {
+        let mut contested_fields = changes.touched.clone();
+        contested_fields.subtract(&exempt_fields().unwrap_or_default());
+        check_conflicts(other_entries, &contested_fields)?;
     }
-    for entry in others {
+    for entry in other_entries {
         entry.fields.subtract(&changes.touched);
         entry.fields.subtract(&changes.removed);
     }
@@ -115,14 +115,17 @@ fn resolve_conflicts(
 ///
 /// # Errors
 /// 409 with one cause per field.
-pub(crate) fn check_conflicts(others: &[ManagedFieldsEntry], fields: &FieldSet) -> Result<(), Status> {
-    let conflicts = conflicts(others, fields);
+pub(crate) fn check_conflicts(other_entries: &[ManagedFieldsEntry], fields: &FieldSet) -> Result<(), Status> {
+    let conflicts = conflicts(other_entries, fields);
     if conflicts.is_empty() { Ok(()) } else { Err(conflict_status(&conflicts)) }
 }
 
 /// Returns the entries that own any of the fields, each with the conflicting paths.
-fn conflicts<'a>(others: &'a [ManagedFieldsEntry], fields: &FieldSet) -> Vec<(&'a ManagedFieldsEntry, Vec<String>)> {
-    let paths = others.iter().map(|entry| (entry, entry.fields.common_paths(fields)));
+fn conflicts<'a>(
+    other_entries: &'a [ManagedFieldsEntry],
+    fields: &FieldSet,
+) -> Vec<(&'a ManagedFieldsEntry, Vec<String>)> {
+    let paths = other_entries.iter().map(|entry| (entry, entry.fields.common_paths(fields)));
     paths.filter(|(_, paths)| !paths.is_empty()).collect()
 }
 
@@ -199,7 +202,7 @@ pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Va
 /// same keys.
 fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Value> {
     let item_node = node.element().unwrap_or(&ANY);
-    let stored_len = live.len();
+    let live_len = live.len();
     let mut items: Vec<(String, Value)> = live.into_iter().map(|v| (item_key(node, &v), v)).collect();
     let mut index_by_key: HashMap<String, usize> = HashMap::new();
     for (index, (key, _)) in items.iter().enumerate() {
@@ -220,7 +223,7 @@ fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Va
         }
         desired_order.push(key);
     }
-    order_for_apply(items, stored_len, &desired_order)
+    order_for_apply(items, live_len, &desired_order)
 }
 
 /// Removes the fields that the manager applied previously but no longer applies, and that no other manager owns.
@@ -228,15 +231,15 @@ fn prune(
     node: &SchemaNode,
     merged: &mut Value,
     previous: &ManagedFieldsEntry,
-    claimed: &FieldSet,
-    others: &[ManagedFieldsEntry],
+    claimed_fields: &FieldSet,
+    other_entries: &[ManagedFieldsEntry],
 ) {
     // Most managers apply the same fields every time.
-    if previous.fields == *claimed {
+    if previous.fields == *claimed_fields {
         return;
     }
-    let mut still_owned = claimed.clone();
-    for other in others {
+    let mut still_owned = claimed_fields.clone();
+    for other in other_entries {
         still_owned.unite(&other.fields);
     }
     let (previous, still_owned) = (previous.fields.to_value(), still_owned.to_value());

@@ -186,13 +186,13 @@ impl PolicyIndex {
     pub(super) fn update_namespace(&mut self, object: &Object, is_deleted: bool) -> NodeNames {
         let name = object.metadata.name.clone();
         let pods: Vec<Pod> = in_namespace(&self.pods, &name).map(|(_, p)| p.clone()).collect();
-        let before: Vec<Memberships> = pods.iter().map(|pod| self.memberships(pod)).collect();
+        let memberships_before: Vec<Memberships> = pods.iter().map(|pod| self.memberships(pod)).collect();
         match is_deleted {
             true => self.namespaces.remove(&name),
             false => self.namespaces.insert(name, object.metadata.clone()),
         };
         let mut affected_policies = BTreeSet::new();
-        for (pod, old_memberships) in pods.iter().zip(before) {
+        for (pod, old_memberships) in pods.iter().zip(memberships_before) {
             let new_memberships = self.memberships(pod);
             affected_policies.append(&mut self.replace_members(old_memberships, new_memberships));
         }
@@ -213,8 +213,8 @@ impl PolicyIndex {
         if indexed_revision > object.revision || (indexed_revision == object.revision && !is_deleted) {
             return (nodes, Ok(()));
         }
-        for set in self.policies.remove(&key).into_iter().flat_map(|p| p.sets.into_keys()) {
-            self.remove_set_reference(&set, &key);
+        for set_id in self.policies.remove(&key).into_iter().flat_map(|p| p.sets.into_keys()) {
+            self.remove_set_reference(&set_id, &key);
         }
         let mut result = Ok(());
         if !is_deleted {
@@ -236,14 +236,14 @@ impl PolicyIndex {
         let mut view = NodePolicies::default();
         for key in self.pods_by_node.get(node).into_iter().flatten() {
             let Some(pod) = self.pods.get(key) else { continue };
-            let mut names = Vec::new();
+            let mut policy_names = Vec::new();
             for (_, policy) in in_namespace(&self.policies, &key.0) {
                 if policy.selector.matches(pod.metadata.as_ref()) {
-                    names.push(policy.rules.name.clone());
+                    policy_names.push(policy.rules.name.clone());
                     self.add_policy_to_view(policy, &mut view);
                 }
             }
-            view.pods.insert(format!("{}/{}", key.0, key.1), names);
+            view.pods.insert(format!("{}/{}", key.0, key.1), policy_names);
         }
         view
     }
@@ -269,7 +269,7 @@ impl PolicyIndex {
 
     /// Returns the address sets that contain a pod, each with the addresses and ports that the pod contributes.
     fn memberships(&self, pod: &Pod) -> Memberships {
-        let found = self.sets.iter().map(|(id, set)| (id.clone(), self.elements(&set.def, pod)));
+        let found = self.sets.iter().map(|(id, set)| (id.clone(), self.members_from_pod(&set.def, pod)));
         found.filter(|(_, elements)| !elements.is_empty()).collect()
     }
 
@@ -312,7 +312,7 @@ impl PolicyIndex {
         affected_policies
     }
 
-    fn elements(&self, def: &SetDef, pod: &Pod) -> Vec<(IpAddr, u16)> {
+    fn members_from_pod(&self, def: &SetDef, pod: &Pod) -> Vec<(IpAddr, u16)> {
         if pod.addresses.is_empty() {
             return Vec::new();
         }
@@ -337,7 +337,7 @@ impl PolicyIndex {
             set.referencing_policies.insert(policy_key.clone());
             return;
         }
-        let members: Members = self.pods.values().flat_map(|pod| self.elements(def, pod)).collect();
+        let members: Members = self.pods.values().flat_map(|pod| self.members_from_pod(def, pod)).collect();
         let set = AddressSet {
             def: def.clone(),
             members: Arc::new(members),

@@ -39,7 +39,7 @@ struct PolicyDispatcher {
     index: Mutex<PolicyIndex>,
     /// The streams to notify for each node.
     streams: Mutex<HashMap<SmolStr, Vec<Arc<Notify>>>>,
-    ready: watch::Sender<bool>,
+    is_synced: watch::Sender<bool>,
 }
 
 impl PolicyStreams {
@@ -69,7 +69,7 @@ fn catch_index_panic<T>(object: &Object, update: impl FnOnce() -> T) -> Option<T
 impl PolicyDispatcher {
     fn start(transport: &Arc<dyn Transport>, kinds: Arc<Kinds>, tasks: &Tasks) -> Arc<Self> {
         let dispatcher =
-            Arc::new(Self { index: Mutex::default(), streams: Mutex::default(), ready: watch::Sender::new(false) });
+            Arc::new(Self { index: Mutex::default(), streams: Mutex::default(), is_synced: watch::Sender::new(false) });
         let informers = [("", "pods"), ("", "namespaces"), (GROUP, "networkpolicies")].map(|(group, plural)| {
             let resource = Resource::new(group, "v1", plural);
             // A pod without a node has no address and is in no node's view.
@@ -99,7 +99,7 @@ impl PolicyDispatcher {
         for policy in lister.list(GROUP, "networkpolicies", None) {
             self.apply_policy(&policy, false);
         }
-        self.ready.send_replace(true);
+        self.is_synced.send_replace(true);
         loop {
             tokio::select! {
                 Some(delta) = namespaces.recv() => self.handle_namespace(&delta),
@@ -136,7 +136,7 @@ impl PolicyDispatcher {
     /// the policy informer may lag behind.
     fn handle_pod(&self, delta: &Delta, lister: &dyn Lister) {
         let Some(item) = delta.latest() else { return };
-        if delta.old.is_none() && *self.ready.borrow() {
+        if delta.old.is_none() && *self.is_synced.borrow() {
             for policy in lister.list(GROUP, "networkpolicies", Some(&item.object.metadata.namespace)) {
                 self.apply_policy(&policy, false);
             }
@@ -159,11 +159,11 @@ impl PolicyDispatcher {
         self.streams.lock().entry(node.clone()).or_default().push(notify.clone());
         let _guard = StreamGuard { dispatcher: self.clone(), node: node.clone(), notify: notify.clone() };
         // The sender is a field of self, so this cannot fail.
-        self.ready.subscribe().wait_for(|ready| *ready).await.ok();
-        let mut sent: Option<NodePolicies> = None;
+        self.is_synced.subscribe().wait_for(|is_synced| *is_synced).await.ok();
+        let mut sent_view: Option<NodePolicies> = None;
         loop {
             let view = self.index.lock().node_policies(&node);
-            let update = match &sent {
+            let update = match &sent_view {
                 Some(old) => view.diff(old),
                 None => Some(view.diff(&NodePolicies::default()).unwrap_or_default())
                     .map(|u| PolicyUpdate { whole: true, ..u }),
@@ -173,7 +173,7 @@ impl PolicyDispatcher {
             {
                 return;
             }
-            sent = Some(view);
+            sent_view = Some(view);
             tokio::select! {
                 () = notify.notified() => {}
                 () = out.closed() => return,
@@ -192,9 +192,9 @@ struct StreamGuard {
 impl Drop for StreamGuard {
     fn drop(&mut self) {
         let mut streams = self.dispatcher.streams.lock();
-        if let Some(all) = streams.get_mut(&self.node) {
-            all.retain(|s| !Arc::ptr_eq(s, &self.notify));
-            if all.is_empty() {
+        if let Some(node_streams) = streams.get_mut(&self.node) {
+            node_streams.retain(|s| !Arc::ptr_eq(s, &self.notify));
+            if node_streams.is_empty() {
                 streams.remove(&self.node);
             }
         }

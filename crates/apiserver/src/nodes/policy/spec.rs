@@ -120,36 +120,36 @@ impl PolicyParser {
     }
 
     fn parse_rule(&mut self, rule: &Value, peers_field: &str, out: &mut Vec<PolicyRule>) -> Result<(), String> {
-        let mut parsed = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
+        let mut parsed_rule = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
         let peers = tree::list(rule, peers_field);
-        parsed.anybody = peers.is_empty();
+        parsed_rule.anybody = peers.is_empty();
         let mut pod_peers = Vec::new();
         for peer in peers {
             match tree::at(peer, "ipBlock").filter(|b| !b.is_null()) {
-                Some(block) => parsed.blocks.push(ip_block(block)),
+                Some(block) => parsed_rule.blocks.push(ip_block(block)),
                 None => {
                     let def = self.parse_peer(peer)?;
-                    parsed.sets.push(self.add_set(def.clone()));
+                    parsed_rule.sets.push(self.add_set(def.clone()));
                     pod_peers.push(def);
                 }
             }
         }
         for port in tree::list(rule, "ports") {
             match named_port(port) {
-                None => parsed.ports.push(port_range(port)),
+                None => parsed_rule.ports.push(port_range(port)),
                 // For ingress, the name refers to a port on the pods that the policy selects.
                 Some(port) if peers_field == "from" => {
                     let scope = NamespaceScope::One(self.namespace.clone());
                     let target_pods = SetDef { scope, pods: self.selector.clone(), port: Some(port) };
-                    parsed.ports.push(self.add_named_port(target_pods));
+                    parsed_rule.ports.push(self.add_named_port(target_pods));
                 }
                 // For egress, the name refers to a port on each peer, so one address set holds both the peers'
                 // addresses and their port numbers.
-                Some(port) => out.extend(self.named_port_egress_rule(&parsed, &pod_peers, &port)),
+                Some(port) => out.extend(self.named_port_egress_rule(&parsed_rule, &pod_peers, &port)),
             }
         }
-        if parsed.any_port || !parsed.ports.is_empty() {
-            out.push(parsed);
+        if parsed_rule.any_port || !parsed_rule.ports.is_empty() {
+            out.push(parsed_rule);
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl PolicyParser {
         };
         let peers = if rule.anybody { std::slice::from_ref(&all_pods) } else { pod_peers };
         let ports: Vec<_> =
-            peers.iter().map(|p| self.add_named_port(SetDef { port: Some(port.clone()), ..p.clone() })).collect();
+            peers.iter().map(|peer| self.add_named_port(SetDef { port: Some(port.clone()), ..peer.clone() })).collect();
         (!ports.is_empty()).then(|| PolicyRule { anybody: true, ports, ..PolicyRule::default() })
     }
 

@@ -94,8 +94,8 @@ impl ReceivedState {
             0 => address.to_string(),
             port => format!("{address}:{port}"),
         };
-        let all: Vec<String> = self.sets[id].iter().map(format_member).collect();
-        format!("[{}]", all.join(" "))
+        let members: Vec<String> = self.sets[id].iter().map(format_member).collect();
+        format!("[{}]", members.join(" "))
     }
 
     fn format_rule(&self, rule: &PolicyRule) -> String {
@@ -110,11 +110,11 @@ impl ReceivedState {
         let ports: Vec<String> = rule
             .ports
             .iter()
-            .map(|p| match (p.targets.as_str(), p.first, p.last) {
-                ("", 0, _) => p.protocol.clone(),
-                ("", first, last) if first == last => format!("{}/{first}", p.protocol),
-                ("", first, last) => format!("{}/{first}-{last}", p.protocol),
-                (id, ..) => format!("{} {}", p.protocol, self.format_members(id)),
+            .map(|port| match (port.targets.as_str(), port.first, port.last) {
+                ("", 0, _) => port.protocol.clone(),
+                ("", first, last) if first == last => format!("{}/{first}", port.protocol),
+                ("", first, last) => format!("{}/{first}-{last}", port.protocol),
+                (id, ..) => format!("{} {}", port.protocol, self.format_members(id)),
             })
             .collect();
         let ports = if rule.any_port { "all".to_owned() } else { ports.join(", ") };
@@ -130,9 +130,9 @@ impl ReceivedState {
         for (pod, policies) in &self.pods {
             out.insert(pod.clone(), policies.clone().into());
         }
-        for p in self.policies.values() {
-            let policy_rules = serde_json::json!({ "in": rules(p.ingress, &p.from), "out": rules(p.egress, &p.to) });
-            out.insert(format!("policy {}", p.name), policy_rules);
+        for policy in self.policies.values() {
+            let policy_rules = serde_json::json!({ "in": rules(policy.ingress, &policy.from), "out": rules(policy.egress, &policy.to) });
+            out.insert(format!("policy {}", policy.name), policy_rules);
         }
         out.into()
     }
@@ -160,8 +160,8 @@ fn network_policy_cases_from_yaml() {
                     nodes.append(&mut apply_object(&mut index, tree, is_deleted, revision));
                 }
             }
-            let next = index.node_policies("n1");
-            let update = next.diff(&view);
+            let next_view = index.node_policies("n1");
+            let update = next_view.diff(&view);
             assert!(update.is_none() || nodes.iter().any(|n| n == "n1"), "{}, step {n}: no notification", case.name);
             received.apply(update.unwrap_or_default());
             assert_eq!(
@@ -170,7 +170,7 @@ fn network_policy_cases_from_yaml() {
                 "{}, step {n}",
                 case.name
             );
-            view = next;
+            view = next_view;
         }
     }
 }

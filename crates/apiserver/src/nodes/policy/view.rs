@@ -33,11 +33,13 @@ impl NodePolicies {
             update.pods.push(PolicyPod { name: name.clone(), policies: policies.clone() });
         }
         update.policies = changed_entries(&old.policies, &self.policies).map(|(_, p)| p.as_ref().clone()).collect();
-        for (id, (with_ports, new)) in &self.sets {
+        for (id, (with_ports, new_members)) in &self.sets {
             match old.sets.get(id) {
-                Some((_, old_members)) if Arc::ptr_eq(old_members, new) => {}
-                Some((_, old_members)) if old_members == new => {}
-                old_members => update.sets.push(diff_set(id, *with_ports, old_members.map(|(_, m)| m.as_ref()), new)),
+                Some((_, old_members)) if Arc::ptr_eq(old_members, new_members) => {}
+                Some((_, old_members)) if old_members == new_members => {}
+                old_members => {
+                    update.sets.push(diff_set(id, *with_ports, old_members.map(|(_, m)| m.as_ref()), new_members))
+                }
             }
         }
         (update != PolicyUpdate::default()).then_some(update)
