@@ -105,7 +105,7 @@ fn served_kinds<'a>(kinds: &[&'a KindDef], group: &str) -> impl Iterator<Item = 
 
 fn groups<'a>(kinds: &[&'a KindDef]) -> Vec<&'a str> {
     let mut groups: Vec<&str> =
-        kinds.iter().filter(|r| r.support != Support::NotServed).map(|r| r.group.as_str()).collect();
+        kinds.iter().filter(|def| def.support != Support::NotServed).map(|def| def.group.as_str()).collect();
     groups.sort_unstable_by_key(|g| (Reverse(group_priority(g)), *g));
     groups.dedup();
     groups
@@ -281,8 +281,8 @@ mod tests {
     fn aggregated_documents_split_core_from_groups() {
         let core = aggregated(&kinds(), true);
         assert_eq!(core["items"].as_array().map(Vec::len), Some(1));
-        let pods = &core["items"][0]["versions"][0]["resources"];
-        let pods = pods.as_array().unwrap().iter().find(|r| r["resource"] == "pods").unwrap();
+        let resources = &core["items"][0]["versions"][0]["resources"];
+        let pods = resources.as_array().unwrap().iter().find(|r| r["resource"] == "pods").unwrap();
         assert_eq!(pods["scope"], "Namespaced");
         assert!(pods["subresources"].as_array().unwrap().iter().any(|s| s["responseKind"]["kind"] == "PodExecOptions"));
         assert!(aggregated(&kinds(), false)["items"].as_array().unwrap().iter().all(|i| i["metadata"]["name"] != ""));

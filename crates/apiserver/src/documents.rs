@@ -55,8 +55,8 @@ pub(crate) async fn serve(
         _ => {}
     }
     if let Some(path) = path.strip_prefix("openapi/v3/") {
-        let version = path.strip_prefix("apis/").and_then(|path| path.split_once('/'));
-        if let Some(api) = version.and_then(|(group, version)| services.find(group, version)) {
+        let group_version = path.strip_prefix("apis/").and_then(|path| path.split_once('/'));
+        if let Some(api) = group_version.and_then(|(group, version)| services.find(group, version)) {
             let aggregator = &server.connections.aggregator;
             return Some(Ok(match convertible_spec(aggregator, api) {
                 Some(spec) => versioned_response(path, &spec.hash, parts, || {

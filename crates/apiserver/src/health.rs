@@ -43,7 +43,7 @@ fn checks<'s>(
 /// Serves a health endpoint; returns None for any other path.
 pub(crate) async fn serve(server: &ServerState, path: &str, query: &Query) -> Option<Response<Body>> {
     let mut parts = path.trim_start_matches('/').splitn(2, '/');
-    let endpoint = parts.next().filter(|r| matches!(*r, "healthz" | "livez" | "readyz"))?;
+    let endpoint = parts.next().filter(|name| matches!(*name, "healthz" | "livez" | "readyz"))?;
     let only_check = parts.next();
     let mut report = String::new();
     let mut healthy = true;

@@ -214,8 +214,8 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
     cap_update_entries(&mut entries);
     entries.sort_by(|a, b| {
-        let b = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
-        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b)
+        let b_key = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
+        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b_key)
     });
     let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if entries.is_empty() {

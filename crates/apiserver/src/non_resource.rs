@@ -63,9 +63,9 @@ async fn route(
 
 /// Runs the health checks and renders their results.
 async fn health_check_metrics(server: &ServerState) -> Response<Body> {
-    for r#type in ["healthz", "livez", "readyz"] {
-        for (name, is_healthy) in health::run_checks(server, r#type).await {
-            server.metrics.observe_check(r#type, name, is_healthy);
+    for endpoint in ["healthz", "livez", "readyz"] {
+        for (name, is_healthy) in health::run_checks(server, endpoint).await {
+            server.metrics.observe_check(endpoint, name, is_healthy);
         }
     }
     server.metrics.render_checks()

@@ -200,7 +200,7 @@ impl OpenApi {
     /// what [`Self::hash`] returns for the path.
     pub fn v3(&self, path: &str) -> Option<Arc<Document>> {
         let kinds = self.defs();
-        let (_, subject) = v3_paths(&kinds).into_iter().find(|(served, _)| served == path)?;
+        let (_, subject) = v3_paths(&kinds).into_iter().find(|(served_path, _)| served_path == path)?;
         Some(self.cached(path, "application/json", || {
             let (mut paths, mut custom_definitions) = (Paths::new(SpecVersion::V3), Map::new());
             match subject {

@@ -60,7 +60,7 @@ pub struct WatcherOptions {
 
 struct InitialObjects {
     snapshot: Snapshot,
-    next: Option<Bytes>,
+    next_suffix: Option<Bytes>,
 }
 
 /// A watch in progress.
@@ -88,7 +88,7 @@ impl std::fmt::Debug for Watcher {
 
 /// Interval between bookmarks.
 const BOOKMARK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
-/// How long before the deadline the last bookmark is sent.
+/// How long before the deadline the final bookmark is sent.
 const FINAL_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns the error for a watch from a revision that is no longer in the window.
@@ -104,8 +104,8 @@ impl Watcher {
             WatchStart::Snapshot(with_objects) => {
                 let (snapshot, position) = cache.snapshot_and_position(caches.applied());
                 let revision = snapshot.revision;
-                let next = Some(Bytes::copy_from_slice(options.prefix.as_bytes()));
-                (with_objects.then_some(InitialObjects { snapshot, next }), position, revision)
+                let next_suffix = Some(Bytes::copy_from_slice(options.prefix.as_bytes()));
+                (with_objects.then_some(InitialObjects { snapshot, next_suffix }), position, revision)
             }
             WatchStart::After(revision) => {
                 let position = cache.position_after(revision);
@@ -171,19 +171,19 @@ impl Watcher {
 
     fn take_initial(&mut self, out: &mut Vec<WatcherEvent>) {
         let Some(mut initial) = self.initial.take() else { return };
-        let start = initial.next.take();
+        let start = initial.next_suffix.take();
         let WatcherOptions { prefix, selector, .. } = &self.options;
         let candidates = initial.snapshot.objects.candidates(prefix, start.as_deref(), selector);
         for (taken, (suffix, object)) in candidates.enumerate() {
             if taken == BATCH_SIZE {
-                initial.next = Some(suffix.clone());
+                initial.next_suffix = Some(suffix.clone());
                 break;
             }
             if selector.matches(&object.metadata) {
                 out.push(WatcherEvent::Initial(object.clone()));
             }
         }
-        if initial.next.is_some() {
+        if initial.next_suffix.is_some() {
             self.initial = Some(initial);
         } else if self.options.initial_events_end {
             out.push(WatcherEvent::Bookmark(initial.snapshot.revision, true));

@@ -67,7 +67,7 @@ impl Change {
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
     /// Maximum total size of the changes in bytes.
-    pub bytes: usize,
+    pub max_bytes: usize,
     /// Maximum age of a change in seconds.
     pub age: i64,
 }
@@ -75,7 +75,7 @@ pub struct Bounds {
 impl Default for Bounds {
     /// 32 MiB and five minutes, like the store's history.
     fn default() -> Self {
-        Self { bytes: 32 << 20, age: 300 }
+        Self { max_bytes: 32 << 20, age: 300 }
     }
 }
 
@@ -87,16 +87,17 @@ const MAX_CHANGES_WITH_FRAMES: usize = 256;
 #[derive(Debug)]
 pub struct Window {
     changes: VecDeque<(i64, Arc<Change>)>,
-    first: u64,
+    first_index: u64,
     base: u64,
     bytes: usize,
     bounds: Bounds,
 }
 
 impl Window {
-    /// Creates an empty window that starts at the revision `base`. `first` is the index that its first change will get.
-    pub fn new(base: u64, first: u64, bounds: Bounds) -> Self {
-        Self { changes: VecDeque::new(), first, base, bytes: 0, bounds }
+    /// Creates an empty window that starts at the revision `base`. `first_index` is the index that its first change
+    /// will get.
+    pub fn new(base: u64, first_index: u64, bounds: Bounds) -> Self {
+        Self { changes: VecDeque::new(), first_index, base, bytes: 0, bounds }
     }
 
     /// Returns the revision after which all changes are in the window.
@@ -106,7 +107,7 @@ impl Window {
 
     /// Returns the index that the next change will get.
     pub fn end(&self) -> u64 {
-        self.first + self.changes.len() as u64
+        self.first_index + self.changes.len() as u64
     }
 
     /// Appends a change, and drops the oldest changes until the window is within its limits. `now` is the current time
@@ -123,25 +124,25 @@ impl Window {
     /// Drops the oldest changes until the window is within its limits.
     pub fn drop_old_changes(&mut self, now: i64) {
         while let Some((added_at, oldest)) = self.changes.front() {
-            if self.bytes <= self.bounds.bytes && now - added_at <= self.bounds.age {
+            if self.bytes <= self.bounds.max_bytes && now - added_at <= self.bounds.age {
                 break;
             }
             self.bytes -= oldest.approximate_size();
             self.base = oldest.revision;
             self.changes.pop_front();
-            self.first += 1;
+            self.first_index += 1;
         }
     }
 
     /// Returns the index of the first change after `revision`, or `None` if it may have been dropped.
     pub fn index_after(&self, revision: u64) -> Option<u64> {
         (revision >= self.base)
-            .then(|| self.first + self.changes.partition_point(|(_, c)| c.revision <= revision) as u64)
+            .then(|| self.first_index + self.changes.partition_point(|(_, c)| c.revision <= revision) as u64)
     }
 
     /// Copies up to `limit` changes, starting at index `from`. Returns false if they were dropped.
     pub fn read(&self, from: u64, limit: usize, out: &mut Vec<Arc<Change>>) -> bool {
-        let Some(skip) = from.checked_sub(self.first) else { return false };
+        let Some(skip) = from.checked_sub(self.first_index) else { return false };
         out.extend(self.changes.iter().skip(skip as usize).take(limit).map(|(_, c)| c.clone()));
         true
     }
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn drops_changes_by_age_and_reports_them_as_gone() {
-        let mut window = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
+        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, age: 300 });
         for (revision, now) in [(11, 0), (15, 100), (20, 350)] {
             window.push(change(revision), now);
         }
@@ -179,7 +180,7 @@ mod tests {
 
     #[test]
     fn drops_old_changes_without_a_new_change() {
-        let mut window = Window::new(10, 0, Bounds { bytes: 1 << 20, age: 300 });
+        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, age: 300 });
         window.push(change(11), 0);
         window.drop_old_changes(300);
         assert_eq!(window.base(), 10);
@@ -189,7 +190,7 @@ mod tests {
 
     #[test]
     fn drops_changes_by_size() {
-        let mut window = Window::new(0, 0, Bounds { bytes: 600, age: 300 });
+        let mut window = Window::new(0, 0, Bounds { max_bytes: 600, age: 300 });
         for revision in 1..=5 {
             window.push(change(revision), 0);
         }

@@ -87,13 +87,13 @@ pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, ca
     let with_seats = |level_shares: LevelShares| {
         let nominal = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);
         let percent_of_nominal = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
-        let (lendable_percent, borrowing_limit) = (
+        let (lendable_seats, borrowing_limit) = (
             percent_of_nominal(level_shares.lendable_percent.min(100)),
             level_shares.borrowing_limit_percent.map(percent_of_nominal),
         );
         PriorityLevel {
             nominal,
-            reserved: nominal.saturating_sub(lendable_percent),
+            reserved: nominal.saturating_sub(lendable_seats),
             borrowing_limit,
             ..level_shares.level
         }

@@ -167,9 +167,9 @@ impl FlowController {
         match self.seats.request_seat(&level.name, (&schema.sort_key.name, schema.flow_distinguisher(user, request))) {
             SeatDecision::Run(seat) => Ok(Some(seat)),
             SeatDecision::Reject(reason) => reject(reason),
-            SeatDecision::Wait(seat) => {
+            SeatDecision::Wait(receiver) => {
                 let started = Instant::now();
-                let seat = tokio::time::timeout(REQUEST_WAIT_LIMIT, seat).await;
+                let seat = tokio::time::timeout(REQUEST_WAIT_LIMIT, receiver).await;
                 classification.queue_time = started.elapsed();
                 if let Ok(Ok(seat)) = seat { Ok(Some(seat)) } else { reject("time-out") }
             }

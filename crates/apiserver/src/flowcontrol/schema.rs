@@ -82,14 +82,14 @@ fn matches_subject(subject: &Subject, user: &UserInfo) -> bool {
 }
 
 fn contains_value_or_wildcard(list: &[String], value: &str) -> bool {
-    list.iter().any(|l| l == WILDCARD || l == value)
+    list.iter().any(|item| item == WILDCARD || item == value)
 }
 
 fn matches_resource_rule(rule: &ResourcePolicyRule, request: &Attributes) -> bool {
     let request_subresource = request.subresource.as_str();
-    let matches_resource = |rule: &String| match rule.split_once('/') {
+    let matches_resource = |pattern: &String| match pattern.split_once('/') {
         Some((resource, subresource)) => resource == request.resource && subresource == request_subresource,
-        None => rule == WILDCARD || request_subresource.is_empty() && *rule == request.resource,
+        None => pattern == WILDCARD || (request_subresource.is_empty() && *pattern == request.resource),
     };
     let is_in_scope = if request.namespace.is_empty() {
         rule.cluster_scope.unwrap_or(false)
@@ -172,8 +172,13 @@ mod tests {
                 && !matches_resource("get", "pods", "b")
                 && !matches_resource("get", "pods", "")
         );
-        let path =
+        let matches_path =
             |path: &str| flow_schema.matches(&user("joe"), &Attributes { path: path.into(), ..request("get", "", "") });
-        assert!(path("/healthz") && path("/logs/x") && !path("/healthz/x") && !path("/metrics"));
+        assert!(
+            matches_path("/healthz")
+                && matches_path("/logs/x")
+                && !matches_path("/healthz/x")
+                && !matches_path("/metrics")
+        );
     }
 }

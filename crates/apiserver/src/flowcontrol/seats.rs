@@ -72,12 +72,12 @@ struct Queue {
 
 impl QueueSet {
     fn configure(&mut self, level: PriorityLevel) {
-        let queues = level.queuing.map_or(1, |q| q.queues);
-        if self.queues.len() != queues {
+        let queue_count = level.queuing.map_or(1, |q| q.queues);
+        if self.queues.len() != queue_count {
             let waiting_requests: Vec<_> = self.queues.drain(..).flat_map(|q| q.requests).collect();
-            self.queues.resize_with(queues, Queue::default);
+            self.queues.resize_with(queue_count, Queue::default);
             for (i, request) in waiting_requests.into_iter().enumerate() {
-                self.queues[i % queues].requests.push_back(request);
+                self.queues[i % queue_count].requests.push_back(request);
             }
             self.virtual_time = 0;
         }
@@ -311,7 +311,7 @@ mod tests {
         drop(borrowed);
         drop(expect_seat(seats.request_seat("b", ("s", ""))));
         drop(seat_in_level_b);
-        assert!(seats.counts().iter().all(|c| c.2 == 0));
+        assert!(seats.counts().iter().all(|(_, _, running, _)| *running == 0));
     }
 
     #[test]
@@ -333,16 +333,19 @@ mod tests {
         let seats = Seats::new(1);
         seats.configure_levels(&[level("a", 1, 1, 100)]);
         let first = expect_seat(seats.request_seat("a", ("s", "heavy")));
-        let mut heavy: Vec<_> = (0..50).map(|_| expect_queued(seats.request_seat("a", ("s", "heavy")))).collect();
-        let light = (0..).map(|i| format!("light{i}")).find(|name| {
+        let mut heavy_requests: Vec<_> =
+            (0..50).map(|_| expect_queued(seats.request_seat("a", ("s", "heavy")))).collect();
+        let light_flow = (0..).map(|i| format!("light{i}")).find(|name| {
             let hand = |flow: &str| deal_hand(hash(("s", flow)), 8, 2);
             !hand(name).iter().any(|q| hand("heavy").contains(q))
         });
-        let mut light = expect_queued(seats.request_seat("a", ("s", &light.expect("a flow with disjoint queues"))));
+        let mut light_request =
+            expect_queued(seats.request_seat("a", ("s", &light_flow.expect("a flow with disjoint queues"))));
         drop(first);
         let mut served = 0;
-        while light.try_recv().is_err() {
-            let seat = heavy.iter_mut().find_map(|l| l.try_recv().ok()).expect("a request gets a seat");
+        while light_request.try_recv().is_err() {
+            let seat =
+                heavy_requests.iter_mut().find_map(|request| request.try_recv().ok()).expect("a request gets a seat");
             served += 1;
             assert!(served < 4, "the light flow waits behind the heavy one");
             drop(seat);

@@ -48,8 +48,8 @@ pub(super) fn run(
                         continue;
                     }
                     let id = subscribe.id;
-                    let task = Subscription { transport: transport.clone(), out: out.clone(), id };
-                    subscriptions.insert(id, AbortOnDropHandle::new(tokio::spawn(task.run(subscribe))));
+                    let subscription = Subscription { transport: transport.clone(), out: out.clone(), id };
+                    subscriptions.insert(id, AbortOnDropHandle::new(tokio::spawn(subscription.run(subscribe))));
                 }
                 Some(feed_request::Request::Unsubscribe(id)) => {
                     subscriptions.remove(&id);

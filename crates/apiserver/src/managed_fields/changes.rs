@@ -52,7 +52,7 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
     let (old, new) =
         (as_map(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty_map), as_map(Some(new)).unwrap_or(&empty_map));
     for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()).filter(|(key, ..)| scope.covers(key)) {
-        let (node, always_present) = member(node, key);
+        let (node, always_present) = member_schema(node, key);
         if key == "metadata" {
             let (old_value, new_value) =
                 (as_map(old_value).unwrap_or(&empty_map), as_map(new_value).unwrap_or(&empty_map));
@@ -87,7 +87,7 @@ pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) 
                 continue;
             }
         }
-        set.insert(field(key), Value::Object(children));
+        set.insert(field_element(key), Value::Object(children));
     }
     FieldSet::from_map(&set)
 }
@@ -114,7 +114,7 @@ fn paired_entries<'a>(
     })
 }
 
-fn field(name: &str) -> String {
+fn field_element(name: &str) -> String {
     ["f:", name].concat()
 }
 
@@ -175,7 +175,7 @@ impl Walk {
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
                 for (key, old_value, new_value) in paired_entries(old.iter(), new.iter()) {
-                    let (member_node, always_present) = member(node, key);
+                    let (member_node, always_present) = member_schema(node, key);
                     self.compare_element(Element::Field(key), member_node, old_value, new_value, always_present);
                 }
                 true
@@ -195,7 +195,7 @@ impl Walk {
 }
 
 /// Returns the schema node of a member, and whether the member is always present.
-fn member<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
+fn member_schema<'a>(node: &'a SchemaNode, key: &str) -> (&'a SchemaNode, bool) {
     match node.definition().and_then(|d| d.field(key)) {
         Some(field) => (&field.node, field.required),
         None => (node.member(key).unwrap_or(&ANY), false),
@@ -283,7 +283,7 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
     match value {
         Value::Object(map) => {
             for (key, value) in map {
-                add_paths(set, Element::Field(key), member(node, key).0, value);
+                add_paths(set, Element::Field(key), member_schema(node, key).0, value);
             }
         }
         Value::Array(items) => {
@@ -306,14 +306,14 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>>
     let children: Map<String, Value> = match value {
         Value::Object(map) if !map.is_empty() => {
             let claimed_entry = |key: &str, value: &Value| {
-                let children = claimed_below(member(node, key).0, value);
+                let children = claimed_below(member_schema(node, key).0, value);
                 if matches!(node.ty, Type::Map(_)) {
                     Some(with_self(children.unwrap_or_default()))
                 } else {
                     children.map(Value::Object)
                 }
             };
-            map.iter().filter_map(|(key, value)| Some((field(key), claimed_entry(key, value)?))).collect()
+            map.iter().filter_map(|(key, value)| Some((field_element(key), claimed_entry(key, value)?))).collect()
         }
         Value::Array(items) => {
             let item_node = node.element().unwrap_or(&ANY);

@@ -75,7 +75,7 @@ impl Peers for GrpcPeers {
 }
 
 /// Opens a channel to a node through another server. Each relayed channel has its own gRPC call and `NodeLink`.
-async fn relay(channel: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
+async fn relay(connection: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
     let link = NodeLink::new(out);
     let mut name_for_first_frame = Some(node.to_owned());
@@ -83,7 +83,7 @@ async fn relay(channel: Channel, node: &str, target: open::StreamTarget) -> Resu
         .map(move |frame| RelayFrame { node: name_for_first_frame.take().unwrap_or_default(), frame: Some(frame) });
     let open_channel = link.open(target);
     let call_relay = async {
-        match RelayClient::new(channel).open(frames).await {
+        match RelayClient::new(connection).open(frames).await {
             Ok(response) => {
                 let (mut response, link) = (response.into_inner(), link.clone());
                 // The task ends when the channel closes, because the other server then ends its response, or when the

@@ -170,12 +170,12 @@ fn object_schema(
     if let Some(union) = values.union() {
         body["x-kubernetes-unions"] = union;
     }
-    let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
+    let gvk_json = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     if let Some(gvk) = &definition.gvk {
-        body["x-kubernetes-group-version-kind"] = json!([kind(&gvk.group, &gvk.version, &gvk.kind)]);
+        body["x-kubernetes-group-version-kind"] = json!([gvk_json(&gvk.group, &gvk.version, &gvk.kind)]);
     } else if SHARED_KINDS.contains(&definition.name.as_str()) {
         let name = definition.short_name();
-        body["x-kubernetes-group-version-kind"] = versions.iter().map(|(g, v)| kind(g, v, name)).collect();
+        body["x-kubernetes-group-version-kind"] = versions.iter().map(|(g, v)| gvk_json(g, v, name)).collect();
     }
     body
 }

@@ -126,8 +126,9 @@ mod tests {
                 );
             }
         }
-        let node = kinds::find("", "pods").expect("pods").columns.iter().find(|c| c.name == "Node").expect("a column");
-        let text = of_column(kinds::find("", "pods").expect("pods"), &node.description);
+        let node_column =
+            kinds::find("", "pods").expect("pods").columns.iter().find(|c| c.name == "Node").expect("a column");
+        let text = of_column(kinds::find("", "pods").expect("pods"), &node_column.description);
         assert!(text.starts_with("NodeName indicates in which node this pod is scheduled."), "{text}");
         assert!(of_scale().iter().all(|text| text.contains("instances")), "{:?}", of_scale());
     }

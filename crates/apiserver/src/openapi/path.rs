@@ -140,7 +140,7 @@ fn render_operation(operation: &Operation, spec_version: SpecVersion) -> Value {
     let content = |media: &[&str], schema: &Value| -> Value {
         media.iter().map(|m| ((*m).to_owned(), json!({"schema": schema}))).collect::<Map<_, _>>().into()
     };
-    let response_entry = match spec_version {
+    let (response_key, response_value) = match spec_version {
         SpecVersion::V2 => {
             if let Some(schema) = request_schema {
                 let required = operation.method != "delete";
@@ -166,7 +166,7 @@ fn render_operation(operation: &Operation, spec_version: SpecVersion) -> Value {
             "202" => "Accepted",
             _ => "OK",
         };
-        responses.insert((*code).into(), json!({"description": text, response_entry.0: response_entry.1}));
+        responses.insert((*code).into(), json!({"description": text, response_key: response_value}));
     }
     body["responses"] = responses.into();
     body

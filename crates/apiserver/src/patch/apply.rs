@@ -251,10 +251,10 @@ fn prune(
 type Subtree = Map<String, Value>;
 
 fn subtree<'a>(still_owned: Option<&'a Subtree>, element: &str) -> Option<&'a Subtree> {
-    still_owned.and_then(|k| k.get(element)).and_then(Value::as_object)
+    still_owned.and_then(|children| children.get(element)).and_then(Value::as_object)
 }
 
-fn prune_object(node: &SchemaNode, object: &mut Subtree, previous: &Subtree, still_owned: Option<&Subtree>) {
+fn prune_object(node: &SchemaNode, object: &mut Map<String, Value>, previous: &Subtree, still_owned: Option<&Subtree>) {
     for (element, previously_owned) in previous {
         let Some(name) = element.strip_prefix("f:") else { continue };
         let Some(value) = object.get_mut(name) else { continue };

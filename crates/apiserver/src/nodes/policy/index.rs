@@ -295,8 +295,8 @@ impl PolicyIndex {
         if old_memberships == new_memberships {
             return affected_policies;
         }
-        for (elements, is_removal) in [(old_memberships, true), (new_memberships, false)] {
-            for (id, elements) in elements {
+        for (memberships, is_removal) in [(old_memberships, true), (new_memberships, false)] {
+            for (id, elements) in memberships {
                 let Some(set) = self.sets.get_mut(&id) else { continue };
                 let members = Arc::make_mut(&mut set.members);
                 for element in elements {

@@ -58,8 +58,8 @@ impl PolicyStreams {
     }
 }
 
-/// Calls `update`, which applies a change of `object` to the index. Returns `None` after a panic, so that the changes
-/// of other objects still reach the nodes.
+/// Calls `update`, which records in the index that `object` has changed. Returns `None` after a panic, so that changes
+/// to other objects still reach the nodes.
 fn catch_index_panic<T>(object: &Object, update: impl FnOnce() -> T) -> Option<T> {
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(update));
     let span = || tracing::error_span!("object", key = %object.metadata.key());

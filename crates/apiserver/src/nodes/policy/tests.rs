@@ -162,7 +162,11 @@ fn network_policy_cases_from_yaml() {
             }
             let next_view = index.node_policies("n1");
             let update = next_view.diff(&view);
-            assert!(update.is_none() || nodes.iter().any(|n| n == "n1"), "{}, step {n}: no notification", case.name);
+            assert!(
+                update.is_none() || nodes.iter().any(|node| node == "n1"),
+                "{}, step {n}: no notification",
+                case.name
+            );
             received.apply(update.unwrap_or_default());
             assert_eq!(
                 (received.to_json(), nodes),
