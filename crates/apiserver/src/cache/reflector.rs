@@ -41,7 +41,7 @@ impl PastRevisions {
     /// Records the revision at `now`. Returns the newest recorded revision that is older than the age limit for a
     /// cache's window of recent changes.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
-        let is_expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().age;
+        let is_expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().max_age_seconds;
         self.0.push_back((now, revision));
         while self.0.get(1).is_some_and(is_expired) {
             self.0.pop_front();

@@ -156,12 +156,13 @@ impl Watcher {
             if !out.is_empty() {
                 return Ok(true);
             }
+            let wants_bookmark = self.options.bookmarks && !self.final_bookmark_sent;
             tokio::select! {
                 () = &mut notified => {}
                 () = tokio::time::sleep_until(self.options.deadline) => return Ok(false),
                 () = self.options.stop.cancelled() => return Ok(false),
                 () = self.cache.closed() => return Ok(false),
-                () = tokio::time::sleep_until(self.next_bookmark_at), if self.options.bookmarks && !self.final_bookmark_sent => {
+                () = tokio::time::sleep_until(self.next_bookmark_at), if wants_bookmark => {
                     self.bookmark(out)?;
                     return Ok(true);
                 }

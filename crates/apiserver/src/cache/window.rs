@@ -69,13 +69,13 @@ pub struct Bounds {
     /// Maximum total size of the changes in bytes.
     pub max_bytes: usize,
     /// Maximum age of a change in seconds.
-    pub age: i64,
+    pub max_age_seconds: i64,
 }
 
 impl Default for Bounds {
     /// 32 MiB and five minutes, like the store's history.
     fn default() -> Self {
-        Self { max_bytes: 32 << 20, age: 300 }
+        Self { max_bytes: 32 << 20, max_age_seconds: 300 }
     }
 }
 
@@ -124,7 +124,7 @@ impl Window {
     /// Drops the oldest changes until the window is within its limits.
     pub fn drop_old_changes(&mut self, now: i64) {
         while let Some((added_at, oldest)) = self.changes.front() {
-            if self.bytes <= self.bounds.max_bytes && now - added_at <= self.bounds.age {
+            if self.bytes <= self.bounds.max_bytes && now - added_at <= self.bounds.max_age_seconds {
                 break;
             }
             self.bytes -= oldest.approximate_size();
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn drops_changes_by_age_and_reports_them_as_gone() {
-        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, age: 300 });
+        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, max_age_seconds: 300 });
         for (revision, now) in [(11, 0), (15, 100), (20, 350)] {
             window.push(change(revision), now);
         }
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn drops_old_changes_without_a_new_change() {
-        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, age: 300 });
+        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, max_age_seconds: 300 });
         window.push(change(11), 0);
         window.drop_old_changes(300);
         assert_eq!(window.base(), 10);
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn drops_changes_by_size() {
-        let mut window = Window::new(0, 0, Bounds { max_bytes: 600, age: 300 });
+        let mut window = Window::new(0, 0, Bounds { max_bytes: 600, max_age_seconds: 300 });
         for revision in 1..=5 {
             window.push(change(revision), 0);
         }

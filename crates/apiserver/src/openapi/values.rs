@@ -42,12 +42,12 @@ impl FieldValues {
 
     /// Returns the allowed values of the field.
     pub(super) fn enum_values(self, field: &str) -> Option<Value> {
-        self.part(field, "e:").map(list)
+        self.part(field, "e:").map(split_into_array)
     }
 
     /// Returns the allowed values of the field's items.
     pub(super) fn item_enum_values(self, field: &str) -> Option<Value> {
-        self.part(field, "i:").map(list)
+        self.part(field, "i:").map(split_into_array)
     }
 
     /// Returns the definition's union, which is a set of mutually exclusive fields.

@@ -131,7 +131,8 @@ impl ReceivedState {
             out.insert(pod.clone(), policies.clone().into());
         }
         for policy in self.policies.values() {
-            let policy_rules = serde_json::json!({ "in": rules(policy.ingress, &policy.from), "out": rules(policy.egress, &policy.to) });
+            let (ingress, egress) = (rules(policy.ingress, &policy.from), rules(policy.egress, &policy.to));
+            let policy_rules = serde_json::json!({ "in": ingress, "out": egress });
             out.insert(format!("policy {}", policy.name), policy_rules);
         }
         out.into()
