@@ -14,6 +14,7 @@ use serde_json::json;
 
 /// The version of Kubernetes that the API follows, as `/version` reports it.
 pub const KUBERNETES_VERSION: &str = "v1.36.0+kybern1";
+/// The major version, the minor version and the full version string.
 const VERSION: (&str, &str, &str) = ("1", "36", KUBERNETES_VERSION);
 
 /// Serves a non-resource request.

@@ -6,6 +6,9 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+/// Approximate memory that a change uses in addition to its object.
+const CHANGE_OVERHEAD_BYTES: usize = 256;
+
 /// A change to an object, including the object's previous state.
 #[derive(Debug)]
 pub struct Change {
@@ -59,7 +62,7 @@ impl Change {
     fn approximate_size(&self) -> usize {
         let len = |o: &Option<Object>| o.as_ref().map_or(0, |o| o.bytes.len());
         // The previous state is shared with the preceding change or the initial list, so count only the larger state.
-        len(&self.previous).max(len(&self.current)) + 256
+        len(&self.previous).max(len(&self.current)) + CHANGE_OVERHEAD_BYTES
     }
 }
 
@@ -86,6 +89,7 @@ const MAX_CHANGES_WITH_FRAMES: usize = 256;
 /// The changes after the revision `base`, oldest first. Each change has an index, and indexes are never reused.
 #[derive(Debug)]
 pub struct Window {
+    /// Each change with the time at which it was added, in seconds.
     changes: VecDeque<(i64, Arc<Change>)>,
     first_index: u64,
     base: u64,

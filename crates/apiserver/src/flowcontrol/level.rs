@@ -86,6 +86,7 @@ pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, ca
     let total_shares: usize = shares.iter().map(|level_shares| level_shares.shares).sum::<usize>().max(1);
     let with_seats = |level_shares: LevelShares| {
         let nominal = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);
+        // Rounds to the nearest whole seat.
         let percent_of_nominal = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
         let (lendable_seats, borrowing_limit) = (
             percent_of_nominal(level_shares.lendable_percent.min(100)),

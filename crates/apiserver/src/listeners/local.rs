@@ -25,6 +25,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 const JSON: &str = "application/json";
+/// Passed instead of a Raft term for a request that does not require leadership.
+const NO_TERM: u64 = 0;
 
 /// Passes one component's requests through the in-process request pipeline.
 #[derive(Debug, Clone)]
@@ -63,7 +65,7 @@ impl LocalTransport {
     }
 
     /// Sends a request and records its result for the audit log. `term` is the Raft term in which the writer is the
-    /// leader, or 0 if the request does not require leadership.
+    /// leader, or `NO_TERM` if the request does not require leadership.
     async fn send(&self, info: RequestInfo, term: u64, payload: RequestBody) -> Result<Response, Status> {
         let (user_agent, details) = (self.user_agent.clone(), AuditDetails::default());
         let metadata =
@@ -110,7 +112,7 @@ fn collection_info(
 impl Transport for LocalTransport {
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
         let info = RequestInfo::for_resource(Verb::Get, resource, namespace, name, "", Query::default());
-        let response = self.send(info, 0, RequestBody::default()).await?;
+        let response = self.send(info, NO_TERM, RequestBody::default()).await?;
         match response.output {
             VerbOutput::Object(object, _) => to_requested_version(response.resource.as_ref(), object),
             _ => Err(unexpected_output()),
@@ -119,7 +121,7 @@ impl Transport for LocalTransport {
 
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         let info = collection_info(Verb::List, resource, selection, &[]);
-        let Response { output, resource, .. } = self.send(info, 0, RequestBody::default()).await?;
+        let Response { output, resource, .. } = self.send(info, NO_TERM, RequestBody::default()).await?;
         let VerbOutput::List(page) = output else { return Err(unexpected_output()) };
         let items = match &resource {
             Some(served) if !served.is_stored_form() => page
@@ -141,7 +143,7 @@ impl Transport for LocalTransport {
         let revision = revision.to_string();
         let options = [("allowWatchBookmarks", "true"), ("resourceVersion", revision.as_str())];
         let info = collection_info(Verb::Watch, resource, selection, &options);
-        let Response { output, resource, mut record } = self.send(info, 0, RequestBody::default()).await?;
+        let Response { output, resource, mut record } = self.send(info, NO_TERM, RequestBody::default()).await?;
         let VerbOutput::Watch(watcher) = output else { return Err(unexpected_output()) };
         if let Some(record) = &mut record {
             record.start_response(200);

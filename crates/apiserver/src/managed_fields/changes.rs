@@ -159,6 +159,7 @@ impl Walk {
                 if self.compare_children(node, old, new) {
                     self.end(start_positions);
                 } else {
+                    // An atomic value has changed, so the element itself counts as modified.
                     self.touched.end();
                     self.removed.end_non_member(start_positions.1);
                 }

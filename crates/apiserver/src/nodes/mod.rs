@@ -204,6 +204,7 @@ impl NodeLink {
         let result =
             if is_sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };
         self.pending.lock().remove(&id);
+        // The nested results are, from the outside in: the timeout, the oneshot channel, and the node's response.
         match result {
             Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),
             Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Rejected(parse_close_reason(&text))),

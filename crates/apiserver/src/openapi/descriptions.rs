@@ -30,6 +30,8 @@ impl Descriptions {
     pub(super) fn by_definition(&self) -> BTreeMap<&str, BTreeMap<&str, String>> {
         let mut all: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
         let mut current_definition = "";
+        // A line has a one-character marker (`=` for a definition), a name, a tab, and a description in which U+0001
+        // stands for a line break.
         for line in self.text.lines() {
             let Some((name, text)) = line.get(1..).and_then(|l| l.split_once('\t')) else { continue };
             let field = if line.starts_with('=') {

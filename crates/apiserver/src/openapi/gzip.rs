@@ -21,7 +21,8 @@ pub(super) struct Piece {
 
 impl Piece {
     pub(super) fn new(text: &[u8]) -> Self {
-        let mut encoder = Compress::new(Compression::default(), false);
+        let with_zlib_header = false;
+        let mut encoder = Compress::new(Compression::default(), with_zlib_header);
         let mut deflated = Vec::with_capacity(text.len() / 8 + MIN_FREE_SPACE);
         // The flush is complete once the encoder no longer fills the buffer.
         loop {

@@ -26,6 +26,7 @@ struct Action {
     success_codes: &'static [&'static str],
 }
 
+// The five strings in each action are its `verb`, `method`, `action`, `id_prefix` and `description_prefix`.
 const CREATE: Action = action(["create", "post", "post", "create", "Creates"], WRITE, &["200", "201", "202"]);
 const COLLECTION_ACTIONS: [Action; 3] = [
     action(["list", "get", "list", "list", "Lists or watches"], LIST, &["200"]),

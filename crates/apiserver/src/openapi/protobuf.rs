@@ -37,6 +37,7 @@ enum FieldType {
 }
 
 struct Message {
+    /// The JSON key, field number and encoding of each field.
     fields: &'static [(&'static str, u32, FieldType)],
     /// The field number for vendor extensions, or 0 if the message has none.
     extensions_field: u32,
