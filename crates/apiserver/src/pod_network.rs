@@ -76,8 +76,8 @@ impl PodNetwork {
         name: &str,
         port: u16,
     ) -> Result<Box<dyn Io>, Status> {
-        let missing = || unavailable(format!("service {name:?} not found"));
-        let service = self.kinds.get("", "services", namespace, name).ok_or_else(missing)?;
+        let not_found = || unavailable(format!("service {name:?} not found"));
+        let service = self.kinds.get("", "services", namespace, name).ok_or_else(not_found)?;
         self.connect(&self.pick_endpoint(&service, &port.to_string(), false)?).await
     }
 
@@ -98,13 +98,13 @@ pub(crate) fn unreachable_error(cause: impl std::fmt::Display) -> Status {
 
 /// Relays bytes in both directions until the remote side has stopped sending.
 async fn relay(io: DuplexStream, channel: Channel) {
-    let (mut read, mut write) = tokio::io::split(io);
+    let (mut reader, mut writer) = tokio::io::split(io);
     let Channel { sender, mut receiver } = channel;
     let outbound = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(BUFFER_SIZE / 2);
-            match read.read_buf(&mut buffer).await {
+            match reader.read_buf(&mut buffer).await {
                 Ok(n) if n > 0 => {
                     if sender.send(DATA_STREAM_ID, buffer.split().freeze()).await.is_err() {
                         return;
@@ -117,11 +117,11 @@ async fn relay(io: DuplexStream, channel: Channel) {
     };
     let inbound = async {
         while let Ok(Some(data)) = receiver.recv().await {
-            if write.write_all(&data.bytes).await.is_err() {
+            if writer.write_all(&data.bytes).await.is_err() {
                 return;
             }
         }
-        write.shutdown().await.ok();
+        writer.shutdown().await.ok();
     };
     tokio::pin!(outbound, inbound);
     // The remote side may respond long after the client has finished sending.

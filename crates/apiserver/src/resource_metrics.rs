@@ -54,11 +54,11 @@ fn measured_kind(storage: &Storage, resource: &Resource) -> Result<Arc<Kind>, St
 async fn get(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<Object, Status> {
     let (kind, def, attributes) = (measured_kind(&server.storage, resource)?, resource.def(), &auth.attributes);
     server.storage.cache_barrier().await?;
-    let missing = || Status::not_found(&def.group, &def.plural, &attributes.name);
+    let not_found = || Status::not_found(&def.group, &def.plural, &attributes.name);
     let keys = kind.cache.keys();
     let object =
-        kind.cache.get(&keys.suffix_of(&keys.object(&attributes.namespace, &attributes.name))).ok_or_else(missing)?;
-    collect_metrics(server, &kind, vec![object]).await.pop().ok_or_else(missing)
+        kind.cache.get(&keys.suffix_of(&keys.object(&attributes.namespace, &attributes.name))).ok_or_else(not_found)?;
+    collect_metrics(server, &kind, vec![object]).await.pop().ok_or_else(not_found)
 }
 
 /// Returns the usage of the selected nodes or pods.
@@ -75,13 +75,13 @@ async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedReques
 /// Returns the usage of these nodes or pods. Those for which no node has reported a stats summary are left out.
 async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>) -> Vec<Object> {
     let is_pods = kind.def.plural == "pods";
-    let with_nodes: Vec<(Object, String)> = objects
+    let objects_with_nodes: Vec<(Object, String)> = objects
         .into_iter()
         .map(|o| if is_pods { (node_of(&o), o) } else { (o.metadata.name.to_string(), o) })
         .map(|(node, o)| (o, node))
         .filter(|(_, node)| !node.is_empty())
         .collect();
-    let node_names: BTreeSet<String> = with_nodes.iter().map(|(_, node)| node.clone()).collect();
+    let node_names: BTreeSet<String> = objects_with_nodes.iter().map(|(_, node)| node.clone()).collect();
     let summaries: HashMap<String, Arc<Summary>> = futures::stream::iter(node_names)
         .map(|node| async move {
             server.connections.node_summaries.summary(&server.connections.nodes, &node).await.map(|s| (node, s))
@@ -91,7 +91,7 @@ async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>
         .collect()
         .await;
     let now = time::rfc3339(server.clock.now());
-    let metrics_objects = with_nodes.iter().filter_map(|(object, node)| {
+    let metrics_objects = objects_with_nodes.iter().filter_map(|(object, node)| {
         let summary = summaries.get(node)?;
         let meta = &object.metadata;
         let metrics = if is_pods { pod_metrics(meta, summary, &now)? } else { node_metrics(meta, summary, &now) };
@@ -102,7 +102,7 @@ async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>
 
 fn node_of(pod: &Object) -> String {
     #[derive(Deserialize)]
-    struct View {
+    struct PartialPod {
         #[serde(default)]
         spec: Spec,
     }
@@ -111,7 +111,7 @@ fn node_of(pod: &Object) -> String {
     struct Spec {
         node_name: String,
     }
-    pod.deserialize().map(|v: View| v.spec.node_name).unwrap_or_default()
+    pod.deserialize().map(|v: PartialPod| v.spec.node_name).unwrap_or_default()
 }
 
 fn metadata(meta: &ObjectMeta, now: &str) -> Value {

@@ -245,17 +245,17 @@ impl ClientState {
 
     /// Waits until the connection should accept no further requests.
     async fn wait_until_closing(&self, header_timeout: Duration) {
-        let silent = async {
+        let no_request_timeout = async {
             tokio::time::sleep(header_timeout).await;
             if self.has_requested.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };
-        let rejected = async {
+        let grpc_rejected_timeout = async {
             self.grpc_rejected.cancelled().await;
             tokio::time::sleep(header_timeout).await;
         };
-        let console_only = async {
+        let console_only_timeout = async {
             self.console_requested.cancelled().await;
             tokio::time::sleep(header_timeout).await;
             if self.authenticated.load(Ordering::Relaxed) {
@@ -264,9 +264,9 @@ impl ClientState {
         };
         tokio::select! {
             () = self.limit_reached.cancelled() => {}
-            () = silent => {}
-            () = rejected => {}
-            () = console_only => {}
+            () = no_request_timeout => {}
+            () = grpc_rejected_timeout => {}
+            () = console_only_timeout => {}
         }
     }
 

@@ -11,30 +11,30 @@ use serde_json::Value;
 /// If the configuration contains an atomic list, map or struct. Merging it would replace the existing value and
 /// silently discard its other contents.
 pub fn merge_configuration(node: &SchemaNode, live: Value, config: Value) -> Result<Value, String> {
-    let mut atomic = Vec::new();
-    find_atomic(node, &config, "", &mut atomic);
-    if !atomic.is_empty() {
-        let paths = atomic.join(", ");
+    let mut atomic_paths = Vec::new();
+    find_atomic(node, &config, "", &mut atomic_paths);
+    if !atomic_paths.is_empty() {
+        let paths = atomic_paths.join(", ");
         return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {paths}"));
     }
     Ok(merge(node, Some(live), config))
 }
 
-fn find_atomic(node: &SchemaNode, value: &Value, path: &str, found: &mut Vec<String>) {
+fn find_atomic(node: &SchemaNode, value: &Value, path: &str, atomic_paths: &mut Vec<String>) {
     if (value.is_object() || value.is_array()) && node.is_atomic_for(value) {
-        found.push(path.to_owned());
+        atomic_paths.push(path.to_owned());
     }
     match (value, &node.ty) {
-        (Value::Object(fields), Type::Object(link)) => {
+        (Value::Object(fields), Type::Object(object_type)) => {
             for (name, value) in fields {
-                if let Some(field) = link.definition().field(name) {
-                    find_atomic(&field.node, value, &format!("{path}.{name}"), found);
+                if let Some(field) = object_type.definition().field(name) {
+                    find_atomic(&field.node, value, &format!("{path}.{name}"), atomic_paths);
                 }
             }
         }
-        (Value::Array(items), Type::List(item)) => {
+        (Value::Array(items), Type::List(item_schema)) => {
             for (index, value) in items.iter().enumerate() {
-                find_atomic(item, value, &format!("{path}[{index}]"), found);
+                find_atomic(item_schema, value, &format!("{path}[{index}]"), atomic_paths);
             }
         }
         _ => {}
@@ -56,10 +56,10 @@ mod tests {
         let merged = json!({"metadata": {"labels": {"a": "1", "b": "2"}},
             "spec": {"containers": [{"name": "a", "image": "i", "tty": true}, {"name": "b"}]}});
         assert_eq!(merge_configuration(&node, live.clone(), config), Ok(merged));
-        let atomic = json!({"spec": {"containers": [{"name": "a", "args": ["x"]}],
+        let atomic_config = json!({"spec": {"containers": [{"name": "a", "args": ["x"]}],
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}}}});
         let message = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: \
                    .spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution, .spec.containers[0].args";
-        assert_eq!(merge_configuration(&node, live, atomic), Err(message.into()));
+        assert_eq!(merge_configuration(&node, live, atomic_config), Err(message.into()));
     }
 }

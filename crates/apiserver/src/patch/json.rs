@@ -78,11 +78,11 @@ pub fn patch_if_tests_pass(mut tree: Value, patch: &Value) -> Result<Option<Valu
         Ok(()) => Ok(Some(tree)),
         Err((_, Failure::Test)) => Ok(None),
         Err((index, Failure::Inapplicable)) => {
-            let text = |key: &str| patch[index][key].as_str().unwrap_or_default();
+            let operation_field = |key: &str| patch[index][key].as_str().unwrap_or_default();
             Err(format!(
                 "{} operation does not apply: doc is missing path: {:?}: missing path",
-                text("op"),
-                text("path")
+                operation_field("op"),
+                operation_field("path")
             ))
         }
     }
@@ -123,9 +123,9 @@ fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Statu
         let keys = item.as_object().into_iter().flat_map(|item| item.keys());
         keys.map(move |key| (index, key))
     });
-    let unknown = members.filter(|(_, key)| !OPERATION_KEYS.contains(&key.as_str()));
-    let unknown = unknown.map(|(index, key)| format!("json patch unknown field \"[{index}].{key}\""));
-    let strict_errors = duplicates.chain(unknown).take(MAX_PROBLEMS).collect();
+    let unknown_fields = members.filter(|(_, key)| !OPERATION_KEYS.contains(&key.as_str()));
+    let unknown_fields = unknown_fields.map(|(index, key)| format!("json patch unknown field \"[{index}].{key}\""));
+    let strict_errors = duplicates.chain(unknown_fields).take(MAX_PROBLEMS).collect();
     let operations = items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>();
     Ok((operations.map_err(|e: serde_json::Error| decode_error(e.to_string()))?, strict_errors))
 }

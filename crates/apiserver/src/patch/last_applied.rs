@@ -31,10 +31,10 @@ pub(super) fn unchanged_fields(
     let live = live.filter(|_| is_kubectl_apply(writer))?;
     let text = live["metadata"]["annotations"][ANNOTATION].as_str()?;
     let served = def.served.iter().find(|s| def.api_version(s) == writer.api_version)?;
-    let applied = codec::decode_apply_config(text.as_bytes(), def, served, FieldValidation::Ignore).ok()?.tree;
+    let last_applied = codec::decode_apply_config(text.as_bytes(), def, served, FieldValidation::Ignore).ok()?.tree;
     let scope = OwnershipScope::of(def, writer.subresource);
-    let mut fields = managed_fields::claimed_fields(node, &applied, scope);
-    let later_changes = managed_fields::changes(node, Some(&applied), live, scope);
+    let mut fields = managed_fields::claimed_fields(node, &last_applied, scope);
+    let later_changes = managed_fields::changes(node, Some(&last_applied), live, scope);
     fields.subtract(&later_changes.touched);
     fields.subtract(&later_changes.removed);
     Some(fields)

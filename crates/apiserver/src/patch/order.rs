@@ -10,21 +10,21 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 /// remaining positions in the desired order. A new item goes directly before the next listed item that was already
 /// stored, or at the end.
 pub(super) fn order_for_apply<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
-    let position: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
+    let rank_by_key: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
     let mut values: Vec<Option<T>> = Vec::with_capacity(items.len());
     let mut ranked: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
-    let mut is_ranked = Vec::with_capacity(items.len());
+    let mut is_listed_by_index = Vec::with_capacity(items.len());
     for (index, (key, value)) in items.into_iter().enumerate() {
-        let rank = position.get(key.as_str()).copied();
+        let rank = rank_by_key.get(key.as_str()).copied();
         if let Some(rank) = rank {
             ranked.entry(rank).or_default().push_back(index);
         }
-        is_ranked.push(rank.is_some());
+        is_listed_by_index.push(rank.is_some());
         values.push(Some(value));
     }
     let mut queue: VecDeque<usize> = ranked.into_values().flatten().collect();
     let mut order = Vec::with_capacity(values.len());
-    for (index, ranked) in is_ranked.into_iter().enumerate() {
+    for (index, ranked) in is_listed_by_index.into_iter().enumerate() {
         if !ranked {
             order.push(index);
         } else if index < stored_len {
@@ -44,26 +44,26 @@ pub(super) fn order_for_apply<T>(items: Vec<(String, T)>, stored_len: usize, des
 
 /// Orders `items` (key and value) as strategic merge does: the items that `desired_order` lists follow that order, and
 /// the others keep their relative order. An unlisted item precedes a listed one only if it did so in the stored list,
-/// so new items come before unlisted ones. `live` holds the keys of the stored list.
+/// so new items come before unlisted ones. `stored_keys` holds the keys of the stored list.
 pub(super) fn order_for_strategic_merge<T>(
     items: Vec<(String, T)>,
-    live: &[String],
+    stored_keys: &[String],
     desired_order: &[String],
 ) -> Vec<T> {
-    let (live, desired_order) = (positions(live), positions(desired_order));
-    let precedes = |a: &str, b: &str| live.get(a).zip(live.get(b)).is_some_and(|(a, b)| a < b);
-    let (mut listed, others): (Vec<_>, Vec<_>) =
+    let (stored_keys, desired_order) = (positions(stored_keys), positions(desired_order));
+    let precedes = |a: &str, b: &str| stored_keys.get(a).zip(stored_keys.get(b)).is_some_and(|(a, b)| a < b);
+    let (mut listed, unlisted): (Vec<_>, Vec<_>) =
         items.into_iter().partition(|(key, _)| desired_order.contains_key(&**key));
     listed.sort_by_key(|(key, _)| desired_order.get(&**key).copied());
-    let mut ordered = Vec::with_capacity(listed.len() + others.len());
-    let mut others = others.into_iter().peekable();
+    let mut ordered = Vec::with_capacity(listed.len() + unlisted.len());
+    let mut unlisted = unlisted.into_iter().peekable();
     for (key, item) in listed {
-        while let Some((_, other)) = others.next_if(|(other, _)| precedes(other, &key)) {
+        while let Some((_, other)) = unlisted.next_if(|(other, _)| precedes(other, &key)) {
             ordered.push(other);
         }
         ordered.push(item);
     }
-    ordered.extend(others.map(|(_, other)| other));
+    ordered.extend(unlisted.map(|(_, other)| other));
     ordered
 }
 

@@ -60,18 +60,18 @@ fn merge_object(
         }
     }
     for (key, value) in patch {
-        let inner = node.member(&key).unwrap_or(&ANY);
+        let field_schema = node.member(&key).unwrap_or(&ANY);
         let old = current.remove(&key);
         let order = orders.remove(&key);
-        if let Some(merged) = merge_value(old, value, inner, order)? {
+        if let Some(merged) = merge_value(old, value, field_schema, order)? {
             current.insert(key, merged);
         }
     }
     // Reorder the lists for which the patch has only a `$setElementOrder` directive.
     for (field, order) in orders {
         if let Some(Value::Array(items)) = current.get_mut(&field) {
-            let inner = node.member(&field).unwrap_or(&ANY);
-            *items = merge_list(std::mem::take(items), Vec::new(), inner, Some(order))?;
+            let field_schema = node.member(&field).unwrap_or(&ANY);
+            *items = merge_list(std::mem::take(items), Vec::new(), field_schema, Some(order))?;
         }
     }
     Ok(current)
@@ -129,25 +129,30 @@ fn merge_list(
     order: Option<Vec<Value>>,
 ) -> Result<Vec<Value>, Status> {
     let merge_key = node.rules().patch.merge_key.as_deref();
-    let id = |item: &Value| match merge_key {
+    let id_of = |item: &Value| match merge_key {
         Some(key) => item.get(key).map(Value::to_string).unwrap_or_default(),
         None => item.to_string(),
     };
     let patch_ids = patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none());
-    let (live, patch_ids): (Vec<String>, Vec<String>) = (old.iter().map(id).collect(), patch_ids.map(id).collect());
+    let (stored_ids, patch_ids): (Vec<String>, Vec<String>) =
+        (old.iter().map(id_of).collect(), patch_ids.map(id_of).collect());
     let merged = match merge_key {
         Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY))?,
         None => set_union(old, patch),
     };
     let desired_order = match order {
         Some(order) => {
-            let desired_order: Vec<String> = order.iter().map(id).collect();
+            let desired_order: Vec<String> = order.iter().map(id_of).collect();
             check_order(&patch_ids, &desired_order)?;
             desired_order
         }
         None => patch_ids,
     };
-    Ok(order_for_strategic_merge(merged.into_iter().map(|item| (id(&item), item)).collect(), &live, &desired_order))
+    Ok(order_for_strategic_merge(
+        merged.into_iter().map(|item| (id_of(&item), item)).collect(),
+        &stored_ids,
+        &desired_order,
+    ))
 }
 
 /// Checks that `$setElementOrder` contains the patch's items in the same order.
@@ -171,16 +176,16 @@ fn set_union(old: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
 fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaNode) -> Result<Vec<Value>, Status> {
     let (directives, changes): (Vec<Value>, Vec<Value>) =
         patch.into_iter().partition(|item| item.get(PATCH_DIRECTIVE).is_some());
-    let mut deleted = HashSet::new();
+    let mut deleted_ids = HashSet::new();
     for item in directives {
         match item[PATCH_DIRECTIVE].as_str() {
             Some("replace") => old.clear(),
-            Some("delete") => drop(deleted.insert(merge_key_of(&item, key)?)),
+            Some("delete") => drop(deleted_ids.insert(merge_key_of(&item, key)?)),
             Some("merge") => return Err(unmergeable("merging lists cannot yet be specified in the patch".into())),
             _ => return Err(unmergeable(format!("unknown patch type: {}", format_like_go(&item[PATCH_DIRECTIVE])))),
         }
     }
-    let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted.contains(id));
+    let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted_ids.contains(id));
     let mut items: Vec<Value> = old.into_iter().filter(|item| !is_deleted(item)).collect();
     // The index of the first item with each key, so that the merge takes linear time even for a large patch.
     let mut index_by_key: HashMap<Value, usize> = HashMap::new();

@@ -56,8 +56,8 @@ fn server_side_apply() {
         match (apply::apply(def, &node, case.live.as_ref(), case.config.clone(), &writer, case.force), case.error) {
             (Ok(mut tree), None) => {
                 assert_eq!(Some(summary(&tree)), case.entries, "{}", case.name);
-                let again = apply::apply(def, &node, Some(&tree), case.config, &writer, false).unwrap();
-                assert_eq!(again, tree, "{}: applying again changes nothing", case.name);
+                let reapplied = apply::apply(def, &node, Some(&tree), case.config, &writer, false).unwrap();
+                assert_eq!(reapplied, tree, "{}: applying again changes nothing", case.name);
                 put_entries(&mut tree, Vec::new());
                 assert_eq!(Some(tree), case.result, "{}", case.name);
             }
@@ -134,10 +134,10 @@ fn json_patch_enforces_limits_and_reports_strict_errors() {
     let run = |patch: Value| json_patch(json!({"a": [1, 2]}), &patch);
     assert_eq!(run(json!({"op": "remove"})).unwrap_err().code, 400);
     assert_eq!(run(json!([{"op": "remove", "path": 1}])).unwrap_err().code, 400);
-    let many = vec![json!({"op": "test", "path": "/a/0", "value": 1}); 10_001];
-    assert_eq!(run(Value::Array(many)).unwrap_err().code, 413);
-    let doubling = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 64];
-    assert_eq!(run(Value::Array(doubling)).unwrap_err().code, 422);
+    let too_many_operations = vec![json!({"op": "test", "path": "/a/0", "value": 1}); 10_001];
+    assert_eq!(run(Value::Array(too_many_operations)).unwrap_err().code, 413);
+    let doubling_copies = vec![json!({"op": "copy", "from": "/a", "path": "/a/-"}); 64];
+    assert_eq!(run(Value::Array(doubling_copies)).unwrap_err().code, 422);
     let patch = br#"[{"op":"test","op":"remove","path":"/a","foo":1}]"#;
     let patched = apply_patch(PatchType::Json, json!({"a": 1}), patch, &schema::ANY).unwrap();
     let strict_errors = [r#"json patch duplicate field "[0].op""#, r#"json patch unknown field "[0].foo""#];

@@ -36,11 +36,11 @@ pub(super) fn find_endpoint(
     let name = &service.metadata.name;
     let slices = endpoint_slices(kinds, service)?;
     let port = port_name(&deserialize_object::<Service>(service)?, name, port)?;
-    let mut found = ready_endpoints_for_port(&slices, &port);
-    if found.is_empty() {
+    let mut ready_endpoints = ready_endpoints_for_port(&slices, &port);
+    if ready_endpoints.is_empty() {
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
     }
-    let (endpoint, port) = found.swap_remove(rand::random_range(0..found.len()));
+    let (endpoint, port) = ready_endpoints.swap_remove(rand::random_range(0..ready_endpoints.len()));
     // An endpoint without a node name can be reached through any node.
     let any_node = || nodes.connected().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
@@ -76,9 +76,12 @@ fn port_name(service: &Service, service_name: &str, port: &str) -> Result<String
 }
 
 fn ready_endpoints_for_port<'a>(slices: &'a [EndpointSlice], port: &str) -> Vec<(&'a Endpoint, u16)> {
-    let ready = |e: &&Endpoint| e.is_ready() && !e.addresses.is_empty();
-    let ready_endpoints =
-        |s: &'a EndpointSlice| s.port(port, "TCP").map(|n| s.endpoints.iter().filter(ready).map(move |e| (e, n)));
+    let is_usable = |endpoint: &&Endpoint| endpoint.is_ready() && !endpoint.addresses.is_empty();
+    let ready_endpoints = |slice: &'a EndpointSlice| {
+        slice
+            .port(port, "TCP")
+            .map(|port_number| slice.endpoints.iter().filter(is_usable).map(move |endpoint| (endpoint, port_number)))
+    };
     slices.iter().filter_map(ready_endpoints).flatten().collect()
 }
 
@@ -99,13 +102,13 @@ mod tests {
             "endpoints": [{"addresses": ["10.42.0.7"]}, {"addresses": ["10.42.0.8"], "conditions": {"ready": false}}],
         }]))
         .expect("slices");
-        let found = |port| {
+        let endpoints_for = |port| {
             ready_endpoints_for_port(&slices, port)
                 .iter()
                 .map(|(e, p)| (e.addresses[0].clone(), *p))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(found("http"), [("10.42.0.7".into(), 8080)]);
-        assert_eq!(found(""), []);
+        assert_eq!(endpoints_for("http"), [("10.42.0.7".into(), 8080)]);
+        assert_eq!(endpoints_for(""), []);
     }
 }

@@ -37,8 +37,8 @@ pub(super) struct Owner<'a> {
 
 impl<'a> Owner<'a> {
     pub(super) fn of(def: &'a KindDef, obj: &Value) -> Self {
-        let text = |key: &str| metadata::text(obj, key).to_owned();
-        Self { def, namespace: text("namespace"), name: text("name") }
+        let metadata_field = |key: &str| metadata::text(obj, key).to_owned();
+        Self { def, namespace: metadata_field("namespace"), name: metadata_field("name") }
     }
 
     fn namespaced_name(&self) -> String {
@@ -124,7 +124,7 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
         return Vec::new();
     };
     let owner = Owner::of(services, service);
-    let record = |request: AllocationRequest| {
+    let allocation_op = |request: AllocationRequest| {
         let value = request.value.as_deref()?;
         let (key, value, revision_offset) = match request.pool {
             Pool::NodePort => (node_port_key(&request, value), owner.namespaced_name().into(), None),
@@ -135,7 +135,7 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
         };
         Some(Op::Put { key, value, revision_offset, lease: 0, ttl: None })
     };
-    services.strategy.allocation_requests(service).into_iter().filter_map(record).collect()
+    services.strategy.allocation_requests(service).into_iter().filter_map(allocation_op).collect()
 }
 
 fn node_port_key(request: &AllocationRequest, port: &str) -> Bytes {
@@ -165,12 +165,14 @@ impl<'a> Allocations<'a> {
         let owner = Owner::of(def, obj);
         let (mut old_requests, mut allocate) =
             (def.strategy.allocation_requests(old), def.strategy.allocation_requests(obj));
-        let same =
+        let is_same =
             |a: &AllocationRequest, b: &AllocationRequest| a.pool == b.pool && a.class == b.class && a.value == b.value;
         let unchanged: Vec<AllocationRequest> = old_requests
-            .extract_if(.., |old_request| allocate.iter().any(|new_request| same(old_request, new_request)))
+            .extract_if(.., |old_request| allocate.iter().any(|new_request| is_same(old_request, new_request)))
             .collect();
-        allocate.retain(|new_request| new_request.value.is_none() || !unchanged.iter().any(|k| same(k, new_request)));
+        allocate.retain(|new_request| {
+            new_request.value.is_none() || !unchanged.iter().any(|kept| is_same(kept, new_request))
+        });
         let release = owner.allocated_keys(storage, &old_requests);
         Self { owner, allocate, release }
     }
@@ -231,11 +233,11 @@ impl<'a> Allocations<'a> {
         let (mut guards, mut range_guards) = (Vec::with_capacity(self.allocate.len()), Vec::new());
         let mut ops: Vec<Op> = self.release.iter().cloned().map(Op::Delete).collect();
         for request in &self.allocate {
-            let open_ranges =
+            let allocatable_ranges =
                 ranges::open_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), request);
             let (value, guard) = match &request.value {
-                Some(value) => (value.clone(), self.range_guard_for(&open_ranges, request, value, obj)?),
-                None => self.find_free(server, view.as_ref(), open_ranges, request, &guards)?,
+                Some(value) => (value.clone(), self.range_guard_for(&allocatable_ranges, request, value, obj)?),
+                None => self.find_free(server, view.as_ref(), allocatable_ranges, request, &guards)?,
             };
             guards.push(Guard::Absent(self.owner.key(&server.storage, request, &value)?));
             range_guards.extend(guard);
@@ -267,15 +269,15 @@ impl<'a> Allocations<'a> {
 
     fn range_guard_for(
         &self,
-        open_ranges: &[OpenRange],
+        allocatable_ranges: &[OpenRange],
         request: &AllocationRequest,
         value: &str,
         obj: &Value,
     ) -> Result<Option<Guard>, Status> {
-        if let Some((_, guard)) = open_ranges.iter().find(|(range, _)| range.contains(value)) {
+        if let Some((_, guard)) = allocatable_ranges.iter().find(|(range, _)| range.contains(value)) {
             return Ok(guard.clone());
         }
-        let reason = match open_ranges {
+        let reason = match allocatable_ranges {
             [(ValueRange::Ports(first, last), _)] => {
                 format!("provided port is not in the valid range. The range of valid ports is {first}-{last}")
             }
@@ -290,19 +292,19 @@ impl<'a> Allocations<'a> {
         &self,
         server: &ServerState,
         view: &dyn View,
-        open_ranges: Vec<OpenRange>,
+        allocatable_ranges: Vec<OpenRange>,
         request: &AllocationRequest,
-        chosen: &[Guard],
+        already_chosen: &[Guard],
     ) -> Result<(SmolStr, Option<Guard>), Status> {
-        for (range, guard) in open_ranges {
-            let reserved = range.reserved();
-            let dynamic_size = range.size() - reserved;
+        for (range, guard) in allocatable_ranges {
+            let reserved_size = range.reserved();
+            let dynamic_size = range.size() - reserved_size;
             let start = random_below(server, dynamic_size);
             let candidates =
-                (0..dynamic_size).map(|i| reserved + (start + i) % dynamic_size).chain((0..reserved).rev());
+                (0..dynamic_size).map(|i| reserved_size + (start + i) % dynamic_size).chain((0..reserved_size).rev());
             for value in candidates.map(|index| range.value(index)) {
                 let key = self.owner.key(&server.storage, request, &value)?;
-                if view.get(&key).is_none() && !chosen.iter().any(|g| *g.key() == key) {
+                if view.get(&key).is_none() && !already_chosen.iter().any(|g| *g.key() == key) {
                     return Ok((value, guard));
                 }
             }
@@ -349,11 +351,11 @@ fn set_value(obj: &mut Value, request: &AllocationRequest, value: &str) {
             Pool::NodePort => value.parse::<u16>().map_or(Value::Null, Value::from),
             Pool::ServiceAddress => Value::from(value),
         };
-        let Some((parent, last)) = pointer.rsplit_once('/') else { continue };
+        let Some((parent, key)) = pointer.rsplit_once('/') else { continue };
         match obj.pointer_mut(parent) {
-            Some(Value::Object(map)) => drop(map.insert(last.to_owned(), json)),
-            Some(Value::Array(list)) => match last.parse::<usize>() {
-                Ok(at) if at < list.len() => list[at] = json,
+            Some(Value::Object(map)) => drop(map.insert(key.to_owned(), json)),
+            Some(Value::Array(list)) => match key.parse::<usize>() {
+                Ok(index) if index < list.len() => list[index] = json,
                 _ => list.push(json),
             },
             _ => {}

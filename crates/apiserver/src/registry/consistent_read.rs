@@ -38,7 +38,7 @@ impl ObjectWriter<'_> {
     ) -> Result<Option<StoredObject>, Status> {
         self.server.storage.cache_barrier().await?;
         let latest = self.read(&checked_object.metadata.name).await?;
-        if latest.as_ref().is_some_and(|f| f.object.revision == checked_object.revision) {
+        if latest.as_ref().is_some_and(|stored| stored.object.revision == checked_object.revision) {
             return Err(error);
         }
         Ok(latest)

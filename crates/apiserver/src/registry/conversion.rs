@@ -68,8 +68,8 @@ impl ObjectWriter<'_> {
     pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<Encoded> {
         self.resource.kind.conversion.as_ref()?;
         // If the object is still in another version, only its metadata is also valid in the version of the request.
-        let metadata = obj.get("apiVersion").map(|_| json!({"metadata": obj["metadata"]}));
-        Some(codec::encode(self.resource.def(), metadata.as_ref().unwrap_or(obj)))
+        let metadata_only = obj.get("apiVersion").map(|_| json!({"metadata": obj["metadata"]}));
+        Some(codec::encode(self.resource.def(), metadata_only.as_ref().unwrap_or(obj)))
     }
 
     /// Returns a stored object in the version of the request, or `unconverted` if the conversion fails.
@@ -106,13 +106,13 @@ impl ObjectWriter<'_> {
                 entries.retain(|entry| entry.api_version != version);
                 continue;
             };
-            let trees = match self.convert_unstored(conversion, &version, &[old, obj]).await {
-                Ok(trees) => trees,
+            let converted_trees = match self.convert_unstored(conversion, &version, &[old, obj]).await {
+                Ok(converted_trees) => converted_trees,
                 Err(error) if self.options.applied => return Err(conversion_error(error)),
                 // As in Kubernetes, a write does not fail because of its managed fields.
                 Err(_) => return Ok(()),
             };
-            if let [before, after] = trees.as_slice() {
+            if let [before, after] = converted_trees.as_slice() {
                 self.remove_changed_fields(custom_version.as_ref(), &version, (before, after), &mut entries)?;
             }
         }

@@ -60,13 +60,14 @@ impl DefinitionWatcher {
 
     fn sync_all(&mut self, server: &ServerState) {
         let snapshot = self.definitions.cache.snapshot(0);
-        let present: HashSet<SmolStr> =
+        let existing_names: HashSet<SmolStr> =
             snapshot.range("", None).map(|(_, object)| object.metadata.name.clone()).collect();
         for (_, object) in snapshot.range("", None) {
             self.sync_definition(object);
         }
-        let deleted: Vec<SmolStr> = self.served.keys().filter(|name| !present.contains(*name)).cloned().collect();
-        deleted.iter().for_each(|name| self.remove_definition(name));
+        let deleted_names: Vec<SmolStr> =
+            self.served.keys().filter(|name| !existing_names.contains(*name)).cloned().collect();
+        deleted_names.iter().for_each(|name| self.remove_definition(name));
         self.publish(server, snapshot.revision);
     }
 
@@ -87,12 +88,12 @@ impl DefinitionWatcher {
                 }
                 _ => return,
             };
-            let mut items = Vec::new();
-            while let Ok(true) = watcher.next(&mut items).await {
+            let mut events = Vec::new();
+            while let Ok(true) = watcher.next(&mut events).await {
                 let Some(server) = server.upgrade() else { return };
                 let mut revision = 0;
-                for item in items.drain(..) {
-                    revision = self.apply(&item).max(revision);
+                for event in events.drain(..) {
+                    revision = self.apply(&event).max(revision);
                 }
                 self.publish(&server, revision);
             }
@@ -109,13 +110,18 @@ impl DefinitionWatcher {
             deadline: Instant::now() + WATCH_DURATION,
             stop: server.tasks.stop.clone(),
         };
-        let after = *server.storage.custom_kinds.revision.borrow();
-        Watcher::open(server.storage.caches.clone(), self.definitions.cache.clone(), WatchStart::After(after), options)
+        let published_revision = *server.storage.custom_kinds.revision.borrow();
+        Watcher::open(
+            server.storage.caches.clone(),
+            self.definitions.cache.clone(),
+            WatchStart::After(published_revision),
+            options,
+        )
     }
 
     /// Applies a change and returns its revision.
-    fn apply(&mut self, item: &WatcherEvent) -> u64 {
-        match item {
+    fn apply(&mut self, event: &WatcherEvent) -> u64 {
+        match event {
             WatcherEvent::Initial(object) => {
                 self.sync_definition(object);
                 object.revision

@@ -55,11 +55,11 @@ impl CustomStorage {
 
     /// Returns the JSON of the object in a store entry.
     pub(super) fn read(&self, entry: &KeyValue) -> Result<Bytes, String> {
-        let is_current = !self.is_stale(entry);
-        if !is_current && self.format.has_webhook {
+        let is_storage_version = !self.is_stale(entry);
+        if !is_storage_version && self.format.has_webhook {
             return Ok(entry.value.clone());
         }
-        if entry.mod_revision <= self.old_schema_until || !is_current {
+        if entry.mod_revision <= self.old_schema_until || !is_storage_version {
             return self.apply_current_schema(entry);
         }
         Ok(self.strip_unneeded_version(&entry.value))

@@ -91,16 +91,16 @@ impl ObjectWriter<'_> {
             .or_else(|| strategy.default_propagation().filter(|_| !has_gc_finalizer));
         let finalizers = metadata::finalizers_for(policy, stored).filter(|desired| *desired != old_finalizers);
         // As in Kubernetes, a negative grace period means one second.
-        let requested = options.grace_period_seconds.map(|g| if g < 0 { 1 } else { g });
-        let grace = strategy.grace_period(stored, requested).unwrap_or(0);
+        let requested_grace = options.grace_period_seconds.map(|g| if g < 0 { 1 } else { g });
+        let grace = strategy.grace_period(stored, requested_grace).unwrap_or(0);
         let must_wait =
             !finalizers.as_ref().map_or(old_finalizers.is_empty(), Vec::is_empty) || strategy.blocks_deletion(stored);
         if grace == 0 && !must_wait {
             return Ok(DeletionPlan::Remove);
         }
-        let deleting = metadata::is_deleting(stored);
+        let was_deleting = metadata::is_deleting(stored);
         let current_grace = metadata::number(stored, "deletionGracePeriodSeconds").unwrap_or(0);
-        let is_already_marked = deleting && grace >= current_grace;
+        let is_already_marked = was_deleting && grace >= current_grace;
         if is_already_marked && finalizers.is_none() {
             return Ok(DeletionPlan::Unchanged);
         }
@@ -111,9 +111,9 @@ impl ObjectWriter<'_> {
         if is_already_marked {
             return Ok(DeletionPlan::MarkDeleting(obj));
         }
-        let bump_generation = strategy.tracks_generation(self.resource.def()) && !deleting;
+        let bump_generation = strategy.tracks_generation(self.resource.def()) && !was_deleting;
         metadata::mark_deleting(&mut obj, self.auth.now, grace, bump_generation);
-        if !deleting {
+        if !was_deleting {
             strategy.mark_terminating(&mut obj);
         }
         Ok(DeletionPlan::MarkDeleting(obj))
@@ -126,18 +126,18 @@ impl ObjectWriter<'_> {
     pub(crate) fn check_delete_preconditions(&self, stored: &Object, options: &DeleteOptions) -> Result<(), Status> {
         let def = self.resource.def();
         let meta = &stored.metadata;
-        let failed = |precondition: &str, field: &str, expected: &str, actual: &str| {
+        let precondition_failed = |precondition: &str, field: &str, expected: &str, actual: &str| {
             let message = format!(
                 "Precondition failed: {precondition} in precondition: {expected}, {field} in object meta: {actual}"
             );
             Err(Status::conflict(&def.group, &def.plural, &meta.name, &message))
         };
         if let Some(uid) = options.uid.as_deref().filter(|u| *u != meta.uid) {
-            return failed("UID", "UID", uid, &meta.uid);
+            return precondition_failed("UID", "UID", uid, &meta.uid);
         }
         let actual = stored.revision.to_string();
         match options.revision.as_deref().filter(|r| *r != actual) {
-            Some(expected) => failed("ResourceVersion", "ResourceVersion", expected, &actual),
+            Some(expected) => precondition_failed("ResourceVersion", "ResourceVersion", expected, &actual),
             None => Ok(()),
         }
     }

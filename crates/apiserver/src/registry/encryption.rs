@@ -137,16 +137,16 @@ pub const REVISION_PREFIX: &[u8] = br#"{"metadata":{"resourceVersion":""#;
 
 /// Inserts the revision into an object that was encoded without it.
 pub fn stamp(plain: &[u8], revision: u64) -> Bytes {
-    let at = REVISION_PREFIX.len().min(plain.len());
-    Bytes::from([&plain[..at], revision.to_string().as_bytes(), &plain[at..]].concat())
+    let revision_offset = REVISION_PREFIX.len().min(plain.len());
+    Bytes::from([&plain[..revision_offset], revision.to_string().as_bytes(), &plain[revision_offset..]].concat())
 }
 
 /// Returns a copy of the object with another revision. For example, a deleted object is reported with the revision of
 /// its deletion.
 pub fn restamp(object: &Object, revision: u64) -> Object {
     let rest = object.bytes.get(REVISION_PREFIX.len()..).unwrap_or_default();
-    let digits = rest.iter().take_while(|b| b.is_ascii_digit()).count();
-    let bytes = [REVISION_PREFIX, revision.to_string().as_bytes(), &rest[digits..]].concat();
+    let digit_count = rest.iter().take_while(|b| b.is_ascii_digit()).count();
+    let bytes = [REVISION_PREFIX, revision.to_string().as_bytes(), &rest[digit_count..]].concat();
     Object { metadata: object.metadata.clone(), revision, bytes: bytes.into() }
 }
 
@@ -166,9 +166,9 @@ mod tests {
         let bytes = stamp(br#"{"metadata":{"resourceVersion":"","name":"a"}}"#, 42);
         assert_eq!(bytes, r#"{"metadata":{"resourceVersion":"42","name":"a"}}"#);
         let object = Object { metadata: Arc::default(), revision: 42, bytes };
-        let again = restamp(&object, 1042);
+        let restamped = restamp(&object, 1042);
         assert_eq!(
-            (again.revision, again.bytes.as_ref()),
+            (restamped.revision, restamped.bytes.as_ref()),
             (1042, br#"{"metadata":{"resourceVersion":"1042","name":"a"}}"#.as_ref())
         );
     }

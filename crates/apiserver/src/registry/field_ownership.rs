@@ -50,10 +50,10 @@ fn member<'a>(json: &'a str, name: &str) -> Option<&'a str> {
 
 /// Returns true if two states of an object are equal, apart from the times in their managed fields.
 pub fn is_unchanged(new: &Value, old: &Value) -> bool {
-    let (Some(a), Some(b)) = (new.as_object(), old.as_object()) else { return new == old };
+    let (Some(new_fields), Some(old_fields)) = (new.as_object(), old.as_object()) else { return new == old };
     // Most writes change metadata or status, so the comparison usually ends before it reaches the spec.
-    same_metadata(a.get("metadata"), b.get("metadata"))
-        && equal_except(a, b, &["metadata", "kind", "apiVersion"])
+    same_metadata(new_fields.get("metadata"), old_fields.get("metadata"))
+        && equal_except(new_fields, old_fields, &["metadata", "kind", "apiVersion"])
         && same_owners(new, old)
 }
 

@@ -79,11 +79,11 @@ fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option
     if desired["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
         desired["spec"]["exempt"] = stored["spec"]["exempt"].clone();
     }
-    let is_changed = auto_update && stored["spec"] != desired["spec"];
-    if !is_changed && auto_update_annotation(&stored) == Some(auto_update) {
+    let must_restore_spec = auto_update && stored["spec"] != desired["spec"];
+    if !must_restore_spec && auto_update_annotation(&stored) == Some(auto_update) {
         return Ok(None);
     }
-    if is_changed {
+    if must_restore_spec {
         stored["spec"] = desired["spec"].take();
     }
     stored["metadata"]["annotations"][AUTO_UPDATE] = auto_update.to_string().into();

@@ -84,10 +84,10 @@ mod tests {
 
     #[test]
     fn key_is_parsed_into_resource_and_suffix() {
-        let k = Keys::new("apps", "deployments", true);
-        let key = k.object("default", "web");
-        assert_eq!(resource_prefix(&key), Some(k.prefix().as_ref()));
-        assert_eq!(k.suffix_of(&key), "default/web");
+        let keys = Keys::new("apps", "deployments", true);
+        let key = keys.object("default", "web");
+        assert_eq!(resource_prefix(&key), Some(keys.prefix().as_ref()));
+        assert_eq!(keys.suffix_of(&key), "default/web");
         assert_eq!(parse_object_key(&key), Some(("apps", "deployments", "default/web")));
         assert_eq!(parse_object_key(&Keys::new("", "nodes", false).object("", "a")), Some(("", "nodes", "a")));
         assert_eq!(parse_object_key(b"/registry/core/nodes"), None);

@@ -167,8 +167,8 @@ impl Kinds {
         store: &dyn Store,
     ) {
         let CustomKind { defs, storage, conversion } = kind;
-        let Some(first) = defs.first() else { return };
-        let previous = self.by_plural(&first.group, &first.plural);
+        let Some(preferred_def) = defs.first() else { return };
+        let previous = self.by_plural(&preferred_def.group, &preferred_def.plural);
         let reusable = previous.as_ref().filter(|_| objects_unaffected);
         let previous_conversion = reusable.and_then(|previous| previous.conversion.as_deref());
         let conversion = conversion.map(|webhook| Arc::new(Conversion::new(webhook, previous_conversion)));
@@ -182,17 +182,17 @@ impl Kinds {
             None => {
                 let (encryptor, revision) = (self.encryptor.clone(), store.view().revision());
                 let decoder = Arc::new(ObjectDecoder::for_custom(storage, encryptor, revision));
-                let keys = Keys::new(&first.group, &first.plural, first.namespaced());
+                let keys = Keys::new(&preferred_def.group, &preferred_def.plural, preferred_def.namespaced());
                 let cache = Arc::new(KindCache::new(keys, None, self.bounds));
                 self.caches.add_filled(cache.clone(), decoder.clone(), store);
                 (cache, decoder)
             }
         };
-        let numbered: Vec<_> = defs.iter().map(|def| (def, self.next_number())).collect();
+        let numbered_defs: Vec<_> = defs.iter().map(|def| (def, self.next_number())).collect();
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
-            table.remove(&first.group, &first.plural);
-            for (def, number) in &numbered {
+            table.remove(&preferred_def.group, &preferred_def.plural);
+            for (def, number) in &numbered_defs {
                 let (def, cache, decoder) = (Arc::clone(def), cache.clone(), decoder.clone());
                 let (conversion, number, crd_identity) = (conversion.clone(), *number, crd_identity.clone());
                 table.add(Kind { def, cache, decoder, conversion, number, crd_identity });

@@ -87,16 +87,17 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
     ];
     objects.create_missing(store.as_ref(), client).await?;
     update_service_cidr(server, client).await?;
-    let mut last_live = BTreeMap::new();
+    let mut published_servers = BTreeMap::new();
     let mut repair_at: Option<Instant> = None;
-    let mut flow_control = tokio::time::interval(flow_control_defaults::CHECK_INTERVAL);
+    let mut flow_control_timer = tokio::time::interval(flow_control_defaults::CHECK_INTERVAL);
     loop {
-        let live = live_servers(store.as_ref());
-        if last_live != live && !live.is_empty() {
-            let published = live.iter().map(|(a, id)| Server { id: *id, address: a.to_string() }).collect();
-            server.connections.servers.send_replace(published);
-            write_endpoints(client, &live).await?;
-            last_live = live;
+        let current_servers = live_servers(store.as_ref());
+        if published_servers != current_servers && !current_servers.is_empty() {
+            let server_list =
+                current_servers.iter().map(|(address, id)| Server { id: *id, address: address.to_string() }).collect();
+            server.connections.servers.send_replace(server_list);
+            write_endpoints(client, &current_servers).await?;
+            published_servers = current_servers;
         }
         tokio::select! {
             // Lease renewals also trigger this watch, but leave the set of live servers unchanged.
@@ -106,10 +107,10 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
                 objects.create_missing(store.as_ref(), client).await?;
             }
             is_deletion = next_change(&mut endpoint_watches) => {
-                let at = Instant::now() + if is_deletion? { Duration::ZERO } else { REPAIR_DELAY };
-                repair_at = Some(repair_at.map_or(at, |earlier| earlier.min(at)));
+                let due_at = Instant::now() + if is_deletion? { Duration::ZERO } else { REPAIR_DELAY };
+                repair_at = Some(repair_at.map_or(due_at, |earlier| earlier.min(due_at)));
             }
-            _ = flow_control.tick() => {
+            _ = flow_control_timer.tick() => {
                 // A failure must not stop the loop: a webhook may reject these writes.
                 if let Err(error) = flow_control_defaults::restore(&server.storage.kinds, client).await {
                     tracing::warn!(error = ?error, "cannot restore the default objects of API Priority and Fairness");
@@ -117,8 +118,8 @@ async fn reconcile(server: &ServerState, client: &dyn Transport) -> Result<(), E
             }
             () = sleep_until(repair_at) => {
                 repair_at = None;
-                if !last_live.is_empty() {
-                    write_endpoints(client, &last_live).await?;
+                if !published_servers.is_empty() {
+                    write_endpoints(client, &published_servers).await?;
                 }
             }
         }
@@ -146,9 +147,10 @@ fn object_key(server: &ServerState, group: &str, plural: &str) -> bytes::Bytes {
     kind.map(|kind| kind.cache.keys().object(NAMESPACE, NAME)).unwrap_or_default()
 }
 
-async fn write_endpoints(client: &dyn Transport, live: &BTreeMap<SocketAddr, u64>) -> Result<(), Error> {
+async fn write_endpoints(client: &dyn Transport, live_servers: &BTreeMap<SocketAddr, u64>) -> Result<(), Error> {
     // Pods cannot reach this server at addresses that are local to a machine, such as loopback.
-    let addresses: Vec<SocketAddr> = live.keys().filter(|a| endpoint_ip_error(a.ip()).is_none()).copied().collect();
+    let addresses: Vec<SocketAddr> =
+        live_servers.keys().filter(|a| endpoint_ip_error(a.ip()).is_none()).copied().collect();
     write(client, &Resource::new("", "v1", "endpoints"), endpoints(&addresses)).await?;
     write(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses)).await
 }
@@ -210,8 +212,8 @@ fn service(server: &ServerState) -> Value {
 
 fn endpoints(addresses: &[SocketAddr]) -> Value {
     let mut by_port: BTreeMap<u16, Vec<Value>> = BTreeMap::new();
-    for a in addresses {
-        by_port.entry(a.port()).or_default().push(json!({"ip": a.ip().to_string()}));
+    for address in addresses {
+        by_port.entry(address.port()).or_default().push(json!({"ip": address.ip().to_string()}));
     }
     let subsets: Vec<Value> = by_port
         .into_iter()

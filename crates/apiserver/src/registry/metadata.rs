@@ -94,13 +94,13 @@ pub fn keep_system_fields(tree: &mut Value, old: &Value) {
 /// Marks an object as being deleted, with a deletion timestamp `grace` seconds from `now`. Finalizers may keep it
 /// longer.
 pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, bump_generation: bool) {
-    let at = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
+    let deletion_time = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
     let generation = number(tree, "generation").filter(|_| bump_generation);
     let meta = fields_mut(tree);
-    meta.insert("deletionTimestamp".into(), time(at).into());
+    meta.insert("deletionTimestamp".into(), time(deletion_time).into());
     meta.insert("deletionGracePeriodSeconds".into(), grace.into());
-    if let Some(g) = generation {
-        meta.insert("generation".into(), (g + 1).into());
+    if let Some(generation) = generation {
+        meta.insert("generation".into(), (generation + 1).into());
     }
 }
 

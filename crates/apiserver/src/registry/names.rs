@@ -66,7 +66,7 @@ pub fn replace_generated_name(mut status: Status, prefix: &str) -> Status {
 
 /// Returns the 409 error to report when every generated name was already taken.
 pub fn no_unique_name(def: &KindDef, name: &str) -> Status {
-    let mut s = Status::already_exists(&def.group, &def.plural, name);
-    s.message += ", the server was not able to generate a unique name for the object";
-    s
+    let mut status = Status::already_exists(&def.group, &def.plural, name);
+    status.message += ", the server was not able to generate a unique name for the object";
+    status
 }

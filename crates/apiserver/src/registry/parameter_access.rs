@@ -60,17 +60,20 @@ impl ObjectWriter<'_> {
 }
 
 fn required_for_policy(kinds: &Kinds, user: &UserInfo, obj: &Value, old: Option<&Value>) -> Option<RequiredAccess> {
-    let kind = tree::at(obj, "spec.paramKind").filter(|kind| kind.is_object())?;
-    if old.is_some_and(|old| tree::at(old, "spec.paramKind") == Some(kind)) {
+    let param_kind = tree::at(obj, "spec.paramKind").filter(|param_kind| param_kind.is_object())?;
+    if old.is_some_and(|old| tree::at(old, "spec.paramKind") == Some(param_kind)) {
         return None;
     }
-    let access =
-        Attributes { name: "*".into(), namespace: "*".into(), ..access_attributes(kinds, user, "get", Some(kind)) };
+    let access = Attributes {
+        name: "*".into(),
+        namespace: "*".into(),
+        ..access_attributes(kinds, user, "get", Some(param_kind))
+    };
     let message = format!(
         "user {:?} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
         user.name,
-        text(kind, "kind"),
-        text(kind, "apiVersion")
+        text(param_kind, "kind"),
+        text(param_kind, "apiVersion")
     );
     Some(RequiredAccess { access, field: "spec.paramKind", message })
 }
@@ -84,19 +87,19 @@ fn required_for_binding(
 ) -> Option<RequiredAccess> {
     let reference = tree::at(obj, "spec.paramRef").filter(|reference| reference.is_object())?;
     let policy_name = text(obj, "spec.policyName");
-    let is_same =
+    let has_same_reference =
         |old: &Value| tree::at(old, "spec.paramRef") == Some(reference) && text(old, "spec.policyName") == policy_name;
-    if old.is_some_and(is_same) {
+    if old.is_some_and(has_same_reference) {
         return None;
     }
     let policy = kinds.get(GROUP, policy_plural, "", policy_name).and_then(|policy| policy.tree().ok());
-    let kind = policy.as_ref().and_then(|policy| tree::at(policy, "spec.paramKind"));
+    let param_kind = policy.as_ref().and_then(|policy| tree::at(policy, "spec.paramKind"));
     let name = text(reference, "name");
     let verb = if name.is_empty() { "list" } else { "get" };
     let access = Attributes {
         name: name.to_owned(),
         namespace: text(reference, "namespace").to_owned(),
-        ..access_attributes(kinds, user, verb, kind)
+        ..access_attributes(kinds, user, verb, param_kind)
     };
     let message =
         format!("user {:?} does not have {verb:?} permission on the object referenced by paramRef", user.name);
@@ -105,13 +108,13 @@ fn required_for_binding(
 
 /// Returns the attributes for access to the objects of a kind. An unknown group, version or resource becomes `*`.
 fn access_attributes(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&Value>) -> Attributes {
-    let all = || "*".to_owned();
+    let wildcard = || "*".to_owned();
     let (group, version, resource) = match kind.map(|kind| (text(kind, "apiVersion"), text(kind, "kind"))) {
-        None => (all(), all(), all()),
+        None => (wildcard(), wildcard(), wildcard()),
         Some((api_version, kind)) => {
             let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
             let found = kinds.find_by_kind(api_version, kind);
-            let resource = found.map_or_else(all, |found| found.def().plural.to_string());
+            let resource = found.map_or_else(wildcard, |found| found.def().plural.to_string());
             (group.to_owned(), version.to_owned(), resource)
         }
     };

@@ -51,7 +51,7 @@ pub struct QuotaDelta {
     quotas: Vec<Arc<Quota>>,
     changes: Vec<CounterChange>,
     /// Operations on the quota's own counters, if the written object is itself a quota.
-    own_counters: Vec<Op>,
+    quota_object_ops: Vec<Op>,
 }
 
 impl QuotaDelta {
@@ -69,16 +69,16 @@ impl QuotaDelta {
         if namespace.is_empty() || !server.admission.plugins.is_enabled(PLUGIN) {
             return Ok(quota_delta);
         }
-        quota_delta.own_counters = own_counter_ops(&server.storage, (def, namespace), new, old)?;
+        quota_delta.quota_object_ops = ops_for_quota_object(&server.storage, (def, namespace), new, old)?;
         // An update does not change object counts.
         if !quota::is_charged(def) || (new.is_some() && old.is_some() && !def.strategy.usage_varies()) {
             return Ok(quota_delta);
         }
-        let Some(quotas) = server.storage.kinds.by_plural("", QUOTAS) else { return Ok(quota_delta) };
+        let Some(quota_kind) = server.storage.kinds.by_plural("", QUOTAS) else { return Ok(quota_delta) };
         // Read from the store, because the caches may not yet have a quota whose creation this server has just
         // confirmed.
-        for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quotas, namespace) {
-            quota_delta.add_quota(def, namespace, server.storage.quota_cache.read(&quotas, &entry)?, new, old);
+        for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quota_kind, namespace) {
+            quota_delta.add_quota(def, namespace, server.storage.quota_cache.read(&quota_kind, &entry)?, new, old);
         }
         Ok(quota_delta)
     }
@@ -115,7 +115,7 @@ impl QuotaDelta {
     /// Returns the operations for the object's transaction.
     pub fn ops(&self) -> impl Iterator<Item = Op> + '_ {
         let add = |c: &CounterChange| Op::Add { key: c.key.clone(), delta: c.delta, max: c.max };
-        self.changes.iter().map(add).chain(self.own_counters.iter().cloned())
+        self.changes.iter().map(add).chain(self.quota_object_ops.iter().cloned())
     }
 
     /// Checks that every quota has room for the charges, according to this server's copy of the counters.
@@ -147,14 +147,14 @@ impl QuotaDelta {
     /// every other exceeded limit in that quota.
     fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
         let quota = &self.quotas[change.quota_index];
-        let is_over_limit = |c: &&CounterChange| {
+        let is_reported = |c: &&CounterChange| {
             let exceeds = c.delta > 0 && read_counter(view, &c.key).saturating_add(c.delta) > c.max;
             c.quota_index == change.quota_index && (exceeds || c.key == change.key)
         };
-        let exceeded: Vec<&CounterChange> = self.changes.iter().filter(is_over_limit).collect();
+        let exceeded_changes: Vec<&CounterChange> = self.changes.iter().filter(is_reported).collect();
         let hard = |c: &CounterChange| quota.hard.get(&c.resource_name).copied().unwrap_or(Quantity::ZERO);
         let format_amounts = |amount: &dyn Fn(&CounterChange) -> Quantity| {
-            quota::format_amounts(exceeded.iter().map(|c| (&c.resource_name, amount(c))))
+            quota::format_amounts(exceeded_changes.iter().map(|c| (&c.resource_name, amount(c))))
         };
         let text = format!(
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
@@ -174,7 +174,7 @@ fn read_counter(view: &dyn View, key: &[u8]) -> i64 {
 }
 
 /// Returns the operations on a quota's counters when the quota itself is written or deleted.
-fn own_counter_ops(
+fn ops_for_quota_object(
     storage: &Storage,
     (def, namespace): (&KindDef, &str),
     new: Option<&Value>,
@@ -185,8 +185,8 @@ fn own_counter_ops(
         (Some(quota), _) => correct_counters(storage, namespace, &quota),
         (None, Some(deleted)) => {
             let prefix = counter_prefix(namespace, &deleted);
-            let (keys, _) = storage.store.view().range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
-            Ok(keys.into_iter().map(|kv| Op::Delete(kv.key)).collect())
+            let (counters, _) = storage.store.view().range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
+            Ok(counters.into_iter().map(|kv| Op::Delete(kv.key)).collect())
         }
         (None, None) => Ok(Vec::new()),
     }
@@ -223,9 +223,9 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
         } else if quota.scopes.is_empty() {
             // Each object counts as one, so there is no need to decode it.
             let prefix = kind.cache.keys().object(namespace, "");
-            let number = i64::try_from(view.count(&prefix, &prefix_end(&prefix))).unwrap_or(i64::MAX);
+            let object_count = i64::try_from(view.count(&prefix, &prefix_end(&prefix))).unwrap_or(i64::MAX);
             let names = quota::usage(&kind.def, &Value::Null).into_keys().filter(|n| limited_resources.contains(n));
-            used.extend(names.map(|n| (n, Quantity::from_int(number))));
+            used.extend(names.map(|n| (n, Quantity::from_int(object_count))));
         }
     }
     Ok(used)

@@ -77,9 +77,9 @@ impl ValueRange {
 
     pub(super) fn contains(self, value: &str) -> bool {
         match self {
-            Self::Addresses(net) => value.parse().is_ok_and(|a: IpAddr| {
-                let broadcast = matches!(net, IpNet::V4(v4) if IpAddr::V4(v4.broadcast()) == a);
-                net.contains(&a) && a != net.network() && !broadcast
+            Self::Addresses(net) => value.parse().is_ok_and(|address: IpAddr| {
+                let is_broadcast = matches!(net, IpNet::V4(v4) if IpAddr::V4(v4.broadcast()) == address);
+                net.contains(&address) && address != net.network() && !is_broadcast
             }),
             Self::Ports(first, last) => value.parse().is_ok_and(|p: u16| (first..=last).contains(&p)),
         }
@@ -102,7 +102,7 @@ pub(super) fn open_ranges(
     }
     let Some(family) = IpFamily::from_name(&request.class) else { return Vec::new() };
     let mut configured = configured.services.range(family);
-    let mut open = Vec::new();
+    let mut allocatable = Vec::new();
     for entry in service_cidrs(kinds, view) {
         let Ok(tree) = serde_json::from_slice::<Value>(&entry.value) else { continue };
         let is_default = metadata::text(&tree, "name") == DEFAULT_SERVICE_CIDR;
@@ -116,12 +116,12 @@ pub(super) fn open_ranges(
         for range in ranges.filter(|r| IpFamily::of(r.addr()) == family) {
             let guard = Guard::Revision(entry.key.clone(), entry.mod_revision);
             // The default range comes first; the others are used when it is full.
-            let at = if is_default { 0 } else { open.len() };
-            open.insert(at, (ValueRange::Addresses(range), Some(guard)));
+            let position = if is_default { 0 } else { allocatable.len() };
+            allocatable.insert(position, (ValueRange::Addresses(range), Some(guard)));
         }
     }
-    open.extend(configured.map(|range| (ValueRange::Addresses(range), None)));
-    open
+    allocatable.extend(configured.map(|range| (ValueRange::Addresses(range), None)));
+    allocatable
 }
 
 /// Returns the ServiceCIDR objects.

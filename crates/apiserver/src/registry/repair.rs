@@ -74,16 +74,18 @@ impl Repair<'_> {
     }
 
     async fn repair_all(&self) -> Result<(), Status> {
-        let addresses = self.kind(GROUP, IP_ADDRESSES)?.cache.keys().prefix().clone();
-        let services = self.kind("", "services")?.cache.keys().prefix().clone();
-        let all = |prefix: &[u8]| self.storage().store.view().range(prefix, &prefix_end(prefix), 0).0;
-        for chunk in [all(&addresses), all(NODE_PORTS_PREFIX.as_bytes())].concat().chunks(BATCH_SIZE) {
+        let address_prefix = self.kind(GROUP, IP_ADDRESSES)?.cache.keys().prefix().clone();
+        let service_prefix = self.kind("", "services")?.cache.keys().prefix().clone();
+        let entries_under = |prefix: &[u8]| self.storage().store.view().range(prefix, &prefix_end(prefix), 0).0;
+        for chunk in
+            [entries_under(&address_prefix), entries_under(NODE_PORTS_PREFIX.as_bytes())].concat().chunks(BATCH_SIZE)
+        {
             for entry in chunk {
                 self.release_if_leaked(entry).await?;
             }
             tokio::task::yield_now().await;
         }
-        for chunk in all(&services).chunks(BATCH_SIZE) {
+        for chunk in entries_under(&service_prefix).chunks(BATCH_SIZE) {
             for entry in chunk {
                 self.allocate_missing(entry).await?;
             }
@@ -97,7 +99,7 @@ impl Repair<'_> {
             (Some(address), _) => self.release_if_leaked(address).await,
             (None, Some(deleted)) => {
                 let service = owning_service(deleted)
-                    .and_then(|o| self.service(self.storage().store.view().as_ref(), &o).ok()?.1);
+                    .and_then(|owner| self.service(self.storage().store.view().as_ref(), &owner).ok()?.1);
                 match service {
                     Some(service) => self.allocate_missing(&service).await,
                     None => Ok(()),
@@ -136,9 +138,9 @@ impl Repair<'_> {
     async fn allocate_missing(&self, service: &KeyValue) -> Result<(), Status> {
         let (storage, kind, view) = (self.storage(), self.kind("", "services")?, self.storage().store.view());
         let Some((owner, requests)) = owner_and_requests(&kind, service) else { return Ok(()) };
-        let is_open = |request: &AllocationRequest, value: &str| {
-            let open = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
-            open.iter().any(|(range, _)| range.contains(value))
+        let is_allocatable = |request: &AllocationRequest, value: &str| {
+            let allocatable = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
+            allocatable.iter().any(|(range, _)| range.contains(value))
         };
         for request in requests {
             let Some(value) = &request.value else { continue };
@@ -146,7 +148,7 @@ impl Repair<'_> {
             let problem = match view.get(&key) {
                 Some(entry) if owner.owns(request.pool, &entry) => continue,
                 Some(_) => AllocationError::AlreadyAllocated,
-                None if !is_open(&request, value) => AllocationError::OutOfRange,
+                None if !is_allocatable(&request, value) => AllocationError::OutOfRange,
                 None => {
                     let guards = vec![Guard::Revision(service.key.clone(), service.mod_revision), Guard::Absent(key)];
                     if !self.commit_repair(guards, owner.allocate(self.server, &request, value)?).await? {

@@ -19,11 +19,11 @@ pub(crate) fn scale_paths(def: &KindDef) -> ScalePaths {
 
 /// Sets the value at a dotted path, and creates missing parents.
 pub(crate) fn set_at(obj: &mut Value, path: &str, value: Value) {
-    let target = path.split('.').fold(obj, |inner, name| {
-        if !inner.is_object() {
-            *inner = json!({});
+    let target = path.split('.').fold(obj, |parent, name| {
+        if !parent.is_object() {
+            *parent = json!({});
         }
-        &mut inner[name]
+        &mut parent[name]
     });
     *target = value;
 }
@@ -44,8 +44,10 @@ pub(crate) fn scale_from_tree(def: &KindDef, tree: &Value) -> Result<Value, Stat
     let selector = tree::at(tree, &paths.selector);
     let selector = match selector {
         _ if def.is_custom() => selector.and_then(Value::as_str).unwrap_or_default().to_owned(),
-        Some(s) if s.get("matchLabels").is_some() || s.get("matchExpressions").is_some() => {
-            Selector::from_object(Some(s)).map_err(Status::internal)?.to_string()
+        Some(label_selector)
+            if label_selector.get("matchLabels").is_some() || label_selector.get("matchExpressions").is_some() =>
+        {
+            Selector::from_object(Some(label_selector)).map_err(Status::internal)?.to_string()
         }
         // Older kinds, such as ReplicationController, use a plain map of labels as their selector.
         other => Selector::from_map(other).to_string(),

@@ -27,8 +27,12 @@ pub(crate) fn served_schema(resource: &Resource) -> Result<SchemaNode, Status> {
 }
 
 /// Returns the API version of a subresource's body, such as `v1` or `policy/v1`.
-pub(crate) fn api_version_of(sub: &Subresource) -> String {
-    if sub.group.is_empty() { sub.version.to_string() } else { format!("{}/{}", sub.group, sub.version) }
+pub(crate) fn api_version_of(subresource: &Subresource) -> String {
+    if subresource.group.is_empty() {
+        subresource.version.to_string()
+    } else {
+        format!("{}/{}", subresource.group, subresource.version)
+    }
 }
 
 /// Returns the name of a built-in kind's OpenAPI definition, such as `io.k8s.api.core.v1.Binding`.

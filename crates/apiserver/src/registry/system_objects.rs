@@ -29,14 +29,14 @@ impl SystemObject {
         let text = |path: &str| body.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let (api_version, kind) = (text("/apiVersion"), text("/kind"));
         let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-        let served = by_kind(group, &kind).and_then(|def| kinds.by_plural(group, &def.plural));
-        let Some(served) = served else {
+        let served_kind = by_kind(group, &kind).and_then(|def| kinds.by_plural(group, &def.plural));
+        let Some(served_kind) = served_kind else {
             let source = Status::internal(format!("no kind {kind} in {api_version}"));
             return Err(Error::Bootstrap { object_name: text("/metadata/name"), source });
         };
         let namespace = text("/metadata/namespace");
-        let key = served.cache.keys().object(&namespace, &text("/metadata/name"));
-        Ok(Self { resource: Resource::new(group, version, &served.def.plural), namespace, key, body })
+        let key = served_kind.cache.keys().object(&namespace, &text("/metadata/name"));
+        Ok(Self { resource: Resource::new(group, version, &served_kind.def.plural), namespace, key, body })
     }
 
     /// Returns the key prefix to watch: the whole kind for a cluster-scoped object, since such kinds have few objects,
@@ -61,8 +61,8 @@ impl SystemObjects {
     /// # Errors
     /// When the store has stopped, or for an object of an unknown kind.
     pub(super) fn watch(storage: &Storage, bodies: Vec<Value>) -> Result<Self, Error> {
-        let read = |body| SystemObject::new(&storage.kinds, body);
-        let objects = bodies.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        let to_system_object = |body| SystemObject::new(&storage.kinds, body);
+        let objects = bodies.into_iter().map(to_system_object).collect::<Result<Vec<_>, _>>()?;
         let prefixes: BTreeSet<Bytes> = objects.iter().map(|object| object.watch_prefix(&storage.kinds)).collect();
         let watches = prefixes.into_iter().map(|prefix| storage.store.watch(prefix, 0)).collect::<Result<_, _>>()?;
         Ok(Self { objects, watches })
@@ -73,14 +73,14 @@ impl SystemObjects {
     /// # Errors
     /// When the store cannot be written.
     pub(super) async fn create_missing(&mut self, store: &dyn Store, client: &dyn Transport) -> Result<(), Error> {
-        let missing = |o: &&SystemObject| store.get(&o.key).is_none();
+        let is_missing = |o: &&SystemObject| store.get(&o.key).is_none();
         let create = |o: &SystemObject| {
             let (resource, namespace, body) = (o.resource.clone(), o.namespace.clone(), o.body.clone());
             async move { create_if_missing(client, &resource, &namespace, body).await }
         };
         for namespaced in [false, true] {
             let batch = self.objects.iter().filter(|o| o.namespace.is_empty() != namespaced);
-            try_join_all(batch.filter(missing).map(create)).await?;
+            try_join_all(batch.filter(is_missing).map(create)).await?;
         }
         Ok(())
     }

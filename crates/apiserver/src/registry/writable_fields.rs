@@ -59,12 +59,14 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
                 tree::copy(spec, requested, "resources");
             }
             for list in ["spec.containers", "spec.initContainers"] {
-                let requested: HashMap<&str, &Value> =
-                    tree::list(&body, list).iter().map(|c| (tree::text(c, "name"), c)).collect();
-                tree::for_each(obj, list, |c| {
-                    if let Some(requested) = requested.get(tree::text(c, "name")) {
-                        tree::copy(c, requested, "resources");
-                        tree::copy(c, requested, "resizePolicy");
+                let requested: HashMap<&str, &Value> = tree::list(&body, list)
+                    .iter()
+                    .map(|container| (tree::text(container, "name"), container))
+                    .collect();
+                tree::for_each(obj, list, |container| {
+                    if let Some(requested) = requested.get(tree::text(container, "name")) {
+                        tree::copy(container, requested, "resources");
+                        tree::copy(container, requested, "resizePolicy");
                     }
                 });
             }

@@ -145,9 +145,9 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let name = metadata::text(obj, "name");
         let mut status = Status::already_exists(&def.group, &def.plural, name);
-        if self.server.storage.kinds.by_plural(&def.group, &def.plural).is_some_and(|k| {
-            k.cache
-                .get(k.cache.keys().suffix(self.namespace, name).as_bytes())
+        if self.server.storage.kinds.by_plural(&def.group, &def.plural).is_some_and(|kind| {
+            kind.cache
+                .get(kind.cache.keys().suffix(self.namespace, name).as_bytes())
                 .is_some_and(|o| o.metadata.deletion_timestamp.is_some())
         }) {
             status.message = format!("object is being deleted: {}", status.message);
@@ -168,8 +168,11 @@ impl ObjectWriter<'_> {
             let Some(old) = stored else {
                 let mut obj = new_state?;
                 // Permission to update or patch an object does not include permission to create it.
-                let create = Verb::Create.as_str().into();
-                self.server.access.check_access(&Attributes { verb: create, ..self.auth.attributes.clone() }).await?;
+                let create_verb = Verb::Create.as_str().into();
+                self.server
+                    .access
+                    .check_access(&Attributes { verb: create_verb, ..self.auth.attributes.clone() })
+                    .await?;
                 // A resource version precondition does not apply to a new object.
                 metadata::fields_mut(&mut obj).remove("resourceVersion");
                 return self.create(obj).await;
@@ -200,9 +203,9 @@ impl ObjectWriter<'_> {
         reset_fields(def, self.subresource, &mut obj, &old.tree);
         self.update_managed_fields(&mut obj, Some(&old.tree))?;
         self.update_managers_of_other_versions(&mut obj, &old.tree).await?;
-        let is_changed = self.mutate(Operation::Update, &mut obj, Some(&old.tree)).await?;
+        let changed_by_admission = self.mutate(Operation::Update, &mut obj, Some(&old.tree)).await?;
         metadata::keep_system_fields(&mut obj, &old.tree);
-        if is_changed {
+        if changed_by_admission {
             reset_fields(def, self.subresource, &mut obj, &old.tree);
         }
         def.strategy.prepare(&self.context(), &mut obj, Some(&old.tree));

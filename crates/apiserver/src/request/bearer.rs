@@ -33,7 +33,7 @@ fn subprotocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 /// # Errors
 /// The reason for a 401.
 pub(crate) fn take_subprotocol_token(headers: &mut HeaderMap) -> Result<Option<String>, &'static str> {
-    let (tokens, others): (Vec<&str>, Vec<&str>) =
+    let (tokens, other_subprotocols): (Vec<&str>, Vec<&str>) =
         subprotocols(headers).partition(|name| name.starts_with(TOKEN_SUBPROTOCOL_PREFIX));
     if tokens.is_empty() {
         return Ok(None);
@@ -41,14 +41,16 @@ pub(crate) fn take_subprotocol_token(headers: &mut HeaderMap) -> Result<Option<S
     let token = match tokens[..] {
         _ if !is_websocket(headers) => Ok(None),
         // The response must name a subprotocol, and that cannot be the one with the token.
-        _ if others.is_empty() => Err("missing additional subprotocol"),
+        _ if other_subprotocols.is_empty() => Err("missing additional subprotocol"),
         [subprotocol] => decode(subprotocol),
         _ => Err("the subprotocols contain several tokens"),
     };
-    let others = HeaderValue::try_from(others.join(", ")).ok().filter(|others| !others.is_empty());
+    let other_subprotocols = HeaderValue::try_from(other_subprotocols.join(", "))
+        .ok()
+        .filter(|other_subprotocols| !other_subprotocols.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
-    if let Some(others) = others {
-        headers.insert(SEC_WEBSOCKET_PROTOCOL, others);
+    if let Some(other_subprotocols) = other_subprotocols {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, other_subprotocols);
     }
     token
 }

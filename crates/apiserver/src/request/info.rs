@@ -89,9 +89,9 @@ impl RequestInfo {
     pub fn parse(method: &Method, path: &str, query: Option<&str>) -> Result<Self, Status> {
         let query = Query::parse(query);
         // No resource has an empty segment in its path, but a proxied path may.
-        let is_clean =
+        let has_no_empty_segment =
             |parts: &ResourcePath| !path[..path.len() - parts.subpath.len()].trim_end_matches('/').contains("//");
-        let Some(parts) = ResourcePath::parse(path)?.filter(is_clean) else {
+        let Some(parts) = ResourcePath::parse(path)?.filter(has_no_empty_segment) else {
             return Ok(Self::non_resource(method, path, query));
         };
         let verb = parts.verb(method, &query);
@@ -144,8 +144,8 @@ pub(crate) fn is_connection(subresource: &str) -> bool {
     matches!(subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 
-fn is_namespace_object(a: &Attributes) -> bool {
-    a.group.is_empty() && a.resource == NAMESPACES && a.namespace == a.name
+fn is_namespace_object(attributes: &Attributes) -> bool {
+    attributes.group.is_empty() && attributes.resource == NAMESPACES && attributes.namespace == attributes.name
 }
 
 /// The path segment that precedes a namespace's name.
@@ -168,12 +168,13 @@ struct ResourcePath {
 impl ResourcePath {
     /// Parses a path; returns None when it names no resource.
     fn parse(path: &str) -> Result<Option<Self>, Status> {
-        let mut segments = path.trim_start_matches('/').split('/').filter(|s| !s.is_empty()).peekable();
+        let mut segments =
+            path.trim_start_matches('/').split('/').filter(|raw_subresource| !raw_subresource.is_empty()).peekable();
         let mut parsed = Self::default();
         match segments.next() {
             Some("api") => {}
             Some("apis") => match segments.next() {
-                Some(g) => parsed.group = decode_segment(g)?,
+                Some(group) => parsed.group = decode_segment(group)?,
                 None => return Ok(None),
             },
             _ => return Ok(None),
@@ -184,38 +185,38 @@ impl ResourcePath {
         let Some(first) = segments.next() else { return Ok(None) };
         let first = decode_segment(first)?;
         if first == NAMESPACES {
-            let Some(ns) = segments.next() else {
+            let Some(namespace) = segments.next() else {
                 parsed.resource = first;
                 return Ok(Some(parsed));
             };
-            parsed.namespace = decode_segment(ns)?;
+            parsed.namespace = decode_segment(namespace)?;
             let next = segments.next();
             let segment = next.map(decode_segment).transpose()?.unwrap_or_default();
             if segment.is_empty() || NAMESPACE_SUBRESOURCES.contains(&segment.as_str()) {
                 parsed.resource = first;
                 parsed.name = parsed.namespace.clone();
                 parsed.subresource = segment;
-                parsed.subpath = next.map(|s| rest_after(path, s)).unwrap_or_default();
+                parsed.subpath = next.map(|raw_subresource| rest_after(path, raw_subresource)).unwrap_or_default();
                 return Ok(Some(parsed));
             }
             parsed.resource = segment;
         } else {
             parsed.resource = first;
         }
-        if let Some(n) = segments.next() {
-            parsed.name = decode_segment(n)?;
+        if let Some(name) = segments.next() {
+            parsed.name = decode_segment(name)?;
         }
-        if let Some(s) = segments.next() {
-            parsed.subresource = decode_segment(s)?;
-            parsed.subpath = rest_after(path, s);
+        if let Some(raw_subresource) = segments.next() {
+            parsed.subresource = decode_segment(raw_subresource)?;
+            parsed.subpath = rest_after(path, raw_subresource);
         }
         Ok(Some(parsed))
     }
 
     fn verb(&self, method: &Method, query: &Query) -> Verb {
-        let watch = self.watch || query.flag("watch");
+        let wants_watch = self.watch || query.flag("watch");
         match *method {
-            Method::GET | Method::HEAD if self.watch || self.name.is_empty() && watch => Verb::Watch,
+            Method::GET | Method::HEAD if self.watch || self.name.is_empty() && wants_watch => Verb::Watch,
             Method::GET | Method::HEAD if self.name.is_empty() => Verb::List,
             Method::GET | Method::HEAD => Verb::Get,
             Method::POST => Verb::Create,
@@ -290,13 +291,22 @@ mod tests {
         let method = Method::from_bytes(method.as_bytes()).expect("a test method");
         match RequestInfo::parse(&method, uri.path(), uri.query()) {
             Err(s) => format!("{}", s.code),
-            Ok(i) if !i.attributes.is_resource() => format!("path {} {}", i.attributes.verb, i.attributes.path),
-            Ok(i) => {
-                let a = &i.attributes;
-                let mut s =
-                    format!("{} {}/{} {} ns={} name={}", a.verb, a.group, a.version, a.resource, a.namespace, a.name);
-                if !a.subresource.is_empty() {
-                    s += &format!(" sub={}{}", a.subresource, i.subpath);
+            Ok(info) if !info.attributes.is_resource() => {
+                format!("path {} {}", info.attributes.verb, info.attributes.path)
+            }
+            Ok(info) => {
+                let attributes = &info.attributes;
+                let mut s = format!(
+                    "{} {}/{} {} ns={} name={}",
+                    attributes.verb,
+                    attributes.group,
+                    attributes.version,
+                    attributes.resource,
+                    attributes.namespace,
+                    attributes.name
+                );
+                if !attributes.subresource.is_empty() {
+                    s += &format!(" sub={}{}", attributes.subresource, info.subpath);
                 }
                 s
             }
@@ -305,7 +315,7 @@ mod tests {
 
     #[test]
     fn watch_path_with_a_name_becomes_a_field_selector() {
-        let select = |uri: &str| {
+        let name_and_selector = |uri: &str| {
             let uri: http::Uri = uri.parse().expect("a test uri");
             let info = RequestInfo::parse(&Method::GET, uri.path(), uri.query()).expect("a request");
             (info.attributes.name, info.attributes.field_selector)
@@ -323,21 +333,21 @@ mod tests {
             ("/api/v1/secrets?watch=1&fieldSelector=metadata.name%3Dc", "c", "metadata.name=c"),
         ];
         for (uri, name, selector) in cases {
-            assert_eq!(select(uri), (name.to_owned(), selector.to_owned()), "{uri}");
+            assert_eq!(name_and_selector(uri), (name.to_owned(), selector.to_owned()), "{uri}");
         }
     }
 
     #[test]
     fn in_process_requests_have_the_same_attributes_as_http_requests() {
-        let get = |group: &str, plural: &str, namespace: &str, uri: &str| {
+        let assert_same_attributes = |group: &str, plural: &str, namespace: &str, uri: &str| {
             let resource = Resource::new(group, "v1", plural);
             let info = RequestInfo::for_resource(Verb::Get, &resource, namespace, "a", "", Query::default());
             let parsed = RequestInfo::parse(&Method::GET, uri, None).expect("a request");
             assert_eq!((info.verb, info.attributes), (parsed.verb, parsed.attributes), "{uri}");
         };
-        get("", "namespaces", "", "/api/v1/namespaces/a");
-        get("", "nodes", "", "/api/v1/nodes/a");
-        get("apps", "deployments", "b", "/apis/apps/v1/namespaces/b/deployments/a");
+        assert_same_attributes("", "namespaces", "", "/api/v1/namespaces/a");
+        assert_same_attributes("", "nodes", "", "/api/v1/nodes/a");
+        assert_same_attributes("apps", "deployments", "b", "/apis/apps/v1/namespaces/b/deployments/a");
     }
 
     #[test]

@@ -61,14 +61,14 @@ pub(crate) async fn run_http(
     if let Some(console_file) = console::serve(server, &parts) {
         return Ok(console_file);
     }
-    let token = bearer::take_subprotocol_token(&mut parts.headers);
+    let subprotocol_token = bearer::take_subprotocol_token(&mut parts.headers);
     let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
     context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
     let request_timeout = time_limit(server, &info)?;
     context.long_running = request_timeout.is_none();
     let work = pin!(async {
         let labels = RequestLabels::of(&info);
-        let caller = authenticate_caller(server, &parts, token, &info, context).await?;
+        let caller = authenticate_caller(server, &parts, subprotocol_token, &info, context).await?;
         let seat = match request_timeout {
             Some(_) => {
                 let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
@@ -204,8 +204,8 @@ async fn dispatch_and_await_api_change(
     payload: RequestBody,
 ) -> Result<VerbOutput, Status> {
     let def = resource.def();
-    let groups = [definition::GROUP, webhook::GROUP, aggregation::GROUP];
-    let extends_api = auth.verb.is_mutating() && groups.contains(&def.group.as_str());
+    let extension_groups = [definition::GROUP, webhook::GROUP, aggregation::GROUP];
+    let extends_api = auth.verb.is_mutating() && extension_groups.contains(&def.group.as_str());
     let output = dispatch(server, resource, auth, payload).await?;
     if extends_api && let Err(status) = server.storage.wait_for_definitions().await {
         // Returning an error would wrongly suggest to the client that nothing was written.

@@ -38,8 +38,8 @@ impl WriteOptions {
             Some(v) => return Err(unsupported_option(kind, "fieldValidation", v, &["", "Ignore", "Strict", "Warn"])),
         };
         let requested_manager = query.get("fieldManager");
-        if let Some(m) = requested_manager {
-            check_manager(m, kind)?;
+        if let Some(manager_name) = requested_manager {
+            check_manager(manager_name, kind)?;
         }
         let manager = requested_manager.map_or_else(|| default_manager(user_agent), str::to_owned);
         Ok(Self {
@@ -59,8 +59,8 @@ fn check_manager(manager: &str, kind: &str) -> Result<(), Status> {
         return Err(invalid_option(kind, "fieldManager", "FieldValueTooLong", message));
     }
     let is_printable = |c: char| c == ' ' || !(c.is_control() || c.is_whitespace());
-    if let Some((at, c)) = manager.char_indices().find(|(_, c)| !is_printable(*c)) {
-        let reason = format!("invalid character U+{:04X} (at position {at})", u32::from(c));
+    if let Some((position, c)) = manager.char_indices().find(|(_, c)| !is_printable(*c)) {
+        let reason = format!("invalid character U+{:04X} (at position {position})", u32::from(c));
         return Err(invalid_option(
             kind,
             "fieldManager",
@@ -129,11 +129,11 @@ impl DeleteOptions {
         }
         let text = |v: &Value| v.as_str().filter(|s| !s.is_empty()).map(str::to_owned);
         let dry_run_values = body["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let orphan = body["orphanDependents"].as_bool();
+        let orphan_dependents = body["orphanDependents"].as_bool();
         Ok(Self {
             grace_period_seconds: body["gracePeriodSeconds"].as_i64(),
-            propagation_policy: resolve_propagation_policy(text(&body["propagationPolicy"]), orphan)?,
-            returns_202_if_pending: orphan == Some(false),
+            propagation_policy: resolve_propagation_policy(text(&body["propagationPolicy"]), orphan_dependents)?,
+            returns_202_if_pending: orphan_dependents == Some(false),
             uid: text(&body["preconditions"]["uid"]),
             revision: text(&body["preconditions"]["resourceVersion"]),
             dry_run: parse_dry_run(dry_run_values, DELETE_OPTIONS)?,
@@ -143,11 +143,11 @@ impl DeleteOptions {
 
     fn from_query(query: &Query) -> Result<Self, Status> {
         let text = |name: &str| query.get(name).map(str::to_owned);
-        let orphan = query.optional_flag("orphanDependents");
+        let orphan_dependents = query.optional_flag("orphanDependents");
         Ok(Self {
             grace_period_seconds: query.integer("gracePeriodSeconds")?,
-            propagation_policy: resolve_propagation_policy(text("propagationPolicy"), orphan)?,
-            returns_202_if_pending: orphan == Some(false),
+            propagation_policy: resolve_propagation_policy(text("propagationPolicy"), orphan_dependents)?,
+            returns_202_if_pending: orphan_dependents == Some(false),
             uid: text("uid"),
             revision: text("resourceVersion"),
             ..Self::default()
@@ -157,8 +157,11 @@ impl DeleteOptions {
 
 const POLICIES: [&str; 3] = ["Foreground", "Background", "Orphan"];
 
-fn resolve_propagation_policy(policy: Option<String>, orphan: Option<bool>) -> Result<Option<String>, Status> {
-    match (policy, orphan) {
+fn resolve_propagation_policy(
+    policy: Option<String>,
+    orphan_dependents: Option<bool>,
+) -> Result<Option<String>, Status> {
+    match (policy, orphan_dependents) {
         (Some(policy), None) if !POLICIES.contains(&policy.as_str()) => {
             let supported = [&POLICIES[..], &["nil"]].concat();
             Err(unsupported_option(DELETE_OPTIONS, "propagationPolicy", policy, &supported))
@@ -170,6 +173,6 @@ fn resolve_propagation_policy(policy: Option<String>, orphan: Option<bool>) -> R
         }
         (None, Some(true)) => Ok(Some("Orphan".into())),
         (None, Some(false)) => Ok(Some("Background".into())),
-        (p, None) => Ok(p),
+        (policy, None) => Ok(policy),
     }
 }

@@ -309,9 +309,9 @@ mod tests {
     async fn size_hint_of_a_stored_list_is_exact() {
         for (count, size) in [(0, 0), (1, 10), (5, 100_000), (400, 1_000)] {
             let body = Body::items(ListBody::stored("{\"items\":[".into(), vec![object(size); count]));
-            let announced = http_body::Body::size_hint(&body).exact();
+            let announced_size = http_body::Body::size_hint(&body).exact();
             let bytes = body.collect().await.expect("no errors").to_bytes();
-            assert_eq!(announced, Some(bytes.len() as u64));
+            assert_eq!(announced_size, Some(bytes.len() as u64));
             let parsed: serde_json::Value = serde_json::from_slice(&bytes).expect("valid JSON");
             assert_eq!(parsed["items"].as_array().map(Vec::len), Some(count));
         }
@@ -319,15 +319,16 @@ mod tests {
 
     #[tokio::test]
     async fn gzip_list_is_sent_in_chunks_and_decompresses_completely() {
-        let (mut body, mut gzip, mut pieces) = (Vec::new(), Vec::new(), 0);
+        let (mut decompressed, mut compressed, mut pieces) = (Vec::new(), Vec::new(), 0);
         let items = || ListBody::stored("{\"items\":[".into(), (0..3_000).map(|i| object(i % 2_000)).collect());
         let mut response = Body::gzip(items());
         while let Some(frame) = response.frame().await {
-            gzip.extend(frame.expect("no errors").into_data().expect("data"));
+            compressed.extend(frame.expect("no errors").into_data().expect("data"));
             pieces += 1;
         }
-        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(gzip.as_slice()), &mut body).expect("gzip");
-        assert_eq!(body, items().into_bytes().expect("a list"));
-        assert!(pieces > 1 || gzip.len() < MIN_GZIP_CHUNK, "{} bytes in one piece", gzip.len());
+        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(compressed.as_slice()), &mut decompressed)
+            .expect("gzip");
+        assert_eq!(decompressed, items().into_bytes().expect("a list"));
+        assert!(pieces > 1 || compressed.len() < MIN_GZIP_CHUNK, "{} bytes in one piece", compressed.len());
     }
 }

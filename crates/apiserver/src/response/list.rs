@@ -67,8 +67,9 @@ pub async fn render_protobuf(
     negotiated: &Negotiated,
 ) -> Result<Vec<Bytes>, Status> {
     let (def, served) = (resource.def(), resource.served());
-    let partial = (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta);
-    let (message, header) = match partial {
+    let partial_version =
+        (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta);
+    let (message, header) = match partial_version {
         Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
         None => (
             ChunkedMessage::new(&def.api_version(served), &def.list_kind),
@@ -84,7 +85,7 @@ pub async fn render_protobuf(
     });
     let parts = futures::stream::iter(batches).map(|batch| {
         let (resource, message) = (resource.clone(), message.clone());
-        let encode = move || message.items(&items_json(&resource, batch, partial)?).map(Bytes::from);
+        let encode = move || message.items(&items_json(&resource, batch, partial_version)?).map(Bytes::from);
         async {
             tokio::task::spawn_blocking(encode)
                 .await
@@ -101,9 +102,13 @@ pub async fn render_protobuf(
     Ok(pieces)
 }
 
-/// Encodes each object as JSON in the requested version, or only its metadata if `partial` is set.
-fn items_json(resource: &Resource, items: Vec<Object>, partial: Option<MetaVersion>) -> Result<Vec<Bytes>, Status> {
-    if let Some(version) = partial {
+/// Encodes each object as JSON in the requested version, or only its metadata if `partial_version` is set.
+fn items_json(
+    resource: &Resource,
+    items: Vec<Object>,
+    partial_version: Option<MetaVersion>,
+) -> Result<Vec<Bytes>, Status> {
+    if let Some(version) = partial_version {
         return items.iter().map(|o| partial::render(o, version)).collect();
     }
     if resource.is_stored_form() {
@@ -119,13 +124,13 @@ fn partial_header(page: &ListPage, version: MetaVersion) -> String {
 
 /// Returns the list's own metadata.
 fn metadata(page: &ListPage) -> Value {
-    let mut m = Map::new();
-    m.insert("resourceVersion".into(), page.revision.to_string().into());
-    if let Some(next) = &page.continue_token {
-        m.insert("continue".into(), next.clone().into());
+    let mut fields = Map::new();
+    fields.insert("resourceVersion".into(), page.revision.to_string().into());
+    if let Some(token) = &page.continue_token {
+        fields.insert("continue".into(), token.clone().into());
     }
     if let Some(remaining) = page.remaining_item_count {
-        m.insert("remainingItemCount".into(), remaining.into());
+        fields.insert("remainingItemCount".into(), remaining.into());
     }
-    Value::Object(m)
+    Value::Object(fields)
 }

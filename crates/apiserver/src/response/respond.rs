@@ -80,11 +80,11 @@ fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Respons
     if !negotiated.gzip {
         return Ok(response(StatusCode::OK, MediaType::Json.as_str(), Body::items(items)));
     }
-    let first = items.next().transpose()?.unwrap_or_default();
+    let first_chunk = items.next().transpose()?.unwrap_or_default();
     if items.is_finished() {
-        return Ok(chunked_response(StatusCode::OK, vec![first], negotiated));
+        return Ok(chunked_response(StatusCode::OK, vec![first_chunk], negotiated));
     }
-    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first)).chain(items), negotiated))
+    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first_chunk)).chain(items), negotiated))
 }
 
 /// Maximum total size of a list's items, in bytes, for the list to be included in the audit log. Larger lists are not
@@ -174,10 +174,10 @@ fn gzip_response<I>(code: StatusCode, pieces: I, negotiated: &Negotiated) -> Res
 where
     I: Iterator<Item = Result<Bytes, Status>> + Send + 'static,
 {
-    let mut r = response(code, negotiated.media.as_str(), Body::gzip(pieces));
-    r.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    r.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
-    r
+    let mut http_response = response(code, negotiated.media.as_str(), Body::gzip(pieces));
+    http_response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    http_response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    http_response
 }
 
 /// Encodes a JSON document in the negotiated media type.
@@ -241,19 +241,19 @@ fn pretty_print(json: &[u8]) -> Vec<u8> {
 
 /// Returns a response with the headers that all API responses share.
 pub fn response(code: StatusCode, media: &'static str, body: Body) -> Response<Body> {
-    let mut r = Response::new(body);
-    *r.status_mut() = code;
-    let headers = r.headers_mut();
+    let mut http_response = Response::new(body);
+    *http_response.status_mut() = code;
+    let headers = http_response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
-    r
+    http_response
 }
 
 /// Returns a plain text response.
 pub fn text_response(code: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let mut r = response(code, "text/plain; charset=utf-8", Body::full(text));
-    r.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    r
+    let mut http_response = response(code, "text/plain; charset=utf-8", Body::full(text));
+    http_response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    http_response
 }
 
 /// Returns 404 for a path that is not served.
@@ -265,15 +265,15 @@ pub(crate) fn page_not_found() -> Response<Body> {
 pub fn error_response(status: &Status, negotiated: &Negotiated) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let json = status.to_json();
-    let mut r = status_response(code, json.clone(), negotiated)
+    let mut http_response = status_response(code, json.clone(), negotiated)
         .unwrap_or_else(|_| response(code, MediaType::Json.as_str(), Body::full(json)));
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {
-        r.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+        http_response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
     if status.reason == Reason::Forbidden {
-        r.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        http_response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     }
-    r
+    http_response
 }
 
 #[cfg(test)]

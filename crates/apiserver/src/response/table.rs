@@ -52,11 +52,11 @@ impl TableWriter {
     /// # Errors
     /// 500 when the stored object is not valid JSON.
     pub fn write(&self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
-        let (def, computed) = (self.resource.def(), OnceCell::new());
+        let (def, uncached_row) = (self.resource.def(), OnceCell::new());
         // An object caches its row for one API version only. Other API versions may have different columns.
         let row = if def.is_custom() && def.storage_resource.is_some() {
             let row = self.row(object)?;
-            computed.get_or_init(|| row)
+            uncached_row.get_or_init(|| row)
         } else {
             object.metadata.table_row.get_or_try_init(|| self.row(object))?
         };

@@ -59,8 +59,8 @@ impl WatchEncoder {
         Self { resource, representation, meta: negotiated.meta, media: negotiated.media, clock, send_columns }
     }
 
-    fn encode_event(&mut self, item: &WatcherEvent) -> Bytes {
-        let frame = match item {
+    fn encode_event(&mut self, event: &WatcherEvent) -> Bytes {
+        let frame = match event {
             WatcherEvent::Initial(object) => self.encode_object(EventType::Added, object),
             WatcherEvent::Change(event_type, change) if self.send_columns => self.encode_change(*event_type, change),
             WatcherEvent::Change(event_type, change) => Ok(change.frame(self.frame_key(*event_type), || {
@@ -71,7 +71,7 @@ impl WatchEncoder {
             }
         };
         // Only the first table of a stream describes its columns.
-        self.send_columns &= matches!(item, WatcherEvent::Bookmark(..));
+        self.send_columns &= matches!(event, WatcherEvent::Bookmark(..));
         frame.unwrap_or_else(|status| self.encode_error(&status))
     }
 
@@ -132,22 +132,22 @@ impl WatchEncoder {
         self.encode_frame("ERROR", &[&status.to_json()]).unwrap_or_default()
     }
 
-    /// Encodes an event. Concatenating the pieces in `object` gives the JSON of its object.
-    fn encode_frame(&self, event_type: &str, object: &[&[u8]]) -> Result<Bytes, Status> {
+    /// Encodes an event. Concatenating the pieces in `object_pieces` gives the JSON of its object.
+    fn encode_frame(&self, event_type: &str, object_pieces: &[&[u8]]) -> Result<Bytes, Status> {
         match self.media {
-            MediaType::Protobuf => protobuf_frame(event_type, &object.concat()),
-            MediaType::Json | MediaType::Yaml => Ok(json_line(event_type, object)),
+            MediaType::Protobuf => protobuf_frame(event_type, &object_pieces.concat()),
+            MediaType::Json | MediaType::Yaml => Ok(json_line(event_type, object_pieces)),
         }
     }
 }
 
-fn json_line(event_type: &str, object: &[&[u8]]) -> Bytes {
-    let len = object.iter().map(|p| p.len()).sum::<usize>() + event_type.len() + 24;
+fn json_line(event_type: &str, object_pieces: &[&[u8]]) -> Bytes {
+    let len = object_pieces.iter().map(|p| p.len()).sum::<usize>() + event_type.len() + 24;
     let mut out = Vec::with_capacity(len);
     out.extend_from_slice(b"{\"type\":\"");
     out.extend_from_slice(event_type.as_bytes());
     out.extend_from_slice(b"\",\"object\":");
-    object.iter().for_each(|p| out.extend_from_slice(p));
+    object_pieces.iter().for_each(|p| out.extend_from_slice(p));
     out.extend_from_slice(b"}\n");
     out.into()
 }
@@ -161,14 +161,14 @@ fn protobuf_frame(event_type: &str, object: &[u8]) -> Result<Bytes, Status> {
 struct StreamState {
     watcher: ResourceWatcher,
     encoder: WatchEncoder,
-    items: Vec<WatcherEvent>,
+    events: Vec<WatcherEvent>,
     ended: bool,
 }
 
 /// Returns the response stream for a watch. All frames that are ready are sent as one chunk.
 pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
     futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
-        let bytes = match state.next_items().await? {
+        let bytes = match state.next_events().await? {
             Ok(()) => state.frames(),
             Err(error_frame) => error_frame,
         };
@@ -179,28 +179,28 @@ pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'sta
 
 /// Returns the events of a watch one by one, for WebSocket, where each event is a message.
 pub fn message_stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
-    let skip = if encoder.media == MediaType::Protobuf { LENGTH_PREFIX_BYTES } else { 0 };
+    let prefix_len = if encoder.media == MediaType::Protobuf { LENGTH_PREFIX_BYTES } else { 0 };
     futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
-        let frames = match state.next_items().await? {
-            Ok(()) => std::mem::take(&mut state.items).iter().map(|item| state.encoder.encode_event(item)).collect(),
+        let frames = match state.next_events().await? {
+            Ok(()) => std::mem::take(&mut state.events).iter().map(|event| state.encoder.encode_event(event)).collect(),
             Err(error_frame) => vec![error_frame],
         };
         Some((futures::stream::iter(frames), state))
     })
     .flatten()
-    .map(move |frame| frame.slice(skip.min(frame.len())..))
+    .map(move |frame| frame.slice(prefix_len.min(frame.len())..))
     .boxed()
 }
 
 impl StreamState {
     fn new(watcher: ResourceWatcher, encoder: WatchEncoder) -> Self {
-        Self { watcher, encoder, items: Vec::new(), ended: false }
+        Self { watcher, encoder, events: Vec::new(), ended: false }
     }
 
     /// Waits for the next events. `None` means that the watch has ended; `Err` holds the final ERROR frame.
-    async fn next_items(&mut self) -> Option<Result<(), Bytes>> {
+    async fn next_events(&mut self) -> Option<Result<(), Bytes>> {
         while !self.ended {
-            match self.watcher.next(&mut self.items).await {
+            match self.watcher.next(&mut self.events).await {
                 Ok(false) => return None,
                 Err(status) => {
                     self.ended = true;
@@ -208,7 +208,7 @@ impl StreamState {
                 }
                 // The batch is empty if none of the initial objects in it matched the selector. Wait for the next
                 // batch.
-                Ok(true) if self.items.is_empty() => {}
+                Ok(true) if self.events.is_empty() => {}
                 Ok(true) => return Some(Ok(())),
             }
         }
@@ -216,16 +216,16 @@ impl StreamState {
     }
 
     fn frames(&mut self) -> Bytes {
-        let mut items = std::mem::take(&mut self.items);
-        let bytes = if let [single] = items.as_slice() {
+        let mut events = std::mem::take(&mut self.events);
+        let bytes = if let [single] = events.as_slice() {
             self.encoder.encode_event(single)
         } else {
             let mut out = BytesMut::new();
-            items.iter().for_each(|item| out.extend_from_slice(&self.encoder.encode_event(item)));
+            events.iter().for_each(|event| out.extend_from_slice(&self.encoder.encode_event(event)));
             out.freeze()
         };
-        items.clear();
-        self.items = items;
+        events.clear();
+        self.events = events;
         bytes
     }
 }

@@ -50,9 +50,9 @@ pub(crate) struct RequestContext {
 /// Returns the response to a request that flow control rejects. As in Kubernetes, it is plain text, not a Status.
 pub(super) fn too_many_requests(server: &ServerState, labels: RequestLabels) -> Response<Body> {
     // Only served resources become metric labels, to bound their cardinality.
-    let found = server.storage.kinds.find(&labels.group, &labels.version, &labels.resource);
-    let has_subresource = |found: &Resource| found.def().subresource(&labels.subresource).is_some();
-    let is_served = found.is_some_and(|found| labels.subresource.is_empty() || has_subresource(&found));
+    let resource = server.storage.kinds.find(&labels.group, &labels.version, &labels.resource);
+    let has_subresource = |resource: &Resource| resource.def().subresource(&labels.subresource).is_some();
+    let is_served = resource.is_some_and(|resource| labels.subresource.is_empty() || has_subresource(&resource));
     let labels = if is_served { labels } else { labels.verb_only() };
     server.metrics.count_termination(labels, StatusCode::TOO_MANY_REQUESTS);
     let text = "Too many requests, please try again later.\n";
@@ -172,8 +172,8 @@ pub(super) async fn read_payload(
 
 /// Chooses the format of the response. Responses to clients on the same machine are not compressed, because compression
 /// only slows down a local connection.
-pub(super) fn negotiate_response(parts: &Parts, query: &Query, protobuf: bool) -> Result<Negotiated, Status> {
-    let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf })?;
+pub(super) fn negotiate_response(parts: &Parts, query: &Query, has_protobuf: bool) -> Result<Negotiated, Status> {
+    let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf: has_protobuf })?;
     let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
     Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
