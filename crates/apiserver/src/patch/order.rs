@@ -12,20 +12,20 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 pub(super) fn order_for_apply<T>(items: Vec<(String, T)>, stored_len: usize, desired_order: &[String]) -> Vec<T> {
     let rank_by_key: BTreeMap<&str, usize> = desired_order.iter().enumerate().map(|(i, k)| (k.as_str(), i)).collect();
     let mut values: Vec<Option<T>> = Vec::with_capacity(items.len());
-    let mut ranked: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
+    let mut indexes_by_rank: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
     let mut is_listed_by_index = Vec::with_capacity(items.len());
     for (index, (key, value)) in items.into_iter().enumerate() {
         let rank = rank_by_key.get(key.as_str()).copied();
         if let Some(rank) = rank {
-            ranked.entry(rank).or_default().push_back(index);
+            indexes_by_rank.entry(rank).or_default().push_back(index);
         }
         is_listed_by_index.push(rank.is_some());
         values.push(Some(value));
     }
-    let mut queue: VecDeque<usize> = ranked.into_values().flatten().collect();
+    let mut queue: VecDeque<usize> = indexes_by_rank.into_values().flatten().collect();
     let mut order = Vec::with_capacity(values.len());
-    for (index, ranked) in is_listed_by_index.into_iter().enumerate() {
-        if !ranked {
+    for (index, is_listed) in is_listed_by_index.into_iter().enumerate() {
+        if !is_listed {
             order.push(index);
         } else if index < stored_len {
             // A stored item was at this position. Fill the position with the queued items, up to and including the next
@@ -50,11 +50,11 @@ pub(super) fn order_for_strategic_merge<T>(
     stored_keys: &[String],
     desired_order: &[String],
 ) -> Vec<T> {
-    let (stored_keys, desired_order) = (positions(stored_keys), positions(desired_order));
-    let precedes = |a: &str, b: &str| stored_keys.get(a).zip(stored_keys.get(b)).is_some_and(|(a, b)| a < b);
+    let (stored_positions, desired_positions) = (positions(stored_keys), positions(desired_order));
+    let precedes = |a: &str, b: &str| stored_positions.get(a).zip(stored_positions.get(b)).is_some_and(|(a, b)| a < b);
     let (mut listed, unlisted): (Vec<_>, Vec<_>) =
-        items.into_iter().partition(|(key, _)| desired_order.contains_key(&**key));
-    listed.sort_by_key(|(key, _)| desired_order.get(&**key).copied());
+        items.into_iter().partition(|(key, _)| desired_positions.contains_key(&**key));
+    listed.sort_by_key(|(key, _)| desired_positions.get(&**key).copied());
     let mut ordered = Vec::with_capacity(listed.len() + unlisted.len());
     let mut unlisted = unlisted.into_iter().peekable();
     for (key, item) in listed {

@@ -133,9 +133,9 @@ fn merge_list(
         Some(key) => item.get(key).map(Value::to_string).unwrap_or_default(),
         None => item.to_string(),
     };
-    let patch_ids = patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none());
+    let patch_items = patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none());
     let (stored_ids, patch_ids): (Vec<String>, Vec<String>) =
-        (old.iter().map(id_of).collect(), patch_ids.map(id_of).collect());
+        (old.iter().map(id_of).collect(), patch_items.map(id_of).collect());
     let merged = match merge_key {
         Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY))?,
         None => set_union(old, patch),

@@ -35,8 +35,8 @@ pub(super) fn find_endpoint(
 ) -> Result<Address, Status> {
     let name = &service.metadata.name;
     let slices = endpoint_slices(kinds, service)?;
-    let port = port_name(&deserialize_object::<Service>(service)?, name, port)?;
-    let mut ready_endpoints = ready_endpoints_for_port(&slices, &port);
+    let slice_port_name = port_name(&deserialize_object::<Service>(service)?, name, port)?;
+    let mut ready_endpoints = ready_endpoints_for_port(&slices, &slice_port_name);
     if ready_endpoints.is_empty() {
         return Err(unavailable(format!("no endpoints available for service \"{name}\"")));
     }

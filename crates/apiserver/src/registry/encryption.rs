@@ -119,8 +119,9 @@ impl ObjectDecoder {
 
 impl Decoder for ObjectDecoder {
     fn decode(&self, entry: &KeyValue) -> Option<Object> {
-        let result =
-            self.bytes(entry).and_then(|b| self.metadata_reader.read(&b).map(|h| (h, b)).map_err(|e| e.to_string()));
+        let result = self.bytes(entry).and_then(|json| {
+            self.metadata_reader.read(&json).map(|metadata| (metadata, json)).map_err(|e| e.to_string())
+        });
         match result {
             Ok((metadata, bytes)) => Some(Object { metadata: Arc::new(metadata), revision: entry.mod_revision, bytes }),
             Err(error) => {

@@ -109,8 +109,8 @@ mod tests {
     /// write.
     fn restored(name: &str, change: impl Fn(&mut Value)) -> Option<Value> {
         let def = kinds::find(GROUP, "prioritylevelconfigurations").expect("a kind");
-        let default = default_objects();
-        let default = default
+        let defaults = default_objects();
+        let default = defaults
             .iter()
             .find(|default| default["kind"] == *def.kind && default["metadata"]["name"] == name)
             .expect("a level");

@@ -39,7 +39,8 @@ pub(super) enum ValueRange {
     Ports(u16, u16),
 }
 
-/// A range that is open for allocation, and a guard that checks that it is still open when the transaction commits.
+/// A range from which values may be allocated, and a guard that checks that this is still so when the transaction
+/// commits.
 pub(super) type OpenRange = (ValueRange, Option<Guard>);
 
 impl ValueRange {
@@ -101,13 +102,13 @@ pub(super) fn open_ranges(
         return vec![(ValueRange::Ports(first, last), None)];
     }
     let Some(family) = IpFamily::from_name(&request.class) else { return Vec::new() };
-    let mut configured = configured.services.range(family);
+    let mut configured_range = configured.services.range(family);
     let mut allocatable = Vec::new();
     for entry in service_cidrs(kinds, view) {
         let Ok(tree) = serde_json::from_slice::<Value>(&entry.value) else { continue };
         let is_default = metadata::text(&tree, "name") == DEFAULT_SERVICE_CIDR;
         if is_default {
-            configured = None;
+            configured_range = None;
         }
         if metadata::is_deleting(&tree) {
             continue;
@@ -120,7 +121,7 @@ pub(super) fn open_ranges(
             allocatable.insert(position, (ValueRange::Addresses(range), Some(guard)));
         }
     }
-    allocatable.extend(configured.map(|range| (ValueRange::Addresses(range), None)));
+    allocatable.extend(configured_range.map(|range| (ValueRange::Addresses(range), None)));
     allocatable
 }
 

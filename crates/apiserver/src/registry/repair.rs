@@ -115,9 +115,9 @@ impl Repair<'_> {
         let view = self.storage().store.view();
         let (key, service) = self.service(view.as_ref(), &owner)?;
         let uses_entry = |(service_owner, requests): &(Owner<'_>, Vec<AllocationRequest>)| {
-            requests.iter().any(|s| {
+            requests.iter().any(|request| {
                 service_owner
-                    .key(self.storage(), s, s.value.as_deref().unwrap_or_default())
+                    .key(self.storage(), request, request.value.as_deref().unwrap_or_default())
                     .is_ok_and(|k| k == entry.key)
             })
         };

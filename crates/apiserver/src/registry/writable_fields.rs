@@ -41,8 +41,8 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
             if let Some(body) = obj.as_object_mut() {
                 body.retain(|key, _| is_writable(key) || old.get(key).is_some());
             }
-            let stored = old.as_object().into_iter().flatten().map(|(key, _)| key);
-            stored.filter(|key| !is_writable(key)).for_each(|key| tree::copy(obj, old, key));
+            let stored_keys = old.as_object().into_iter().flatten().map(|(key, _)| key);
+            stored_keys.filter(|key| !is_writable(key)).for_each(|key| tree::copy(obj, old, key));
             if let (Some(metadata), Some(stored)) = (obj.get_mut("metadata"), old.get("metadata")) {
                 def.strategy.metadata_kept_by_status().iter().for_each(|key| tree::copy(metadata, stored, key));
             }

@@ -290,13 +290,13 @@ mod tests {
         let uri: http::Uri = uri.parse().expect("a test uri");
         let method = Method::from_bytes(method.as_bytes()).expect("a test method");
         match RequestInfo::parse(&method, uri.path(), uri.query()) {
-            Err(s) => format!("{}", s.code),
+            Err(status) => format!("{}", status.code),
             Ok(info) if !info.attributes.is_resource() => {
                 format!("path {} {}", info.attributes.verb, info.attributes.path)
             }
             Ok(info) => {
                 let attributes = &info.attributes;
-                let mut s = format!(
+                let mut text = format!(
                     "{} {}/{} {} ns={} name={}",
                     attributes.verb,
                     attributes.group,
@@ -306,9 +306,9 @@ mod tests {
                     attributes.name
                 );
                 if !attributes.subresource.is_empty() {
-                    s += &format!(" sub={}{}", attributes.subresource, info.subpath);
+                    text += &format!(" sub={}{}", attributes.subresource, info.subpath);
                 }
-                s
+                text
             }
         }
     }

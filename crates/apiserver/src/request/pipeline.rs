@@ -152,14 +152,14 @@ async fn serve_resource(
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
     let negotiated = negotiate_response(&parts, &auth.query, codec::has_protobuf(&resource.served().schema))?;
-    let upgrade = auth.verb == Verb::Watch && negotiated.websocket;
-    let upgrade = upgrade.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
-    let upgrade = upgrade.map_err(websocket::not_upgradable)?;
+    let is_websocket_watch = auth.verb == Verb::Watch && negotiated.websocket;
+    let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
+    let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;
     let payload = read_payload(server, &parts.headers, &auth, body).await?;
     let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
     let mut response = respond::respond(output, resource, &negotiated, &server.clock).await?;
     add_warnings(response.headers_mut(), &context.feedback.take_warnings());
-    let Some(headers) = upgrade else { return Ok(response) };
+    let Some(headers) = upgrade_headers else { return Ok(response) };
     let format = if negotiated.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
     Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, response.into_body()))
 }

@@ -43,7 +43,7 @@ impl TableWriter {
     pub fn header(&self, metadata: &Value, with_columns: bool) -> String {
         let definitions = if with_columns { column_definitions(self.resource.def()) } else { Value::Null };
         let mut header = empty_table(metadata, &definitions, self.version).to_string();
-        header.pop();
+        header.pop(); // Removes the closing brace, so that the rows can follow.
         header + ",\"rows\":["
     }
 

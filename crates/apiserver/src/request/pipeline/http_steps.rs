@@ -105,11 +105,11 @@ pub(super) fn time_limit(server: &ServerState, info: &RequestInfo) -> Result<Opt
 pub(super) async fn authenticate_caller(
     server: &ServerState,
     parts: &Parts,
-    token: Result<Option<String>, &'static str>,
+    subprotocol_token: Result<Option<String>, &'static str>,
     info: &RequestInfo,
     context: &mut RequestContext,
 ) -> Result<Caller, Status> {
-    let token = match (bearer::from_header(&parts.headers), &token) {
+    let token = match (bearer::from_header(&parts.headers), &subprotocol_token) {
         (Some(token), _) => Ok(Some(token)),
         (None, Ok(token)) => Ok(token.as_deref()),
         (None, Err(reason)) => Err(reason),
