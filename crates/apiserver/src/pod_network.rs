@@ -78,7 +78,8 @@ impl PodNetwork {
     ) -> Result<Box<dyn Io>, Status> {
         let not_found = || unavailable(format!("service {name:?} not found"));
         let service = self.kinds.get("", "services", namespace, name).ok_or_else(not_found)?;
-        self.connect(&self.pick_endpoint(&service, &port.to_string(), false)?).await
+        let tls = false;
+        self.connect(&self.pick_endpoint(&service, &port.to_string(), tls)?).await
     }
 
     /// Returns the address of one of a Service's ready endpoints, chosen at random. `port` is the number or name of one

@@ -77,8 +77,10 @@ async fn collect_metrics(server: &ServerState, kind: &Kind, objects: Vec<Object>
     let is_pods = kind.def.plural == "pods";
     let objects_with_nodes: Vec<(Object, String)> = objects
         .into_iter()
-        .map(|o| if is_pods { (node_of(&o), o) } else { (o.metadata.name.to_string(), o) })
-        .map(|(node, o)| (o, node))
+        .map(|object| {
+            let node = if is_pods { node_of(&object) } else { object.metadata.name.to_string() };
+            (object, node)
+        })
         .filter(|(_, node)| !node.is_empty())
         .collect();
     let node_names: BTreeSet<String> = objects_with_nodes.iter().map(|(_, node)| node.clone()).collect();

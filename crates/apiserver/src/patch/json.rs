@@ -241,6 +241,7 @@ fn remove(tree: &mut Value, path: &str) -> Option<Value> {
 
 /// Returns the approximate size of a value in JSON, in bytes.
 fn size(value: &Value) -> usize {
+    // The small constants count quotes, colons, commas and brackets. A number, boolean or null counts as 8 bytes.
     match value {
         Value::Object(map) => map.iter().map(|(k, v)| k.len() + 4 + size(v)).sum::<usize>() + 2,
         Value::Array(items) => items.iter().map(|v| size(v) + 1).sum::<usize>() + 2,

@@ -173,8 +173,10 @@ fn null_patch_is_empty_for_strategic_merge_and_invalid_for_merge() {
 
 #[test]
 fn unsupported_content_type_is_rejected_with_the_accepted_types() {
-    assert_eq!(PatchType::from_content_type("application/merge-patch+json; charset=utf-8", true), Ok(PatchType::Merge));
-    assert_eq!(PatchType::from_content_type("application/json", true).unwrap_err().code, 415);
-    let error = PatchType::from_content_type("application/strategic-merge-patch+json", false).unwrap_err();
+    let parse_for_built_in = |content_type| PatchType::from_content_type(content_type, true);
+    assert_eq!(parse_for_built_in("application/merge-patch+json; charset=utf-8"), Ok(PatchType::Merge));
+    assert_eq!(parse_for_built_in("application/json").unwrap_err().code, 415);
+    let parse_for_custom_resource = |content_type| PatchType::from_content_type(content_type, false);
+    let error = parse_for_custom_resource("application/strategic-merge-patch+json").unwrap_err();
     assert!(!error.message.contains("strategic"), "{error}");
 }

@@ -103,7 +103,8 @@ impl<'a> Owner<'a> {
             "metadata": {"name": value, "labels": {IP_FAMILY_LABEL: request.class, MANAGED_BY_LABEL: IP_ALLOCATOR}},
             "spec": {"parentRef": {"resource": self.def.plural, "namespace": self.namespace, "name": self.name}},
         });
-        metadata::fill_system_fields(&mut address, uid, now, false);
+        let tracks_generation = false;
+        metadata::fill_system_fields(&mut address, uid, now, tracks_generation);
         address
     }
 

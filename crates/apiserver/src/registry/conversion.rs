@@ -108,7 +108,7 @@ impl ObjectWriter<'_> {
             };
             let converted_trees = match self.convert_unstored(conversion, &version, &[old, obj]).await {
                 Ok(converted_trees) => converted_trees,
-                Err(error) if self.options.applied => return Err(conversion_error(error)),
+                Err(error) if self.options.is_apply => return Err(conversion_error(error)),
                 // As in Kubernetes, a write does not fail because of its managed fields.
                 Err(_) => return Ok(()),
             };
@@ -132,7 +132,7 @@ impl ObjectWriter<'_> {
         let changes = managed_fields::changes(custom_version.node(), Some(before), after, scope);
         let (mut in_version, others): (Vec<_>, Vec<_>) =
             std::mem::take(entries).into_iter().partition(|entry| entry.api_version == version);
-        if self.options.applied && self.options.force != Some(true) {
+        if self.options.is_apply && self.options.force != Some(true) {
             check_conflicts(&in_version, &changes.touched)?;
         }
         for entry in &mut in_version {

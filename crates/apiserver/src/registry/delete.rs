@@ -69,14 +69,16 @@ impl ObjectWriter<'_> {
             admission.validate(Operation::Delete, name, None, Some(&stored.tree)).await?;
         }
         self.resource.def().strategy.check_delete(&stored.tree)?;
+        // A conflict is always retried: the next attempt checks the preconditions again.
+        let has_revision_precondition = false;
         match self.plan_deletion(&stored.tree, options)? {
             DeletionPlan::Unchanged => {
                 let unconverted = self.encode_unconverted(&stored.tree);
                 drop(stored.tree);
                 let object = self.convert_for_response(stored.object, unconverted).await;
-                self.confirm_unchanged(&object, false).await
+                self.confirm_unchanged(&object, has_revision_precondition).await
             }
-            DeletionPlan::MarkDeleting(obj) => self.commit_update(obj, stored, false).await,
+            DeletionPlan::MarkDeleting(obj) => self.commit_update(obj, stored, has_revision_precondition).await,
             DeletionPlan::Remove => self.commit_delete(None, stored).await,
         }
     }

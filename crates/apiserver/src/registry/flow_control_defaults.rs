@@ -75,6 +75,7 @@ fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option
     let mandatory = is_mandatory(default["metadata"]["name"].as_str().unwrap_or_default());
     // An object without the annotation is auto-updated only if nobody has ever changed it.
     let auto_update = mandatory || auto_update_annotation(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
+    // Encoding and decoding brings the default into the same form as a stored object, so that they are comparable.
     let mut desired = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 0), def)?;
     if desired["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
         desired["spec"]["exempt"] = stored["spec"]["exempt"].clone();

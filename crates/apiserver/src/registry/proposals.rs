@@ -201,7 +201,7 @@ impl ObjectWriter<'_> {
     /// instead, as in Kubernetes.
     async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
         let encoded = self.encode(obj).await?;
-        let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.applied;
+        let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.is_apply;
         if is_too_large && metadata::fields_mut(obj).remove("managedFields").is_some() {
             return self.encode(obj).await;
         }

@@ -276,7 +276,7 @@ impl ObjectWriter<'_> {
 
     /// Updates the managed fields, unless this is an apply, which has already updated them.
     fn update_managed_fields(&self, obj: &mut Value, old: Option<&Value>) -> Result<(), Status> {
-        if self.options.applied {
+        if self.options.is_apply {
             return Ok(());
         }
         field_ownership::update_managed_fields(

@@ -45,9 +45,8 @@ pub(crate) fn take_subprotocol_token(headers: &mut HeaderMap) -> Result<Option<S
         [subprotocol] => decode(subprotocol),
         _ => Err("the subprotocols contain several tokens"),
     };
-    let other_subprotocols = HeaderValue::try_from(other_subprotocols.join(", "))
-        .ok()
-        .filter(|other_subprotocols| !other_subprotocols.is_empty());
+    let other_subprotocols =
+        HeaderValue::try_from(other_subprotocols.join(", ")).ok().filter(|value| !value.is_empty());
     headers.remove(SEC_WEBSOCKET_PROTOCOL);
     if let Some(other_subprotocols) = other_subprotocols {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, other_subprotocols);

@@ -168,8 +168,7 @@ struct ResourcePath {
 impl ResourcePath {
     /// Parses a path; returns None when it names no resource.
     fn parse(path: &str) -> Result<Option<Self>, Status> {
-        let mut segments =
-            path.trim_start_matches('/').split('/').filter(|raw_subresource| !raw_subresource.is_empty()).peekable();
+        let mut segments = path.trim_start_matches('/').split('/').filter(|segment| !segment.is_empty()).peekable();
         let mut parsed = Self::default();
         match segments.next() {
             Some("api") => {}

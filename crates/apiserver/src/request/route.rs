@@ -41,6 +41,7 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
 /// See [`resolve`].
 async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Resource, Status> {
     match resolve(&storage.kinds, auth) {
+        // The group of a custom resource always contains a dot.
         Err(error) if error.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
             storage.wait_for_definitions().await?;
             resolve(&storage.kinds, auth)

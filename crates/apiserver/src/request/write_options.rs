@@ -18,8 +18,8 @@ pub struct WriteOptions {
     pub has_explicit_manager: bool,
     /// True if an apply may take fields over from other managers; `None` if the parameter is absent.
     pub force: Option<bool>,
-    /// True when a server-side apply has already resolved field ownership.
-    pub applied: bool,
+    /// True for a server-side apply, which has already resolved field ownership.
+    pub is_apply: bool,
 }
 
 const MAX_MANAGER_LENGTH: usize = 128;
@@ -48,7 +48,7 @@ impl WriteOptions {
             field_manager: manager,
             has_explicit_manager: requested_manager.is_some(),
             force: query.optional_flag("force"),
-            applied: false,
+            is_apply: false,
         })
     }
 }

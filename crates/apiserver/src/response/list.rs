@@ -23,7 +23,8 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
     match negotiated.representation {
         Representation::Table(include) => {
             let table_writer = TableWriter { resource: resource.clone(), include, now, version: negotiated.meta };
-            let header = table_writer.header(&metadata(&page), true);
+            let with_columns = true;
+            let header = table_writer.header(&metadata(&page), with_columns);
             ListBody::encoded(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
         }
         Representation::PartialObjectMetadata => {

@@ -144,6 +144,7 @@ pub enum Offer {
 /// # Errors
 /// 406 if no clause can be served, 422 for an unknown `includeObject`.
 pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Negotiated, Status> {
+    // A header that is not ASCII becomes `?`, which matches no media type.
     let accept = headers.get(header::ACCEPT).map(|value| value.to_str().unwrap_or("?")).unwrap_or_default();
     let chosen = if accept.is_empty() { Some(Negotiated::default()) } else { select_clause(accept, offer) };
     let not_acceptable_message = match offer {

@@ -135,7 +135,8 @@ fn render_object(
         Representation::Table(include) => {
             let table_writer =
                 table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: negotiated.meta };
-            Ok(table_writer.table(object, true)?.into())
+            let with_columns = true;
+            Ok(table_writer.table(object, with_columns)?.into())
         }
     }
 }

@@ -96,8 +96,8 @@ impl WatchEncoder {
                 // Fast path: copy the `kind` and `apiVersion` prefix and the stored bytes into the frame without
                 // re-encoding.
                 let prefix = self.resource.served().prefix.as_bytes();
-                let rest = object.bytes.get(1..).unwrap_or_default();
-                return self.encode_frame(event_type.as_str(), &[prefix, rest]);
+                let after_opening_brace = object.bytes.get(1..).unwrap_or_default();
+                return self.encode_frame(event_type.as_str(), &[prefix, after_opening_brace]);
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
             Representation::PartialObjectMetadata => partial::render(object, self.meta)?,
@@ -142,6 +142,7 @@ impl WatchEncoder {
 }
 
 fn json_line(event_type: &str, object_pieces: &[&[u8]]) -> Bytes {
+    // 24 bytes are enough for the JSON around the type and the object.
     let len = object_pieces.iter().map(|p| p.len()).sum::<usize>() + event_type.len() + 24;
     let mut out = Vec::with_capacity(len);
     out.extend_from_slice(b"{\"type\":\"");

@@ -50,7 +50,7 @@ pub(crate) async fn run(
     let mut change = |stored: Option<&StoredObject>| -> Result<Value, Status> {
         let stored = stored.ok_or_else(|| Status::not_found(&def.group, &def.plural, auth.name()))?;
         let scale = requested_scale(resource, &auth, (patch_type, options.field_validation), &payload, stored)?;
-        let mut obj = if options.applied {
+        let mut obj = if options.is_apply {
             apply_scale(resource, &auth, &options, &scale, stored)?
         } else {
             let mut obj = stored.tree.clone();

@@ -59,8 +59,7 @@ fn clear_unchanged_resource_version(mut tree: Value, stored: Option<&StoredObjec
 /// 422 if an option is missing or not allowed for this type of patch.
 pub(crate) fn options(patch_type: PatchType, auth: &AuthorizedRequest) -> Result<WriteOptions, Status> {
     let is_apply = patch_type == PatchType::Apply;
-    let options =
-        WriteOptions { applied: is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, OPTIONS_KIND)? };
+    let options = WriteOptions { is_apply, ..WriteOptions::parse(&auth.query, &auth.user_agent, OPTIONS_KIND)? };
     if is_apply && !options.has_explicit_manager {
         let text = "Required value: is required for apply patch".to_owned();
         return Err(invalid_option(OPTIONS_KIND, "fieldManager", "FieldValueRequired", text));

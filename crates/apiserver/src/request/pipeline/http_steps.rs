@@ -218,6 +218,6 @@ mod tests {
         assert_eq!(headers[header::WARNING], "299 - \"a \\\"b\\\"\"");
         let mut headers = HeaderMap::new();
         add_warnings(&mut headers, &["x".repeat(5000)]);
-        assert_eq!(headers[header::WARNING].len(), MAX_TRUNCATED_WARNING_CHARS + 8);
+        assert_eq!(headers[header::WARNING].len(), MAX_TRUNCATED_WARNING_CHARS + "299 - \"\"".len());
     }
 }
