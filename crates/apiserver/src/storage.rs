@@ -102,7 +102,7 @@ impl Storage {
     /// 500 ServerTimeout if there is no quorum.
     pub(crate) async fn read_barrier(&self) -> Result<u64, Status> {
         match tokio::time::timeout(BARRIER_TIMEOUT, self.store.read_barrier()).await {
-            Ok(r) => r.map_err(from_store_error),
+            Ok(result) => result.map_err(from_store_error),
             Err(_) => Err(retry_later()),
         }
     }
@@ -134,9 +134,11 @@ impl Storage {
         self.cache_barrier().await?;
         let Some(definitions) = self.kinds.by_plural(GROUP, PLURAL) else { return Ok(()) };
         let last_change = definitions.cache.changed_at();
-        let mut revision = self.custom_kinds.revision.subscribe();
+        let mut served_revision = self.custom_kinds.revision.subscribe();
         // After a timeout, the request proceeds with the definitions that are already served.
-        drop(tokio::time::timeout(DEFINITIONS_TIMEOUT, revision.wait_for(|served| *served >= last_change)).await);
+        drop(
+            tokio::time::timeout(DEFINITIONS_TIMEOUT, served_revision.wait_for(|served| *served >= last_change)).await,
+        );
         Ok(())
     }
 }

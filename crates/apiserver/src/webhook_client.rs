@@ -47,8 +47,11 @@ impl WebhookClient {
         hook: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let timed_out = |_| format!("Post {:?}: context deadline exceeded", hook.url());
-        tokio::time::timeout(hook.timeout, self.exchange(connections, hook, body)).await.map_err(timed_out).flatten()
+        let timeout_error = |_| format!("Post {:?}: context deadline exceeded", hook.url());
+        tokio::time::timeout(hook.timeout, self.exchange(connections, hook, body))
+            .await
+            .map_err(timeout_error)
+            .flatten()
     }
 
     async fn exchange(
@@ -57,12 +60,12 @@ impl WebhookClient {
         hook: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let failed = |cause: String| format!("Post {:?}: {cause}", hook.url());
-        let request = build_request(hook, body).map_err(failed)?;
-        let (sender, response) = self.send(connections, hook, request).await.map_err(failed)?;
+        let post_error = |cause: String| format!("Post {:?}: {cause}", hook.url());
+        let request = build_request(hook, body).map_err(post_error)?;
+        let (sender, response) = self.send(connections, hook, request).await.map_err(post_error)?;
         let status = response.status();
         let collected = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-        let collected = collected.map_err(|e| failed(e.to_string()))?;
+        let collected = collected.map_err(|e| post_error(e.to_string()))?;
         connections.return_to_pool(sender, self.clock.monotonic());
         if status.is_success() {
             return Ok(collected.to_bytes());
@@ -97,8 +100,8 @@ impl WebhookClient {
         let connector = TlsConnector::from(connections.tls_config(hook)?);
         let (host, _) = host_and_path(&hook.client);
         // In an IPv6 address without a port, such as `[fd00::1]`, the last colon does not start a port.
-        let with_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
-        let name = with_port.map_or(host.as_str(), |(name, _)| name).to_owned();
+        let name_and_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+        let name = name_and_port.map_or(host.as_str(), |(name, _)| name).to_owned();
         let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
         let io = match &hook.client {
             WebhookClientConfig::Service { namespace, name: service, port, .. } => {

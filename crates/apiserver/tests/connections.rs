@@ -93,16 +93,16 @@ async fn serve() -> ListeningServer {
 async fn connect_node(api_server: &ListeningServer) {
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
-    let (out, frames) = mpsc::unbounded_channel();
+    let (to_server, frames) = mpsc::unbounded_channel();
     let hello = from_node::Frame::Hello(Hello { node: "n1".into() });
-    out.send(FromNode { channel: 0, frame: Some(hello) }).expect("hello");
+    to_server.send(FromNode { channel: 0, frame: Some(hello) }).expect("hello");
     let mut request = tonic::Request::new(UnboundedReceiverStream::new(frames));
     request.metadata_mut().insert("authorization", "Bearer n1".parse().expect("a header"));
-    let mut commands = client.reverse(request).await.expect("reverse").into_inner();
+    let mut from_server = client.reverse(request).await.expect("reverse").into_inner();
     tokio::spawn(async move {
         let mut open_channels = HashMap::new();
-        while let Ok(Some(frame)) = commands.message().await {
-            handle_frame(&out, &mut open_channels, frame);
+        while let Ok(Some(frame)) = from_server.message().await {
+            handle_frame(&to_server, &mut open_channels, frame);
         }
     });
 }
@@ -127,16 +127,16 @@ fn should_interrupt(target: &StreamTarget) -> bool {
 }
 
 fn handle_frame(
-    out: &mpsc::UnboundedSender<FromNode>,
+    to_server: &mpsc::UnboundedSender<FromNode>,
     open_channels: &mut HashMap<u64, StreamTarget>,
     ToNode { channel, frame }: ToNode,
 ) {
-    let send = |frame| out.send(FromNode { channel, frame: Some(frame) }).expect("send");
+    let send = |frame| to_server.send(FromNode { channel, frame: Some(frame) }).expect("send");
     let send_data = |stream, bytes: Bytes| send(from_node::Frame::Data(pb::Data { stream, bytes, end: false }));
     let close = || send(from_node::Frame::Close(pb::Close::default()));
     match frame {
-        Some(to_node::Frame::Open(o)) => {
-            let target = o.stream_target.expect("something to open");
+        Some(to_node::Frame::Open(open_frame)) => {
+            let target = open_frame.stream_target.expect("something to open");
             if matches!(&target, StreamTarget::Blob(blob) if blob.digest != "sha256:abc") {
                 return send(not_found_frame());
             }
@@ -168,19 +168,19 @@ fn handle_frame(
             }
             open_channels.insert(channel, target);
         }
-        Some(to_node::Frame::Data(d)) => match open_channels.get(&channel) {
-            Some(StreamTarget::Exec(_)) if d.end => {
+        Some(to_node::Frame::Data(data)) => match open_channels.get(&channel) {
+            Some(StreamTarget::Exec(_)) if data.end => {
                 send_data(3, Bytes::from_static(EXIT_STATUS.as_bytes()));
                 close();
             }
-            Some(StreamTarget::Exec(_)) => send_data(1, d.bytes.to_ascii_uppercase().into()),
-            Some(StreamTarget::Dial(dial)) if !d.bytes.is_empty() => {
-                send_data(0, web_server_response(dial, &d.bytes));
+            Some(StreamTarget::Exec(_)) => send_data(1, data.bytes.to_ascii_uppercase().into()),
+            Some(StreamTarget::Dial(dial)) if !data.bytes.is_empty() => {
+                send_data(0, web_server_response(dial, &data.bytes));
                 send(from_node::Frame::Data(pb::Data { stream: 0, bytes: Bytes::new(), end: true }));
                 close();
             }
-            Some(StreamTarget::PortForward(_)) if d.end => close(),
-            Some(StreamTarget::PortForward(_)) => send_data(0, d.bytes),
+            Some(StreamTarget::PortForward(_)) if data.end => close(),
+            Some(StreamTarget::PortForward(_)) => send_data(0, data.bytes),
             _ => {}
         },
         _ => {}
@@ -242,15 +242,15 @@ async fn a_command_runs_over_spdy_and_websocket() {
         let mut session = Session::open(io, framing, options).await.expect("session");
         session.sender.send(Channel::Stdin, Bytes::from_static(b"hello")).await.expect("send");
         session.sender.end(Channel::Stdin).await.expect("end");
-        let (mut out, mut status) = (Vec::new(), Vec::new());
+        let (mut stdout, mut status) = (Vec::new(), Vec::new());
         while let Some(item) = session.receiver.next().await.expect("item") {
             match item {
-                StreamEvent::Data(Channel::Stdout, bytes) => out.extend_from_slice(&bytes),
+                StreamEvent::Data(Channel::Stdout, bytes) => stdout.extend_from_slice(&bytes),
                 StreamEvent::Data(Channel::Error, bytes) => status.extend_from_slice(&bytes),
                 _ => {}
             }
         }
-        assert_eq!(String::from_utf8_lossy(&out), "HELLO", "{framing:?}");
+        assert_eq!(String::from_utf8_lossy(&stdout), "HELLO", "{framing:?}");
         assert_eq!(String::from_utf8_lossy(&status), EXIT_STATUS, "{framing:?}");
         session.close().await;
     }
@@ -331,19 +331,19 @@ async fn a_log_is_read_over_websocket() {
 #[tokio::test]
 async fn logs_are_plain_text_and_invalid_requests_get_a_status() {
     let api_server = serve().await;
-    let pod = "/api/v1/namespaces/default/pods/web";
+    let pod_path = "/api/v1/namespaces/default/pods/web";
     let get = |path: String| request(&api_server, "GET", Box::leak(path.into_boxed_str()), http::HeaderMap::new());
-    let unavailable = get(format!("{pod}/log?container=side")).await.err();
+    let unavailable = get(format!("{pod_path}/log?container=side")).await.err();
     assert!(matches!(&unavailable, Some((503, text)) if text.contains("n1")), "{unavailable:?}");
     connect_node(&api_server).await;
-    assert_eq!(get(format!("{pod}/log?container=side")).await.err(), Some((200, "side says hello\n".into())));
+    assert_eq!(get(format!("{pod_path}/log?container=side")).await.err(), Some((200, "side says hello\n".into())));
     let cases = [
-        (format!("{pod}/log"), 400, "choose one of: [main side]"),
-        (format!("{pod}/log?container=x"), 400, "container x is not valid for pod web"),
-        (format!("{pod}/log?container=main&tailLines=-1"), 422, "must be greater than or equal to 0"),
-        (format!("{pod}/exec?container=main&command=ls&stdout=true"), 400, "Upgrade request required"),
-        (format!("{pod}/exec?container=main&stdout=true"), 400, "at least one command"),
-        (format!("{pod}/exec?container=main&command=ls"), 400, "at least 1 of stdin, stdout, stderr"),
+        (format!("{pod_path}/log"), 400, "choose one of: [main side]"),
+        (format!("{pod_path}/log?container=x"), 400, "container x is not valid for pod web"),
+        (format!("{pod_path}/log?container=main&tailLines=-1"), 422, "must be greater than or equal to 0"),
+        (format!("{pod_path}/exec?container=main&command=ls&stdout=true"), 400, "Upgrade request required"),
+        (format!("{pod_path}/exec?container=main&stdout=true"), 400, "at least one command"),
+        (format!("{pod_path}/exec?container=main&command=ls"), 400, "at least 1 of stdin, stdout, stderr"),
         ("/api/v1/namespaces/default/pods/none/log".into(), 404, "pods \\\"none\\\" not found"),
     ];
     for (path, code, expected_text) in cases {
@@ -373,9 +373,9 @@ async fn pods_services_and_nodes_are_proxied() {
     let api_server = serve().await;
     connect_node(&api_server).await;
     let api = admin(&api_server.test_server);
-    let status = Target { subresource: "status".into(), ..pod_target("web") };
+    let status_target = Target { subresource: "status".into(), ..pod_target("web") };
     let ip_patch = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
-    api.write(&status, Write::Patch(MERGE_PATCH, ip_patch.into())).await.expect("an address");
+    api.write(&status_target, Write::Patch(MERGE_PATCH, ip_patch.into())).await.expect("an address");
     let create = async |resource: Resource, object: serde_json::Value| {
         let target = Target { resource, ..pod_target("") };
         api.write(&target, Write::Create(object.to_string().into())).await.expect("created");
@@ -398,12 +398,12 @@ async fn pods_services_and_nodes_are_proxied() {
     let (code, text) = get("/api/v1/namespaces/default/pods/web:81/proxy/a%2Fb?c=d").await;
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
     assert!(code == 201 && text.starts_with(link), "{code} {text}");
-    let lower = text.to_ascii_lowercase();
+    let lowercase_text = text.to_ascii_lowercase();
     for header_text in ["get /a%2fb?c=d http/1.1", "host: 10.42.0.7:81", "x-mine: 1", "x-forwarded-host: kybern"] {
-        assert!(lower.contains(header_text), "no {header_text}: {text}");
+        assert!(lowercase_text.contains(header_text), "no {header_text}: {text}");
     }
     for header_text in ["te: trailers", "proxy-authorization"] {
-        assert!(!lower.contains(header_text), "{header_text} was forwarded: {text}");
+        assert!(!lowercase_text.contains(header_text), "{header_text} was forwarded: {text}");
     }
     for path in
         ["/api/v1/namespaces/default/services/web:http/proxy/", "/api/v1/namespaces/default/services/web:80/proxy/"]
@@ -494,7 +494,7 @@ async fn feed_lists_objects_then_streams_changes() {
     let api_server = serve().await;
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", api_server.address)).expect("endpoint");
     let mut client = NodeClient::new(channel.connect().await.expect("connected"));
-    let (out, requests) = mpsc::unbounded_channel();
+    let (request_sender, requests) = mpsc::unbounded_channel();
     let mut request = tonic::Request::new(UnboundedReceiverStream::new(requests));
     request.metadata_mut().insert("authorization", "Bearer n1".parse().expect("a header"));
     let mut events = client.feed(request).await.expect("feed").into_inner();
@@ -505,7 +505,9 @@ async fn feed_lists_objects_then_streams_changes() {
         field_selector: "spec.nodeName=n1".into(),
         ..pb::Subscribe::default()
     };
-    out.send(pb::FeedRequest { request: Some(pb::feed_request::Request::Subscribe(subscribe)) }).expect("send");
+    request_sender
+        .send(pb::FeedRequest { request: Some(pb::feed_request::Request::Subscribe(subscribe)) })
+        .expect("send");
     let mut event_types = Vec::new();
     for _ in 0..3 {
         let event = events.message().await.expect("open").expect("an event");
@@ -548,9 +550,9 @@ async fn kubectl_exec_works_over_websocket_and_spdy() {
         drop(stdin);
         let output = tokio::time::timeout(std::time::Duration::from_secs(20), child.wait_with_output()).await;
         let output = output.expect("in time").expect("output");
-        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(String::from_utf8_lossy(&output.stdout), "HELLO", "websockets {websockets}: {errors}");
-        assert_eq!(output.status.code(), Some(3), "websockets {websockets}: {errors}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "HELLO", "websockets {websockets}: {stderr}");
+        assert_eq!(output.status.code(), Some(3), "websockets {websockets}: {stderr}");
     }
 }
 
@@ -631,8 +633,12 @@ async fn node_receives_only_the_policies_for_its_own_pods() {
     let first = n1.message().await.expect("a message").expect("an update");
     assert!(first.whole && first.policies.is_empty());
     assert_eq!(first.pods, [pb::PolicyPod { name: "default/web".into(), policies: Vec::new() }]);
-    let other = n2.message().await.expect("a message").expect("an update");
-    assert_eq!(other, pb::PolicyUpdate { whole: true, ..Default::default() }, "n2 has no pods, so its update is empty");
+    let n2_update = n2.message().await.expect("a message").expect("an update");
+    assert_eq!(
+        n2_update,
+        pb::PolicyUpdate { whole: true, ..Default::default() },
+        "n2 has no pods, so its update is empty"
+    );
 
     let admin = admin(&api_server.test_server);
     let policy = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
@@ -645,10 +651,10 @@ async fn node_receives_only_the_policies_for_its_own_pods() {
     assert_eq!(update.pods[0].policies, ["default/p"]);
     assert!(update.sets[0].fresh && update.sets[0].add.is_empty(), "no client yet: {update:?}");
 
-    let mut client = objects::pod("client");
-    client["metadata"]["labels"] = json!({ "role": "client" });
-    client["spec"]["nodeName"] = json!("n2");
-    admin.write(&pod_target(""), Write::Create(client.to_string().into())).await.expect("a pod");
+    let mut client_pod = objects::pod("client");
+    client_pod["metadata"]["labels"] = json!({ "role": "client" });
+    client_pod["spec"]["nodeName"] = json!("n2");
+    admin.write(&pod_target(""), Write::Create(client_pod.to_string().into())).await.expect("a pod");
     let update = n2.message().await.expect("a message").expect("an update");
     assert_eq!(update.pods[0].policies, ["default/p"], "a new pod gets the existing policies");
     let status = json!({ "status": { "podIP": "10.42.1.7", "podIPs": [{ "ip": "10.42.1.7" }] } });

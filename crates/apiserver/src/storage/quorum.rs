@@ -22,14 +22,14 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct QuorumMonitor {
     drain: CancellationToken,
     /// The token that ends the open streams; `None` while there is no quorum.
-    streams: Mutex<Option<CancellationToken>>,
+    streams_token: Mutex<Option<CancellationToken>>,
 }
 
 impl QuorumMonitor {
     /// Creates a monitor that initially assumes a quorum. Streams also end when `drain` is cancelled.
     pub fn new(drain: CancellationToken) -> Self {
-        let streams = Mutex::new(Some(drain.child_token()));
-        Self { drain, streams }
+        let streams_token = Mutex::new(Some(drain.child_token()));
+        Self { drain, streams_token }
     }
 
     /// Returns the token for a new stream. The stream must end when the token is cancelled.
@@ -37,15 +37,15 @@ impl QuorumMonitor {
     /// # Errors
     /// 500 ServerTimeout while there is no quorum.
     pub fn stream_token(&self) -> Result<CancellationToken, Status> {
-        self.streams.lock().clone().ok_or_else(retry_later)
+        self.streams_token.lock().clone().ok_or_else(retry_later)
     }
 
     fn mark_available(&self) {
-        self.streams.lock().get_or_insert_with(|| self.drain.child_token());
+        self.streams_token.lock().get_or_insert_with(|| self.drain.child_token());
     }
 
     fn cancel_streams(&self) {
-        if let Some(token) = self.streams.lock().take() {
+        if let Some(token) = self.streams_token.lock().take() {
             tracing::warn!("closing all watches: this server has lost the quorum");
             token.cancel();
         }
@@ -54,18 +54,18 @@ impl QuorumMonitor {
 
 /// Checks the quorum periodically until the store stops.
 pub(crate) async fn monitor(quorum: Arc<QuorumMonitor>, store: Arc<dyn Store>) {
-    let (mut last_quorum, mut interval) = (Instant::now(), CHECK_INTERVAL);
+    let (mut last_quorum_at, mut interval) = (Instant::now(), CHECK_INTERVAL);
     loop {
         tokio::time::sleep(interval).await;
         interval = match tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await {
             Ok(Ok(_)) => {
-                last_quorum = Instant::now();
+                last_quorum_at = Instant::now();
                 quorum.mark_available();
                 CHECK_INTERVAL
             }
             Ok(Err(Error::Stopped)) => return,
             Ok(Err(_)) | Err(_) => {
-                if last_quorum.elapsed() >= QUORUM_TIMEOUT {
+                if last_quorum_at.elapsed() >= QUORUM_TIMEOUT {
                     quorum.cancel_streams();
                 }
                 RETRY_INTERVAL

@@ -20,8 +20,8 @@ impl SharedBarrier {
     /// The error that the barrier returned.
     pub async fn wait(&self, barrier: impl Future<Output = Result<u64, Status>>) -> Result<(), Status> {
         let called_at = Instant::now();
-        let mut last = self.0.lock().await;
-        if let Some((started_at, result)) = last.as_ref() {
+        let mut last_barrier = self.0.lock().await;
+        if let Some((started_at, result)) = last_barrier.as_ref() {
             if *started_at >= called_at {
                 return result.clone();
             }
@@ -29,7 +29,7 @@ impl SharedBarrier {
         }
         let started_at = Instant::now();
         let result = barrier.await.map(drop);
-        *last = Some((started_at, result.clone()));
+        *last_barrier = Some((started_at, result.clone()));
         result
     }
 }

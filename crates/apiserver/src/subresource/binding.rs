@@ -131,20 +131,20 @@ pub(crate) fn set_condition(
     now: jiff::Timestamp,
 ) {
     let generation = metadata::number(obj, "generation");
-    let Some(parent) = tree::object_or_insert(obj, "status") else { return };
-    tree::set_if_absent(parent, "conditions", Vec::<Value>::new());
-    let Some(list) = parent["conditions"].as_array_mut() else { return };
+    let Some(object_status) = tree::object_or_insert(obj, "status") else { return };
+    tree::set_if_absent(object_status, "conditions", Vec::<Value>::new());
+    let Some(conditions) = object_status["conditions"].as_array_mut() else { return };
     let mut condition = json!({"type": condition_type, "status": status, "lastTransitionTime": metadata::time(now)});
     if let Some(generation) = generation {
         condition["observedGeneration"] = generation.into();
     }
     extra_fields.iter().for_each(|(k, v)| condition[*k] = (*v).into());
-    match list.iter_mut().find(|c| c["type"] == condition_type) {
+    match conditions.iter_mut().find(|c| c["type"] == condition_type) {
         Some(old) if old["status"] == status => {
             condition["lastTransitionTime"] = old["lastTransitionTime"].clone();
             *old = condition;
         }
         Some(old) => *old = condition,
-        None => list.push(condition),
+        None => conditions.push(condition),
     }
 }

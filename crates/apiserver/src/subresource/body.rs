@@ -16,12 +16,12 @@ use serde_json::{Value, json};
 /// Decodes the request body as the kind that the resource's definition declares for the subresource.
 pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {
     let def = resource.def();
-    let sub = def.subresource(&auth.attributes.subresource).ok_or_else(no_such_path)?;
-    let api_version = api_version_of(sub);
-    let definition = definition_of(&sub.group, &sub.version, &sub.kind);
-    let expected = ExpectedType { definition: &definition, api_version: Some(&api_version), kind: &sub.kind };
-    let options = if auth.verb == Verb::Create { "CreateOptions" } else { "UpdateOptions" };
-    let validation = WriteOptions::parse(&auth.query, &auth.user_agent, options)?.field_validation;
+    let subresource = def.subresource(&auth.attributes.subresource).ok_or_else(no_such_path)?;
+    let api_version = api_version_of(subresource);
+    let definition = definition_of(&subresource.group, &subresource.version, &subresource.kind);
+    let expected = ExpectedType { definition: &definition, api_version: Some(&api_version), kind: &subresource.kind };
+    let options_kind = if auth.verb == Verb::Create { "CreateOptions" } else { "UpdateOptions" };
+    let validation = WriteOptions::parse(&auth.query, &auth.user_agent, options_kind)?.field_validation;
     let Decoded { mut tree, warnings, .. } =
         codec::decode_definition(payload.body_type()?, &payload.bytes, expected, validation)?;
     auth.warn(warnings);

@@ -38,13 +38,13 @@ pub(super) fn read(auth: &AuthorizedRequest) -> Result<Value, Status> {
 
 /// Converts the options back into query parameters.
 pub(super) fn to_query(options: &Value) -> Query {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let to_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let mut pairs = Vec::new();
     for (key, value) in options.as_object().into_iter().flatten() {
         match value {
             Value::Null => {}
-            Value::Array(values) => pairs.extend(values.iter().map(|value| (key.clone(), text(value)))),
-            value => pairs.push((key.clone(), text(value))),
+            Value::Array(values) => pairs.extend(values.iter().map(|value| (key.clone(), to_text(value)))),
+            value => pairs.push((key.clone(), to_text(value))),
         }
     }
     Query::from_pairs(pairs)

@@ -62,8 +62,8 @@ pub(crate) async fn run(
             Ok(()) => return Ok(body::created()),
             // The pod changed after the check, so it is checked again in its new state.
             Err(EvictionError::Changed(None)) if options.revision.is_none() => {}
-            Err(EvictionError::Changed(Some(budget))) if options.revision.is_none() => {
-                return Err(budget_pending(&budget));
+            Err(EvictionError::Changed(Some(budget_name))) if options.revision.is_none() => {
+                return Err(budget_pending_error(&budget_name));
             }
             Err(error) => return Err(error.into_status(&writer, auth.name())),
         }
@@ -200,8 +200,8 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
         admitted: true,
         ..create::object_writer(server, auth, &resource, writer.options)
     };
-    let current = budget_writer.read_existing(name).await?;
-    if !is_ready(&pod.tree) && allows_unhealthy(&current.tree) {
+    let stored_budget = budget_writer.read_existing(name).await?;
+    if !is_ready(&pod.tree) && allows_unhealthy(&stored_budget.tree) {
         return Ok(BudgetDecision::AllowedIfUnchanged(Some(name.to_string())));
     }
     let mut change = |stored: Option<&StoredObject>| {
@@ -224,35 +224,35 @@ fn allows_unhealthy(budget: &Value) -> bool {
 }
 
 fn matching_budgets(storage: &Storage, pod: &Object) -> Result<Vec<Object>, Status> {
-    let mut out = Vec::new();
+    let mut matching = Vec::new();
     for budget in storage.kinds.list(BUDGETS.0, BUDGETS.2, Some(&pod.metadata.namespace)) {
         let tree = budget.tree().map_err(|e| Status::internal(e.to_string()))?;
         let selector = Selector::from_object(tree::at(&tree, "spec.selector")).map_err(Status::internal)?;
         if selector.matches(pod.metadata.as_ref()) {
-            out.push(budget);
+            matching.push(budget);
         }
     }
-    Ok(out)
+    Ok(matching)
 }
 
 const BUDGET_VIOLATED_MESSAGE: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Charges one disruption to the budget if it allows any more, and returns the updated budget.
-fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Status> {
+fn check_and_decrement(budget: &Value, pod_name: &str, now: jiff::Timestamp) -> Result<Value, Status> {
     let number = |path| tree::int(budget, path).unwrap_or(0);
     let name = metadata::text(budget, "name");
     if number("status.observedGeneration") < metadata::number(budget, "generation").unwrap_or(0) {
-        return Err(budget_pending(name));
+        return Err(budget_pending_error(name));
     }
-    let allowed = number("status.disruptionsAllowed");
-    if allowed < 0 {
+    let disruptions_allowed = number("status.disruptionsAllowed");
+    if disruptions_allowed < 0 {
         return Err(Status::forbidden("", "poddisruptionbudget", name, "pdb disruptions allowed is negative"));
     }
     if tree::entries(budget, "status.disruptedPods").count() > MAX_DISRUPTED_PODS {
         let detail = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
         return Err(Status::forbidden("", "poddisruptionbudget", name, detail));
     }
-    if allowed == 0 {
+    if disruptions_allowed == 0 {
         let (desired_healthy, current_healthy) = (number("status.desiredHealthy"), number("status.currentHealthy"));
         let message = format!(
             "The disruption budget {name} needs {desired_healthy} healthy pods and has {current_healthy} currently"
@@ -262,9 +262,9 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
     let mut updated = budget.clone();
     // No precondition: on a conflict, the writer reads the budget again and retries.
     tree::remove(&mut updated["metadata"], "resourceVersion");
-    updated["status"]["disruptionsAllowed"] = (allowed - 1).into();
-    updated["status"]["disruptedPods"][pod] = metadata::time(now).into();
-    if allowed == 1 {
+    updated["status"]["disruptionsAllowed"] = (disruptions_allowed - 1).into();
+    updated["status"]["disruptedPods"][pod_name] = metadata::time(now).into();
+    if disruptions_allowed == 1 {
         set_condition(
             &mut updated,
             "DisruptionAllowed",
@@ -277,8 +277,8 @@ fn check_and_decrement(budget: &Value, pod: &str, now: jiff::Timestamp) -> Resul
 }
 
 /// Returns the error for a budget whose latest generation has not been processed by the disruption controller yet.
-fn budget_pending(budget: &str) -> Status {
-    let message = format!("The disruption budget {budget} is still being processed by the server.");
+fn budget_pending_error(budget_name: &str) -> Status {
+    let message = format!("The disruption budget {budget_name} is still being processed by the server.");
     with_cause(Status::too_many_requests(BUDGET_VIOLATED_MESSAGE, 10), message)
 }
 
@@ -297,11 +297,11 @@ mod tests {
     fn each_allowed_disruption_is_used_once() {
         let now = jiff::Timestamp::UNIX_EPOCH;
         let budget = json!({"metadata": {"name": "b", "generation": 1}, "status": {"observedGeneration": 1, "disruptionsAllowed": 1}});
-        let spent = check_and_decrement(&budget, "p", now).expect("one is left");
-        assert_eq!(spent["status"]["disruptionsAllowed"], 0);
-        assert_eq!(spent["status"]["disruptedPods"]["p"], "1970-01-01T00:00:00Z");
-        assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");
-        let error = check_and_decrement(&spent, "q", now).expect_err("none is left");
+        let spent_budget = check_and_decrement(&budget, "p", now).expect("one is left");
+        assert_eq!(spent_budget["status"]["disruptionsAllowed"], 0);
+        assert_eq!(spent_budget["status"]["disruptedPods"]["p"], "1970-01-01T00:00:00Z");
+        assert_eq!(spent_budget["status"]["conditions"][0]["reason"], "InsufficientPods");
+        let error = check_and_decrement(&spent_budget, "q", now).expect_err("none is left");
         let cause = &error.details.as_ref().expect("details").causes[0];
         assert_eq!((error.code, cause.reason.as_str()), (429, "DisruptionBudget"));
         assert_eq!(cause.message, "The disruption budget b needs 0 healthy pods and has 0 currently");

@@ -40,7 +40,7 @@ pub(crate) async fn run(
         stderr: streams.stderr,
         tty: streams.tty,
     };
-    let open_request = if auth.attributes.subresource == "attach" {
+    let target = if auth.attributes.subresource == "attach" {
         StreamTarget::Attach(pb::Exec { command: Vec::new(), ..exec })
     } else if exec.command.is_empty() {
         return Err(Status::bad_request("you must specify at least one command for the container"));
@@ -50,12 +50,12 @@ pub(crate) async fn run(
     let accepted = negotiate::remote_command(request.headers()).map_err(not_upgradable)?;
     let upgrade = hyper::upgrade::on(&mut request);
     // Open the channel before the upgrade, so that an error from the node can be returned as an HTTP response.
-    let channel = server.connections.nodes.open(node, open_request).await?;
+    let channel = server.connections.nodes.open(node, target).await?;
     let Upgrade { framing, headers } = accepted;
-    let (drain, record) = (server.tasks.drain.clone(), RecordSlot::default());
-    let response = switching_protocols(headers, &record);
+    let (drain, audit_record) = (server.tasks.drain.clone(), RecordSlot::default());
+    let response = switching_protocols(headers, &audit_record);
     server.tasks.spawn(async move {
-        let _record = record;
+        let _record = audit_record;
         let session = async {
             let io = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             Session::accept(io, framing, streams).await
@@ -110,8 +110,8 @@ fn plain_text(status: &[u8]) -> Bytes {
         message: String,
     }
     match serde_json::from_slice::<FinalStatus>(status) {
-        Ok(f) if f.status == "Success" => Bytes::new(),
-        Ok(f) => f.message.into(),
+        Ok(final_status) if final_status.status == "Success" => Bytes::new(),
+        Ok(final_status) => final_status.message.into(),
         Err(_) => Bytes::copy_from_slice(status),
     }
 }

@@ -32,8 +32,8 @@ pub(crate) async fn run(
         return Ok(text_response(log.map_or_else(Body::empty, Body::frames)));
     };
     // An empty first message tells the client that the connection is established.
-    let pieces = stream::iter([Bytes::new()]).chain(stream::iter(log).flatten());
-    Ok(websocket::stream(server, request, headers, format, Body::frames(pieces.boxed())))
+    let chunks = stream::iter([Bytes::new()]).chain(stream::iter(log).flatten());
+    Ok(websocket::stream(server, request, headers, format, Body::frames(chunks.boxed())))
 }
 
 /// Opens the container's log. Returns `None` if the pod has not been scheduled.
@@ -43,14 +43,14 @@ async fn open_log(
     auth: &AuthorizedRequest,
 ) -> Result<Option<BoxStream<'static, Bytes>>, Status> {
     let pod = TargetPod::find(server, resource, auth).await?;
-    let logs = parse_options(&auth.query, &pod)?;
+    let options = parse_options(&auth.query, &pod)?;
     if pod.node.is_empty() {
         return Ok(None);
     }
-    if !logs.previous {
-        pod.check_started(&logs.container)?;
+    if !options.previous {
+        pod.check_started(&options.container)?;
     }
-    let channel = server.connections.nodes.open(&pod.node, StreamTarget::Logs(logs)).await?;
+    let channel = server.connections.nodes.open(&pod.node, StreamTarget::Logs(options)).await?;
     let drain = server.tasks.drain.clone().cancelled_owned();
     let chunks = channel.bytes().filter_map(async |bytes| {
         bytes.inspect_err(|error| tracing::debug!(%error, "the log stream was interrupted")).ok()
@@ -144,9 +144,9 @@ mod tests {
             ("stream=Stdin", "Unsupported value: \"Stdin\""),
             ("container=x", "container x is not valid for pod web"),
         ];
-        for (query, part) in cases {
+        for (query, expected_part) in cases {
             let message = parse_query(query).expect_err(query);
-            assert!(message.contains(part), "{query}: {message}");
+            assert!(message.contains(expected_part), "{query}: {message}");
         }
     }
 }

@@ -87,26 +87,26 @@ fn validated_ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> 
 /// Serves forwarded connections until the client disconnects, which aborts all of them.
 async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>) -> Result<(), Error> {
     let mut connections = JoinSet::new();
-    while let Some(forward) = forwarder.accept().await? {
+    while let Some(connection) = forwarder.accept().await? {
         while connections.try_join_next().is_some() {}
-        connections.spawn(forward_connection(forward, nodes.clone(), pod.clone()));
+        connections.spawn(forward_connection(connection, nodes.clone(), pod.clone()));
     }
     Ok(())
 }
 
-async fn forward_connection(mut forward: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
+async fn forward_connection(mut connection: ForwardedConnection, nodes: Arc<Nodes>, pod: Arc<TargetPod>) {
     let request = StreamTarget::PortForward(pb::PortForward {
         namespace: pod.namespace.clone(),
         pod: pod.name.clone(),
         uid: pod.uid.clone(),
-        port: forward.port.into(),
+        port: connection.port.into(),
     });
     match nodes.open(&pod.node, request).await {
-        Ok(opened) => relay_streams(forward, opened.channel).await,
+        Ok(opened) => relay_streams(connection, opened.channel).await,
         Err(status) => {
-            let text = format!("error forwarding port {} to pod {}: {}", forward.port, pod.name, status.message);
-            forward.error.send.send(text.into()).await.ok();
-            end_streams([&mut forward.error.send, &mut forward.data.send]).await;
+            let text = format!("error forwarding port {} to pod {}: {}", connection.port, pod.name, status.message);
+            connection.error.send.send(text.into()).await.ok();
+            end_streams([&mut connection.error.send, &mut connection.data.send]).await;
         }
     }
 }
@@ -118,8 +118,8 @@ async fn end_streams(streams: [&mut Sender; 2]) {
 }
 
 /// Relays bytes in both directions until the pod has finished sending.
-async fn relay_streams(forward: ForwardedConnection, channel: mux::Channel) {
-    let ForwardedConnection { data, mut error, .. } = forward;
+async fn relay_streams(connection: ForwardedConnection, channel: mux::Channel) {
+    let ForwardedConnection { data, mut error, .. } = connection;
     let (mut to_client, mut from_client) = (data.send, data.recv);
     let mux::Channel { sender, mut receiver } = channel;
     let client_to_pod = async {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn websocket_requests_need_valid_ports() {
-        let many = ["80"; 40].join(",");
+        let many_ports = ["80"; 40].join(",");
         let cases = [
             ("ports=80,81", Some(vec![80, 81])),
             ("ports=80&ports=81", Some(vec![80, 81])),
@@ -181,7 +181,7 @@ mod tests {
             ("ports=0", None),
             ("ports=65536", None),
             ("ports=http", None),
-            (&format!("ports={many}"), None),
+            (&format!("ports={many_ports}"), None),
         ];
         for (query, expected) in cases {
             let query = Query::parse(Some(query));

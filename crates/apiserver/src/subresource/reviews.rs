@@ -89,25 +89,26 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let server_audiences = access.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
-    let requested = string_list(&obj["spec"]["audiences"]);
-    if requested.len() > MAX_AUDIENCES {
+    let requested_audiences = string_list(&obj["spec"]["audiences"]);
+    if requested_audiences.len() > MAX_AUDIENCES {
         return Err(Status::bad_request(format!("spec.audiences: Too many: must have at most {MAX_AUDIENCES} items")));
     }
-    let authenticate = |audiences: &[String]| {
+    let authenticate = |valid_audiences: &[String]| {
         let now = auth.now.as_second();
-        let credentials = Credentials { bearer: Some(bearer), audiences, now, ..Credentials::default() };
+        let credentials =
+            Credentials { bearer: Some(bearer), audiences: valid_audiences, now, ..Credentials::default() };
         access.authenticator.authenticate(&credentials, access.storage.kinds.as_ref())
     };
     // Each audience is checked separately, so that the response lists the audiences that the token is valid for.
-    let candidates = if requested.is_empty() { server_audiences } else { &requested };
+    let candidates = if requested_audiences.is_empty() { server_audiences } else { &requested_audiences };
     let mut authenticated_user = None;
-    let mut audiences = Vec::new();
+    let mut valid_audiences = Vec::new();
     for audience in candidates {
         let is_server_audience = server_audiences.contains(audience);
         match authenticate(if is_server_audience { &[] } else { std::slice::from_ref(audience) }) {
             AuthOutcome::Authenticated(user) => {
                 authenticated_user = Some(user);
-                audiences.push(audience.as_str());
+                valid_audiences.push(audience.as_str());
             }
             AuthOutcome::NoOpinion | AuthOutcome::Rejected(_) | AuthOutcome::NotFound(_) | AuthOutcome::Pending => {}
         }
@@ -118,7 +119,7 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
         authenticated_user = Some(user);
     }
     Ok(match authenticated_user {
-        Some(user) => json!({"authenticated": true, "user": user, "audiences": audiences}),
+        Some(user) => json!({"authenticated": true, "user": user, "audiences": valid_audiences}),
         None => json!({"authenticated": false, "error": "the token is not valid"}),
     })
 }
@@ -141,7 +142,7 @@ fn review_self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &
 }
 
 fn string_list(list: &Value) -> Vec<String> {
-    list.as_array().into_iter().flatten().filter_map(|g| g.as_str().map(str::to_owned)).collect()
+    list.as_array().into_iter().flatten().filter_map(|item| item.as_str().map(str::to_owned)).collect()
 }
 
 /// Returns the user that a SubjectAccessReview asks about. The spec cannot be deserialized as a UserInfo, because it

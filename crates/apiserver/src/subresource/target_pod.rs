@@ -53,8 +53,8 @@ struct Waiting {
 
 impl PodStatus {
     fn waiting_reasons(self) -> Vec<(String, String)> {
-        let all = [self.container_statuses, self.init_container_statuses, self.ephemeral_container_statuses];
-        let never_ran = all.into_iter().flatten().filter(|c| c.last_state.terminated.is_none());
+        let statuses = [self.container_statuses, self.init_container_statuses, self.ephemeral_container_statuses];
+        let never_ran = statuses.into_iter().flatten().filter(|c| c.last_state.terminated.is_none());
         never_ran.filter_map(|c| Some((c.name, c.state.waiting?.reason))).collect()
     }
 }
@@ -108,8 +108,8 @@ impl TargetPod {
     /// Returns the requested container, or the pod's only container if none was requested.
     pub(crate) fn container(&self, requested: Option<&str>) -> Result<String, Status> {
         if let Some(name) = requested {
-            let all = self.containers.iter().chain(&self.init_containers).chain(&self.ephemeral_containers);
-            if all.into_iter().any(|c| c == name) {
+            let all_names = self.containers.iter().chain(&self.init_containers).chain(&self.ephemeral_containers);
+            if all_names.into_iter().any(|c| c == name) {
                 return Ok(name.to_owned());
             }
             return Err(Status::bad_request(format!("container {name} is not valid for pod {}", self.name)));

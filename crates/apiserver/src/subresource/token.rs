@@ -17,9 +17,9 @@ use kybern_authn::issuer::{BoundRef, KubernetesClaim, TokenSpec};
 use serde_json::{Value, json};
 
 /// Default lifetime of a token in seconds.
-const DEFAULT_LIFETIME: i64 = 3600;
+const DEFAULT_LIFETIME_SECONDS: i64 = 3600;
 /// Minimum lifetime of a token in seconds.
-const MIN_LIFETIME: i64 = 600;
+const MIN_LIFETIME_SECONDS: i64 = 600;
 
 /// The kinds that a token may be bound to, each with its resource name.
 const BINDABLE_KINDS: [(&str, &str); 3] = [("Pod", "pods"), ("Secret", "secrets"), ("Node", "nodes")];
@@ -39,13 +39,13 @@ pub(crate) async fn run(
     // The pod that the token is bound to may have just been created through another server.
     server.storage.cache_barrier().await?;
     if tree::int(&request, "spec.expirationSeconds").is_none() {
-        request["spec"]["expirationSeconds"] = DEFAULT_LIFETIME.into();
+        request["spec"]["expirationSeconds"] = DEFAULT_LIFETIME_SECONDS.into();
     }
     let pipeline = AdmissionPipeline::new(server, &auth, resource);
     pipeline.admit(Operation::Create, auth.name(), Some(&mut request), None).await?;
     let account = get::read_current(&server.storage, resource, auth.namespace(), auth.name())?;
-    let seconds = tree::int(&request, "spec.expirationSeconds").unwrap_or(DEFAULT_LIFETIME);
-    validate_expiration(&request, auth.name(), seconds)?;
+    let expiration_seconds = tree::int(&request, "spec.expirationSeconds").unwrap_or(DEFAULT_LIFETIME_SECONDS);
+    validate_expiration(&request, auth.name(), expiration_seconds)?;
     let audiences: Vec<String> =
         tree::list(&request, "spec.audiences").iter().filter_map(|a| a.as_str().map(str::to_owned)).collect();
     let mut claim = KubernetesClaim {
@@ -56,12 +56,13 @@ pub(crate) async fn run(
         node: None,
     };
     add_bound_object(&server.storage, &auth, &request, &mut claim)?;
-    let spec = TokenSpec { claim, audiences: &audiences, lifetime: jiff::SignedDuration::from_secs(seconds) };
+    let spec =
+        TokenSpec { claim, audiences: &audiences, lifetime: jiff::SignedDuration::from_secs(expiration_seconds) };
     let minted = issuer.mint(&spec, server.ids.as_ref(), auth.now).map_err(|e| Status::internal(e.to_string()))?;
     if audiences.is_empty() {
         request["spec"]["audiences"] = json!(issuer.audiences());
     }
-    request["spec"]["expirationSeconds"] = seconds.into();
+    request["spec"]["expirationSeconds"] = expiration_seconds.into();
     request["status"] = json!({"token": minted.token, "expirationTimestamp": metadata::time(minted.expires)});
     request["metadata"] =
         json!({"name": auth.name(), "namespace": auth.namespace(), "creationTimestamp": metadata::time(auth.now)});
@@ -81,7 +82,7 @@ fn check_name(body_name: &str, account_name: &str) -> Result<(), Status> {
 }
 
 fn validate_expiration(request: &Value, name: &str, seconds: i64) -> Result<(), Status> {
-    let message = if seconds < MIN_LIFETIME {
+    let message = if seconds < MIN_LIFETIME_SECONDS {
         "may not specify a duration less than 10 minutes"
     } else if seconds > 1 << 32 {
         "may not specify a duration larger than 2^32 seconds"
@@ -105,9 +106,9 @@ fn add_bound_object(
     let Some((_, plural)) = BINDABLE_KINDS.iter().find(|(k, _)| *k == kind) else {
         return Err(Status::bad_request(format!("cannot bind token to object of kind {kind:?}")));
     };
-    let target = storage.kinds.find("", "v1", plural).ok_or_else(crate::error::no_such_path)?;
-    let namespace = if target.def().namespaced() { auth.namespace() } else { "" };
-    let object = get::read_current(storage, &target, namespace, name)?;
+    let resource = storage.kinds.find("", "v1", plural).ok_or_else(crate::error::no_such_path)?;
+    let namespace = if resource.def().namespaced() { auth.namespace() } else { "" };
+    let object = get::read_current(storage, &resource, namespace, name)?;
     let uid = tree::text(reference, "uid");
     if !uid.is_empty() && uid != object.metadata.uid {
         let message = format!(
@@ -115,7 +116,7 @@ fn add_bound_object(
         );
         return Err(Status::conflict("", plural, name, &message));
     }
-    let bound = BoundRef { name: name.to_owned(), uid: object.metadata.uid.to_string() };
+    let bound_ref = BoundRef { name: name.to_owned(), uid: object.metadata.uid.to_string() };
     match *plural {
         "pods" => {
             let pod = object.tree().map_err(|e| Status::internal(e.to_string()))?;
@@ -127,10 +128,10 @@ fn add_bound_object(
                 return Err(Status::bad_request(text));
             }
             claim.node = node_ref(storage, tree::text(&pod, "spec.nodeName"));
-            claim.pod = Some(bound);
+            claim.pod = Some(bound_ref);
         }
-        "secrets" => claim.secret = Some(bound),
-        _ => claim.node = Some(bound),
+        "secrets" => claim.secret = Some(bound_ref),
+        _ => claim.node = Some(bound_ref),
     }
     Ok(())
 }

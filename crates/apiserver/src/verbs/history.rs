@@ -53,31 +53,31 @@ pub(crate) async fn run(
         let def = resource.def();
         return Err(Status::not_found(&def.group, &def.plural, auth.name()));
     }
-    if let Some(next) = auth.query.get("continue") {
-        let next = query::parse_revision(next)?;
-        states.retain(|(_, object)| object.revision <= next);
+    if let Some(next_revision) = auth.query.get("continue") {
+        let next_revision = query::parse_revision(next_revision)?;
+        states.retain(|(_, object)| object.revision <= next_revision);
         if states.is_empty() {
-            return Err(too_old(next, resource.kind.cache.oldest()));
+            return Err(too_old(next_revision, resource.kind.cache.oldest()));
         }
     }
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let fits = |(_, object): &&PastState| {
-        let has_room = bytes < MAX_RESPONSE_BYTES;
-        bytes += object.bytes.len();
+        let has_room = total_bytes < MAX_RESPONSE_BYTES;
+        total_bytes += object.bytes.len();
         has_room
     };
     let later_pages = states.split_off(states.iter().take_while(fits).count());
     let mut metadata = json!({"resourceVersion": current_revision.to_string()});
-    if let Some((_, next)) = later_pages.first() {
-        metadata["continue"] = next.revision.to_string().into();
+    if let Some((_, next_revision)) = later_pages.first() {
+        metadata["continue"] = next_revision.revision.to_string().into();
     }
     let (event_types, objects): (Vec<_>, Vec<_>) = states.into_iter().unzip();
     let objects = server.converter.convert_objects(resource, objects).await?;
-    let items = event_types.into_iter().zip(objects).map(|(change, object)| {
+    let items = event_types.into_iter().zip(objects).map(|(event_type, object)| {
         let rendered = codec::render(resource.def(), resource.served(), &object)?;
         let object: Value = serde_json::from_slice(&rendered).map_err(|error| Status::internal(error.to_string()))?;
-        Ok::<_, Status>(match change {
-            Some(change) => json!({"type": change.as_str(), "object": object}),
+        Ok::<_, Status>(match event_type {
+            Some(event_type) => json!({"type": event_type.as_str(), "object": object}),
             None => json!({"object": object}),
         })
     });
@@ -105,8 +105,9 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
     events.reverse();
     let states = events.into_iter().filter_map(|event| {
         let WatcherEvent::Change(event_type, change) = event else { return None };
-        let deleted = change.previous.as_ref().filter(|_| event_type == EventType::Deleted);
-        let object = deleted.map(|previous| restamp(previous, change.revision)).or_else(|| change.current.clone());
+        let deleted_object = change.previous.as_ref().filter(|_| event_type == EventType::Deleted);
+        let object =
+            deleted_object.map(|previous| restamp(previous, change.revision)).or_else(|| change.current.clone());
         Some((Some(event_type), object?))
     });
     Ok(states.chain(oldest_state.map(|object| (None, object))).collect())

@@ -41,7 +41,7 @@ async fn snapshot(
     storage: &Storage,
     resource: &Resource,
     version_match: ResourceVersionMatch,
-    start: Option<&str>,
+    start_key: Option<&str>,
 ) -> Result<Snapshot, Status> {
     let cache = &resource.kind.cache;
     match version_match {
@@ -51,7 +51,7 @@ async fn snapshot(
         ResourceVersionMatch::Exact(revision) => {
             wait_for_caches(storage, revision).await?;
             let found = cache.snapshot_at(revision).filter(|_| revision >= storage.caches.oldest_listable_revision());
-            return found.ok_or_else(|| expired_error(start));
+            return found.ok_or_else(|| expired_error(start_key));
         }
     }
     Ok(cache.snapshot(storage.caches.applied()))
@@ -69,8 +69,8 @@ pub(crate) async fn wait_for_caches(storage: &Storage, revision: u64) -> Result<
 }
 
 /// Returns 410 Expired. A client that is paging also gets a token with which it can continue at the newest revision.
-fn expired_error(start: Option<&str>) -> Status {
-    let mut status = match start {
+fn expired_error(start_key: Option<&str>) -> Status {
+    let mut status = match start_key {
         None => Status::new(Reason::Expired, "The resourceVersion for the provided list is too old."),
         Some(_) => Status::new(
             Reason::Expired,
@@ -79,7 +79,7 @@ fn expired_error(start: Option<&str>) -> Status {
              the results. Continuing with the provided token results in an inconsistent list.",
         ),
     };
-    status.continue_token = start.map(|s| encode_continue(-1, s));
+    status.continue_token = start_key.map(|s| encode_continue(-1, s));
     status
 }
 
@@ -103,8 +103,9 @@ fn read_page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &L
         }
         last_suffix = Some(suffix);
     }
-    let remaining = (continue_token.is_some() && selector.is_everything()).then(|| 1 + candidates.count() as u64);
-    ListPage { revision: snapshot.revision, items, continue_token, remaining_item_count: remaining }
+    let remaining_item_count =
+        (continue_token.is_some() && selector.is_everything()).then(|| 1 + candidates.count() as u64);
+    ListPage { revision: snapshot.revision, items, continue_token, remaining_item_count }
 }
 
 fn revision_of(snapshot: &Snapshot) -> i64 {

@@ -138,9 +138,9 @@ fn parse_version_match(
     Ok(match (rv, match_param) {
         (None, _) => ResourceVersionMatch::Latest,
         (Some("0"), _) => ResourceVersionMatch::Any,
-        (Some(n), Some("Exact")) => ResourceVersionMatch::Exact(parse_revision(n)?),
-        (Some(n), None) if limit > 0 => ResourceVersionMatch::Exact(parse_revision(n)?),
-        (Some(n), _) => ResourceVersionMatch::NotOlderThan(parse_revision(n)?),
+        (Some(text), Some("Exact")) => ResourceVersionMatch::Exact(parse_revision(text)?),
+        (Some(text), None) if limit > 0 => ResourceVersionMatch::Exact(parse_revision(text)?),
+        (Some(text), _) => ResourceVersionMatch::NotOlderThan(parse_revision(text)?),
     })
 }
 
@@ -170,21 +170,21 @@ impl WatchOptions {
         let send_initial_param = query.optional_flag("sendInitialEvents");
         let rv = query.get("resourceVersion");
         check_watch(query)?;
-        let revision = |n: &str| {
-            parse_revision(n).map_err(|s| {
+        let parse_watch_revision = |text: &str| {
+            parse_revision(text).map_err(|error| {
                 invalid_option(
                     OPTIONS_KIND,
                     "resourceVersion",
                     "FieldValueInvalid",
-                    format!("Invalid value: \"{n}\": {s}"),
+                    format!("Invalid value: \"{text}\": {error}"),
                 )
             })
         };
         let version_match = match (rv, send_initial_param) {
             (None, _) => ResourceVersionMatch::Latest,
             (Some("0"), _) => ResourceVersionMatch::Any,
-            (Some(n), Some(true)) => ResourceVersionMatch::NotOlderThan(revision(n)?),
-            (Some(n), _) => ResourceVersionMatch::Exact(revision(n)?),
+            (Some(text), Some(true)) => ResourceVersionMatch::NotOlderThan(parse_watch_revision(text)?),
+            (Some(text), _) => ResourceVersionMatch::Exact(parse_watch_revision(text)?),
         };
         let send_initial_events = send_initial_param
             .unwrap_or(matches!(version_match, ResourceVersionMatch::Latest | ResourceVersionMatch::Any));
@@ -251,8 +251,8 @@ mod tests {
         let limit = |text| ListOptions::parse(&Query::parse(Some(text)), "").map(|o| o.limit);
         assert_eq!(limit("limit=5&resourceVersion=0"), Ok(0));
         assert_eq!(limit("limit=5&resourceVersion=7"), Ok(5));
-        let next = format!("continue={}&limit=5", encode_continue(7, "a"));
-        assert_eq!((limit(&next), limit(&format!("{next}&resourceVersion=0"))), (Ok(5), Ok(0)));
+        let next_page = format!("continue={}&limit=5", encode_continue(7, "a"));
+        assert_eq!((limit(&next_page), limit(&format!("{next_page}&resourceVersion=0"))), (Ok(5), Ok(0)));
     }
 
     #[test]
@@ -273,8 +273,8 @@ mod tests {
             ListOptions { version_match: ResourceVersionMatch::Exact(7), limit: 2, start: Some("a/b\0".into()) }
         );
         assert_eq!(ListOptions::parse(&Query::parse(Some(&text)), "b/").expect_err("another prefix").code, 400);
-        let both = format!("{text}&resourceVersion=3");
-        assert_eq!(ListOptions::parse(&Query::parse(Some(&both)), "a/").expect_err("both").code, 400);
+        let token_and_revision = format!("{text}&resourceVersion=3");
+        assert_eq!(ListOptions::parse(&Query::parse(Some(&token_and_revision)), "a/").expect_err("both").code, 400);
         let newest = format!("continue={}", encode_continue(-1, "a/b\0"));
         assert_eq!(
             ListOptions::parse(&Query::parse(Some(&newest)), "a/").map(|o| o.version_match),

@@ -42,7 +42,9 @@ impl WebhookConnections {
     /// Removes an open, idle connection from the pool and returns it.
     pub(super) fn take_idle(&self, now: Instant) -> Option<Sender> {
         let mut idle = self.idle.lock();
-        idle.retain(|(sender, since)| !sender.is_closed() && now.saturating_duration_since(*since) < IDLE_TIMEOUT);
+        idle.retain(|(sender, idle_since)| {
+            !sender.is_closed() && now.saturating_duration_since(*idle_since) < IDLE_TIMEOUT
+        });
         idle.pop().map(|(sender, _)| sender)
     }
 

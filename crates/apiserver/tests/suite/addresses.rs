@@ -33,9 +33,9 @@ async fn ip_address_is_created_and_deleted_with_its_service() {
         "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
     assert_eq!(address["metadata"]["labels"], labels);
     assert!(address["metadata"]["resourceVersion"].is_string(), "{address}");
-    let mut external = get(&server, &format!("{SERVICES}/web")).await;
-    external["spec"] = json!({"type": "ExternalName", "externalName": "example.com"});
-    assert_eq!(server.call("PUT", &format!("{SERVICES}/web"), &external).await.code, 200);
+    let mut external_name_service = get(&server, &format!("{SERVICES}/web")).await;
+    external_name_service["spec"] = json!({"type": "ExternalName", "externalName": "example.com"});
+    assert_eq!(server.call("PUT", &format!("{SERVICES}/web"), &external_name_service).await.code, 200);
     assert_eq!(get(&server, ADDRESSES).await["items"], json!([]), "a Service without a cluster IP has no IPAddress");
     assert_eq!(server.call("POST", SERVICES, &service("next", "10.43.0.77")).await.code, 201);
     assert_eq!(server.call("DELETE", &format!("{SERVICES}/next"), &Value::Null).await.code, 200);
@@ -149,9 +149,9 @@ async fn lost_and_leaked_allocations_are_repaired() {
     assert_eq!(server.call("DELETE", &format!("{ADDRESSES}/10.43.0.77"), &Value::Null).await.code, 200);
     wait_for_key(&server, ADDRESS_KEY, true).await;
     assert_ne!(get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"], uid);
-    let mut stray = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
-    stray["metadata"] = json!({"name": "10.43.0.78", "labels": stray["metadata"]["labels"]});
-    assert_eq!(server.call("POST", ADDRESSES, &stray).await.code, 201);
+    let mut leaked_address = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
+    leaked_address["metadata"] = json!({"name": "10.43.0.78", "labels": leaked_address["metadata"]["labels"]});
+    assert_eq!(server.call("POST", ADDRESSES, &leaked_address).await.code, 201);
     wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
     listener.end().await;
 }

@@ -54,9 +54,9 @@ async fn pod_creation_waits_for_the_service_account_in_a_new_namespace() {
 
 #[tokio::test]
 async fn certificate_approval_plugin_requires_permission_for_the_signer() {
-    for (disabled, code) in [(&[][..], 403), (&["CertificateApproval"][..], 200)] {
+    for (disabled_plugins, code) in [(&[][..], 403), (&["CertificateApproval"][..], 200)] {
         let authorizer = Arc::new(UnionAuthorizer::new());
-        let server = Builder::default().authorizer(authorizer).without_plugins(disabled).start().await;
+        let server = Builder::default().authorizer(authorizer).without_plugins(disabled_plugins).start().await;
         let rule = json!({"apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests/approval"],
             "verbs": ["patch"]});
         let role = json!({"metadata": {"name": "approver"}, "rules": [rule]});

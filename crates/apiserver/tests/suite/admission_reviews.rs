@@ -45,8 +45,8 @@ async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhoo
     let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked_settings)];
     configure(&server, "Mutating", hooks).await;
     create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
-    let limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
-    let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(limit).collect();
+    let cpu_limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
+    let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(cpu_limit).collect();
     assert_eq!(cpu_limits, [Value::Null, json!("1")]);
     assert_eq!(reviewer.take("inject").len(), 1);
 }
@@ -300,8 +300,8 @@ async fn a_webhook_cannot_move_an_object_to_another_namespace() {
 async fn managed_fields_corrupted_by_a_webhook_are_restored() {
     let server = TestServer::start().await;
     let reviewer = Reviewer::start(|_, _| {
-        let broken = json!([{"manager": "old", "operation": "Update", "apiVersion": "v1"}]);
-        Reply::Patch(json!([{"op": "replace", "path": "/metadata/managedFields", "value": broken}]))
+        let broken_entries = json!([{"manager": "old", "operation": "Update", "apiVersion": "v1"}]);
+        Reply::Patch(json!([{"op": "replace", "path": "/metadata/managedFields", "value": broken_entries}]))
     });
     let reviewer = reviewer.await;
     configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;

@@ -177,10 +177,13 @@ async fn validating_policy_denies_using_variables_and_parameters() {
         (422, &json!(message), &json!("Invalid"))
     );
     assert_eq!(server.call("POST", CONFIG_MAPS, &config_map_with_data("a", json!({"a": ""}))).await.code, 201);
-    let bad =
+    let invalid_policy =
         json!({"spec": {"matchConstraints": {"resourceRules": rules}, "validations": [{"expression": "nothing"}]}});
     let path = format!("{CONFIGURATIONS}/validatingadmissionpolicies");
-    assert_eq!(server.call("POST", &path, &json!({"metadata": {"name": "bad"}, "spec": bad["spec"]})).await.code, 422);
+    assert_eq!(
+        server.call("POST", &path, &json!({"metadata": {"name": "bad"}, "spec": invalid_policy["spec"]})).await.code,
+        422
+    );
 }
 
 #[tokio::test]

@@ -209,8 +209,8 @@ async fn a_server_that_cannot_be_trusted_or_reached_is_unavailable() {
             format!("aggregator_unavailable_{name}{{name=\"{API_SERVICE_NAME}\"{reason}}} 1\n")
         };
         let total = sample("apiservice_total", ",reason=\"FailedDiscoveryCheck\"");
-        let is_shown = metrics.contains(&sample("apiservice", "")) && metrics.contains(&total);
-        if is_shown { Ok(()) } else { Err(json!(metrics)) }
+        let has_both_samples = metrics.contains(&sample("apiservice", "")) && metrics.contains(&total);
+        if has_both_samples { Ok(()) } else { Err(json!(metrics)) }
     })
     .await;
     extension.set_mode(Mode::Healthy);
@@ -275,10 +275,10 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
     assert!(v3["components"]["schemas"]["Thing"].is_object(), "converted from OpenAPI v2: {v3}");
     let document = send_request(&listener, request("GET", &url), "").await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
-    let conditional = request("GET", &url).header("if-none-match", &document.headers["etag"]);
-    assert_eq!(send_request(&listener, conditional, "").await.code, 304);
-    let outdated = url.split_once('=').expect("a hash").0.to_owned() + "=old";
-    let moved = send_request(&listener, request("GET", &outdated), "").await;
+    let conditional_request = request("GET", &url).header("if-none-match", &document.headers["etag"]);
+    assert_eq!(send_request(&listener, conditional_request, "").await.code, 304);
+    let outdated_url = url.split_once('=').expect("a hash").0.to_owned() + "=old";
+    let moved = send_request(&listener, request("GET", &outdated_url), "").await;
     assert_eq!((moved.code, moved.headers["location"].to_str().expect("text")), (301, url.as_str()));
 
     // The last valid document stays in use when the new one is invalid.

@@ -76,12 +76,12 @@ async fn object_ref_is_filled_in_from_the_request_body() {
         let response = server.call(method, path, body).await;
         (response.json()["metadata"].clone(), sink.take().remove(0)["objectRef"].take())
     };
-    let (created, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
-    assert_eq!((&object_ref["name"], &object_ref["uid"]), (&created["name"], &Value::Null), "the generated name");
-    let path = format!("{CONFIG_MAPS}/{}", created["name"].as_str().expect("a name"));
-    let (_, object_ref) = send("PUT", &path, &json!({"metadata": created})).await;
+    let (metadata, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"generateName": "a-"}})).await;
+    assert_eq!((&object_ref["name"], &object_ref["uid"]), (&metadata["name"], &Value::Null), "the generated name");
+    let path = format!("{CONFIG_MAPS}/{}", metadata["name"].as_str().expect("a name"));
+    let (_, object_ref) = send("PUT", &path, &json!({"metadata": metadata})).await;
     for key in ["name", "uid", "resourceVersion"] {
-        assert_eq!(object_ref[key], created[key], "{key}");
+        assert_eq!(object_ref[key], metadata[key], "{key}");
     }
     let (_, object_ref) = send("POST", CONFIG_MAPS, &json!({"metadata": {"name": "A"}})).await;
     assert_eq!(object_ref["name"], "A", "the name of a rejected object is recorded too");
@@ -132,13 +132,13 @@ async fn objects_are_recorded_at_the_request_response_level() {
     assert!(event["responseObject"]["metadata"]["uid"].is_string());
     assert!(event["responseObject"]["metadata"].get("managedFields").is_none());
 
-    let yaml = http::Request::builder()
+    let yaml_request = http::Request::builder()
         .method("POST")
         .uri(CONFIG_MAPS)
         .header("authorization", "Bearer admin")
         .header("content-type", "application/yaml")
         .body(Bytes::from("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: b}\ndata: {k: v}\n"));
-    server.http(yaml.expect("a request")).await;
+    server.http(yaml_request.expect("a request")).await;
     let object = sink.take().remove(0)["requestObject"].take();
     assert_eq!((&object["kind"], &object["apiVersion"]), (&json!("ConfigMap"), &json!("v1")));
     assert_eq!(object["data"]["k"], "v");
@@ -339,18 +339,22 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    let never = json!({"matchConditions": [{"name": "never", "expression": "false"}]});
-    let broken = || reviewer.hook("broken", json!({"failurePolicy": "Ignore"}));
+    let never_matches = json!({"matchConditions": [{"name": "never", "expression": "false"}]});
+    let broken_hook = || reviewer.hook("broken", json!({"failurePolicy": "Ignore"}));
     configure_named(
         &server,
         "Mutating",
         "a",
-        vec![reviewer.hook("never", never.clone()), reviewer.hook("change", json!({}))],
+        vec![reviewer.hook("never", never_matches.clone()), reviewer.hook("change", json!({}))],
     )
     .await;
-    configure_named(&server, "Mutating", "b", vec![broken()]).await;
-    configure(&server, "Validating", vec![reviewer.hook("never", never), reviewer.hook("check", json!({})), broken()])
-        .await;
+    configure_named(&server, "Mutating", "b", vec![broken_hook()]).await;
+    configure(
+        &server,
+        "Validating",
+        vec![reviewer.hook("never", never_matches), reviewer.hook("check", json!({})), broken_hook()],
+    )
+    .await;
     sink.take();
     server.call("POST", CONFIG_MAPS, &objects::config_map("a", "x")).await;
     let annotations = sink.take().remove(0)["annotations"].take();

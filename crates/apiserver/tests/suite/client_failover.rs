@@ -29,10 +29,10 @@ async fn a_write_is_not_retried_after_503_but_the_next_write_uses_another_server
 
 #[tokio::test]
 async fn requests_use_another_server_after_a_timeout() {
-    let stalled = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let stalled_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let healthy = HttpsServer::start(|_, _| (200, "ok".to_owned())).await;
     let tls = tls_config(healthy.ca.as_bytes(), None).expect("a CA");
-    let servers = vec![format!("https://{}", stalled.local_addr().expect("an address")), healthy.url];
+    let servers = vec![format!("https://{}", stalled_listener.local_addr().expect("an address")), healthy.url];
     // The request times out before the connection attempt does.
     let config = HttpConfig { timeout: Duration::from_secs(1), ..HttpConfig::new(servers, tls) };
     let client = HttpTransport::new(config).expect("a client");

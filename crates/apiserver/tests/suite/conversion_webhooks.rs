@@ -49,7 +49,7 @@ impl Webhook {
             let response =
                 json!({"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted});
             let mut reply = json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
-            if let Some(change) = *current_fault.lock() {
+            if let Some(corrupt) = *current_fault.lock() {
                 change(&mut reply);
             }
             (if reply == "down" { 503 } else { 200 }, reply.to_string())
@@ -105,13 +105,13 @@ fn definition(versions: &[&str], storage_version: &str, client_config: &Value) -
             properties[field] = json!({"type": "string"});
         }
         let columns = fields.iter().map(|f| json!({"name": f, "type": "string", "jsonPath": format!(".spec.{f}")}));
-        let selectable = fields.iter().map(|f| json!({"jsonPath": format!(".spec.{f}")}));
+        let selectable_fields = fields.iter().map(|f| json!({"jsonPath": format!(".spec.{f}")}));
         let status = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
         json!({
             "name": name, "served": true, "storage": *name == storage_version,
             "subresources": {"status": {}, "scale": {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}},
             "additionalPrinterColumns": columns.collect::<Vec<_>>(),
-            "selectableFields": selectable.collect::<Vec<_>>(),
+            "selectableFields": selectable_fields.collect::<Vec<_>>(),
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {
                 "spec": {"type": "object", "required": fields, "properties": properties}, "status": status}}},
         })
@@ -292,8 +292,8 @@ async fn field_ownership_is_compared_in_the_version_that_each_manager_used() {
     let conflict = apply(V2, "two", &v2("a", "h", "2")).await;
     assert_eq!(conflict.code, 409, "`port` is part of `hostPort`: {}", conflict.text());
     assert_eq!(conflict.json()["details"]["causes"][0]["field"], ".spec.hostPort");
-    let same = apply(V2, "two", &v2("a", "h", "1")).await;
-    assert_eq!(same.code, 200, "{}", same.text());
+    let unchanged_apply = apply(V2, "two", &v2("a", "h", "1")).await;
+    assert_eq!(unchanged_apply.code, 200, "{}", unchanged_apply.text());
     let forced = apply(V2, "two&force=true", &v2("a", "h", "2")).await.json();
     let entries = forced["metadata"]["managedFields"].as_array().expect("entries").clone();
     let entry_of = |manager: &str| entries.iter().find(|entry| entry["manager"] == manager).expect(manager);

@@ -41,7 +41,7 @@ pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> 
     let mut scanner = HtmlScanner { page, offset: 0, copied: 0, out: Vec::with_capacity(page.len() + page.len() / 8) };
     while let Some(name) = scanner.next_tag() {
         while let Some((attribute, from, to)) = scanner.next_attribute() {
-            let is_link = URL_ATTRIBUTES.iter().any(|u| attribute.eq_ignore_ascii_case(u));
+            let is_link = URL_ATTRIBUTES.iter().any(|known| attribute.eq_ignore_ascii_case(known));
             let text = std::str::from_utf8(&page[from..to]).ok().filter(|_| is_link);
             if let Some(link) = text.and_then(|t| rewrite_link(t, base, authority)) {
                 scanner.replace(from, to, link.as_bytes());
@@ -155,7 +155,7 @@ mod tests {
             ("/api/v1/namespaces/a/pods/b:80/proxy/x", None),
         ];
         for (link, expected) in cases {
-            assert_eq!(rewrite_link(link, BASE, "10.0.0.1:80"), expected.map(|w| format!("{BASE}{w}")), "{link}");
+            assert_eq!(rewrite_link(link, BASE, "10.0.0.1:80"), expected.map(|path| format!("{BASE}{path}")), "{link}");
         }
     }
 

@@ -111,9 +111,9 @@ impl ProxyRequest<'_> {
                 () = drain.cancelled() => {}
             }
         });
-        let upgrade = request.headers().get(header::UPGRADE).cloned();
-        let client_upgrade = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-        self.prepare(&mut request, upgrade)?;
+        let upgrade_protocol = request.headers().get(header::UPGRADE).cloned();
+        let client_upgrade = upgrade_protocol.is_some().then(|| hyper::upgrade::on(&mut request));
+        self.prepare(&mut request, upgrade_protocol)?;
         let mut response = sender.send_request(request).await.map_err(unreachable_error)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let Some(client_upgrade) = client_upgrade else {
@@ -127,7 +127,7 @@ impl ProxyRequest<'_> {
     }
 
     /// Rewrites the request's URI and headers for the target.
-    fn prepare(&self, request: &mut Request<Body>, upgrade: Option<HeaderValue>) -> Result<(), Status> {
+    fn prepare(&self, request: &mut Request<Body>, upgrade_protocol: Option<HeaderValue>) -> Result<(), Status> {
         let bad_request = |e: &dyn std::fmt::Display| Status::bad_request(e.to_string());
         let (path, query) = (request.uri().path().to_owned(), request.uri().query().map(str::to_owned));
         let host = request.headers().get(header::HOST).cloned();
@@ -153,7 +153,7 @@ impl ProxyRequest<'_> {
         if let Some(host) = host {
             headers.insert("x-forwarded-host", host);
         }
-        if let Some(protocol) = upgrade {
+        if let Some(protocol) = upgrade_protocol {
             headers.insert(header::UPGRADE, protocol);
             headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         } else {
@@ -171,11 +171,11 @@ impl ProxyRequest<'_> {
             }
         }
         let content_type =
-            response.headers().get(header::CONTENT_TYPE).and_then(|k| k.to_str().ok()).unwrap_or_default();
+            response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let is_compressed = response.headers().contains_key(header::CONTENT_ENCODING);
         let length = response.headers().get(header::CONTENT_LENGTH).and_then(|l| l.to_str().ok()?.parse().ok());
-        let is_page = content_type.starts_with("text/html") && !is_compressed;
-        if !is_page || length.is_some_and(|l: usize| l > links::MAX_PAGE_BYTES) {
+        let is_uncompressed_html = content_type.starts_with("text/html") && !is_compressed;
+        if !is_uncompressed_html || length.is_some_and(|l: usize| l > links::MAX_PAGE_BYTES) {
             return Ok(response.map(Body::from_body));
         }
         let (mut parts, body) = response.into_parts();

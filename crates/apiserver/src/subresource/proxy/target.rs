@@ -141,10 +141,10 @@ fn node_target(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarg
         return Ok(ProxyTarget::Kubelet(node));
     }
     let addresses = decode::<Node>(object)?.status.addresses;
-    let internal = addresses.iter().find(|a| a.kind == "InternalIP");
+    let internal_address = addresses.iter().find(|a| a.kind == "InternalIP");
     let no_address = || Status::new(Reason::ServiceUnavailable, format!("node \"{node}\" has no address yet"));
-    let internal = internal.ok_or_else(no_address)?;
-    Ok(ProxyTarget::Address(Address { node, ip: proxyable_address(&internal.address)?, port, tls: target.tls }))
+    let internal_address = internal_address.ok_or_else(no_address)?;
+    Ok(ProxyTarget::Address(Address { node, ip: proxyable_address(&internal_address.address)?, port, tls: target.tls }))
 }
 
 #[cfg(test)]

@@ -87,20 +87,20 @@ mod tests {
         let requirement =
             |key: &str, operator: &str, values: &[&str]| json!({"key": key, "operator": operator, "values": values});
         let attributes_with = |field: &str, selector: Value| json!({field: selector});
-        let fields = |list: Value| {
+        let convert_fields = |list: Value| {
             field(&attributes_with("fieldSelector", json!({"requirements": list}))).map_err(|s| s.message)
         };
-        let labels = |list: Value| {
+        let convert_labels = |list: Value| {
             label(&attributes_with("labelSelector", json!({"requirements": list}))).map_err(|s| s.message)
         };
         assert_eq!(field(&json!({})).unwrap(), "");
         assert_eq!(field(&attributes_with("fieldSelector", json!({"rawSelector": "a=b"}))).unwrap(), "a=b");
         assert_eq!(
-            fields(json!([requirement("a", "In", &["b"]), requirement("c", "NotIn", &["d"])])),
+            convert_fields(json!([requirement("a", "In", &["b"]), requirement("c", "NotIn", &["d"])])),
             Ok("a=b,c!=d".into())
         );
         assert_eq!(
-            fields(json!([requirement("a", "In", &["b", "c"]), requirement("d", "Exists", &[])])),
+            convert_fields(json!([requirement("a", "In", &["b", "c"]), requirement("d", "Exists", &[])])),
             Ok(String::new())
         );
         let all_operators = json!([
@@ -109,7 +109,7 @@ mod tests {
             requirement("f", "Exists", &[]),
             requirement("g", "DoesNotExist", &[])
         ]);
-        assert_eq!(labels(all_operators), Ok("a in (b,c),d notin (e),f,!g".into()));
+        assert_eq!(convert_labels(all_operators), Ok("a in (b,c),d notin (e),f,!g".into()));
         for invalid in [
             json!({}),
             json!({"rawSelector": "a=b", "requirements": [requirement("a", "In", &["b"])]}),

@@ -39,8 +39,9 @@ async fn create_bound_policy(
 /// Creates a validating policy, and waits until all servers deny a one-replica Deployment with a message that ends in
 /// `expected`. Then checks that a Deployment with `allowed_replicas` and a ReplicaSet are admitted.
 async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected: &str, allowed_replicas: i64) {
-    let apps = create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
-    let deployments = format!("{apps}/deployments");
+    let apps_path =
+        create_bound_policy(cluster, "validating", name, policy, json!({"validationActions": ["Deny"]})).await;
+    let deployments = format!("{apps_path}/deployments");
     wait_for_all_servers("the policy denies", async || {
         let reply = cluster.post(&format!("{deployments}?dryRun=All"), &objects::deployment("marker", 1)).await;
         if reply.code == 201 {
@@ -52,7 +53,7 @@ async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected
     })
     .await;
     create(cluster, &deployments, &objects::deployment("a", allowed_replicas)).await;
-    create(cluster, &format!("{apps}/replicasets"), &objects::replica_set("a", 1)).await;
+    create(cluster, &format!("{apps_path}/replicasets"), &objects::replica_set("a", 1)).await;
 }
 
 #[test]
@@ -117,14 +118,15 @@ fn a_binding_matches_equivalent_versions() {
 async fn check_mutated(cluster: &TestCluster, name: &str, expression: &str, is_mutated: impl Fn(&Value) -> bool) {
     let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
     let policy = json!({"reinvocationPolicy": "Never", "mutations": [mutation]});
-    let apps = create_bound_policy(cluster, "mutating", name, policy, json!({})).await;
+    let apps_path = create_bound_policy(cluster, "mutating", name, policy, json!({})).await;
     wait_for_all_servers("the policy changes objects", async || {
-        let reply = cluster.post(&format!("{apps}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
+        let reply =
+            cluster.post(&format!("{apps_path}/deployments?dryRun=All"), &objects::deployment("marker", 1)).await;
         assert_eq!(reply.code, 201, "{}", reply.json);
         if is_mutated(&reply.json) { Ok(()) } else { Err(reply.json) }
     })
     .await;
-    let deployments = format!("{apps}/deployments");
+    let deployments = format!("{apps_path}/deployments");
     create(cluster, &deployments, &objects::deployment("a", 1)).await;
     assert!(is_mutated(&cluster.get(&format!("{deployments}/a")).await.json));
     assert_eq!(cluster.delete(&format!("{deployments}/a"), &no_body()).await.code, 200);
@@ -159,15 +161,15 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
     let selector_path = format!("{path}?labelSelector=test%3D{resource}");
     let mut lines = cluster.watch(&format!("{selector_path}&watch=true")).await;
     let object = json!({"metadata": {"generateName": "verbs-", "labels": {"test": resource}}, "spec": spec});
-    let mut created = Vec::new();
+    let mut created_names = Vec::new();
     for _ in 0..3 {
         let response = create(cluster, &path, &object).await;
         let name = response["metadata"]["name"].as_str().expect("a name").to_owned();
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("ADDED {name}"));
-        created.push(name);
+        created_names.push(name);
     }
 
-    let name = created.remove(0);
+    let name = created_names.remove(0);
     let first_path = format!("{path}/{name}");
     let patched = cluster.merge_patch(&first_path, &json!({"metadata": {"annotations": {"patched": "yes"}}})).await;
     assert_eq!(patched.code, 200, "{}", patched.json);
@@ -191,8 +193,8 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{event_type} {name}"));
     }
 
-    created.sort();
-    assert_eq!(names(&cluster.get(&selector_path).await.json), created);
+    created_names.sort();
+    assert_eq!(names(&cluster.get(&selector_path).await.json), created_names);
     assert_eq!(cluster.delete(&selector_path, &no_body()).await.code, 200);
     assert!(names(&cluster.get(&selector_path).await.json).is_empty());
 }

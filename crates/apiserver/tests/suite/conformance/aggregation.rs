@@ -54,9 +54,9 @@ fn an_extension_api_server_is_reached_through_every_server() {
             assert_eq!(cluster.get(GROUP_VERSION_PATH).await.json["resources"][0]["name"], "things");
             assert_eq!(cluster.delete(&things, &no_body()).await.code, 201);
         }
-        let received: Vec<String> =
+        let received_methods: Vec<String> =
             extension.take_requests().iter().map(|request| request.method.to_string()).collect();
-        assert_eq!(received[received.len() - 12..], ["POST", "GET", "GET", "DELETE"].repeat(3));
+        assert_eq!(received_methods[received_methods.len() - 12..], ["POST", "GET", "GET", "DELETE"].repeat(3));
 
         let patch = json!({"metadata": {"labels": {"patched": "yes"}}, "spec": {"versionPriority": 400}});
         let patched = cluster.merge_patch(&path, &patch).await;

@@ -41,11 +41,11 @@ fn definitions_are_listed_and_deleted_by_label() {
             create(cluster, DEFINITIONS, &crd).await;
         }
         let selector_path = format!("{DEFINITIONS}?labelSelector=test%3Dlisted");
-        let listed = names(&cluster.get(&selector_path).await.json);
-        assert_eq!(listed.len(), 10, "{listed:?}");
+        let crd_names = names(&cluster.get(&selector_path).await.json);
+        assert_eq!(crd_names.len(), 10, "{crd_names:?}");
         let deleted = cluster.delete(&selector_path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
-        for name in listed {
+        for name in crd_names {
             finish_deletion(cluster, &format!("{DEFINITIONS}/{name}")).await;
         }
         for _ in 0..3 {

@@ -35,19 +35,19 @@ struct SharedCluster {
 }
 
 /// The cluster that the running tests share. It is dropped when the last of them finishes.
-static SHARED: Mutex<Weak<SharedCluster>> = Mutex::new(Weak::new());
+static SHARED_CLUSTER: Mutex<Weak<SharedCluster>> = Mutex::new(Weak::new());
 
 impl SharedCluster {
     fn get() -> Arc<Self> {
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(running) = shared.upgrade() {
-            return running;
+        let mut shared = SHARED_CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(running_cluster) = shared.upgrade() {
+            return running_cluster;
         }
         let runtime = Builder::new_multi_thread().enable_all().thread_stack_size(STACK_SIZE).build().expect("threads");
         let cluster = runtime.block_on(TestCluster::replicated(true));
-        let started = Arc::new(Self { runtime, cluster });
-        *shared = Arc::downgrade(&started);
-        started
+        let new_cluster = Arc::new(Self { runtime, cluster });
+        *shared = Arc::downgrade(&new_cluster);
+        new_cluster
     }
 }
 
@@ -74,16 +74,16 @@ async fn create_namespace(cluster: &TestCluster, name: &str) -> String {
 /// Repeats a check until it has passed on each server. The check must send exactly one request, because requests go to
 /// the servers in turn.
 async fn wait_for_all_servers(description: &str, mut check: impl AsyncFnMut() -> Result<(), Value>) {
-    let mut passed = 0;
+    let mut consecutive_passes = 0;
     wait_until(description, async || {
         match check().await {
-            Ok(()) => passed += 1,
+            Ok(()) => consecutive_passes += 1,
             Err(last_value) => {
-                passed = 0;
+                consecutive_passes = 0;
                 return Err(last_value);
             }
         }
-        if passed == 3 { Ok(()) } else { Err(Value::Null) }
+        if consecutive_passes == 3 { Ok(()) } else { Err(Value::Null) }
     })
     .await;
 }

@@ -24,16 +24,16 @@ fn nested_schema() -> Value {
 /// Waits until the `definitions` in the OpenAPI v2 document satisfy `is_expected` in `times` consecutive requests. The
 /// requests go to the servers in turn.
 async fn wait_for_definitions(cluster: &TestCluster, times: usize, is_expected: impl Fn(&Value) -> bool) {
-    let mut passed = 0;
+    let mut consecutive_passes = 0;
     wait_until("the definitions", async || {
-        while passed < times {
+        while consecutive_passes < times {
             let document = cluster.get("/openapi/v2").await;
             assert!(document.headers.contains_key("etag"), "{}", document.code);
             if !is_expected(&document.json["definitions"]) {
-                passed = 0;
+                consecutive_passes = 0;
                 return Err(Value::Null);
             }
-            passed += 1;
+            consecutive_passes += 1;
         }
         Ok(())
     })

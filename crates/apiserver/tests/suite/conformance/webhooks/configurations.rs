@@ -109,20 +109,20 @@ fn configuration_with_conditions(kind: &str, name: &str, conditions: &Value) -> 
 fn check_conditions(kind: &'static str) {
     run(async |cluster| {
         let name = format!("{}-conditions", kind.to_lowercase());
-        let first = json!([
+        let initial_conditions = json!([
             {"name": "expression-1", "expression": "object.metadata.namespace == 'production'"},
             {"name": "expression-2", "expression": "object.metadata.name.startsWith('a')"},
         ]);
-        let (collection, body) = configuration_with_conditions(kind, &name, &first);
+        let (collection, body) = configuration_with_conditions(kind, &name, &initial_conditions);
         create(cluster, &collection, &body).await;
         let path = format!("{collection}/{name}");
         let mut stored = cluster.get(&path).await.json;
-        assert_eq!(stored["webhooks"][0]["matchConditions"], first);
-        let second = json!([{"name": "expression-3", "expression": "request.userInfo.username != 'a'"}]);
-        stored["webhooks"][0]["matchConditions"] = second.clone();
+        assert_eq!(stored["webhooks"][0]["matchConditions"], initial_conditions);
+        let updated_conditions = json!([{"name": "expression-3", "expression": "request.userInfo.username != 'a'"}]);
+        stored["webhooks"][0]["matchConditions"] = updated_conditions.clone();
         let updated = cluster.put(&path, &stored).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
-        assert_eq!(cluster.get(&path).await.json["webhooks"][0]["matchConditions"], second);
+        assert_eq!(cluster.get(&path).await.json["webhooks"][0]["matchConditions"], updated_conditions);
     });
 }
 
@@ -138,8 +138,8 @@ fn match_conditions_of_mutating_webhooks_are_stored() {
 
 fn check_bad_condition(kind: &'static str) {
     run(async |cluster| {
-        let bad = json!([{"name": "bad", "expression": "... [] bad expression"}]);
-        let (collection, body) = configuration_with_conditions(kind, "bad-conditions", &bad);
+        let invalid_conditions = json!([{"name": "bad", "expression": "... [] bad expression"}]);
+        let (collection, body) = configuration_with_conditions(kind, "bad-conditions", &invalid_conditions);
         let response = cluster.post(&collection, &body).await;
         assert_eq!(response.code_and_reason(), "422 Invalid");
         assert!(response.message().contains("compilation failed"), "{}", response.message());

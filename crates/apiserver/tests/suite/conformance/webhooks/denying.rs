@@ -78,17 +78,17 @@ fn webhook_denies_pods_and_config_maps() {
         assert_denied(&timed_out, "webhook");
         assert_denied(&timed_out, "deadline");
 
-        let bad = json!({"metadata": {"name": "a"}, "data": {"unwanted": "x"}});
+        let unwanted_config_map = json!({"metadata": {"name": "a"}, "data": {"unwanted": "x"}});
         let message = "the configmap contains unwanted key";
-        assert_denied(&cluster.post(&config_maps, &bad).await, message);
+        assert_denied(&cluster.post(&config_maps, &unwanted_config_map).await, message);
         create(cluster, &config_maps, &objects::config_map("a", "x")).await;
-        assert_denied(&cluster.put(&format!("{config_maps}/a"), &bad).await, message);
+        assert_denied(&cluster.put(&format!("{config_maps}/a"), &unwanted_config_map).await, message);
         assert_denied(
             &cluster.merge_patch(&format!("{config_maps}/a"), &json!({"data": {"unwanted": "x"}})).await,
             message,
         );
         let other_namespace_path = create_namespace(cluster, "webhook-denies-not").await;
-        create(cluster, &format!("{other_namespace_path}/configmaps"), &bad).await;
+        create(cluster, &format!("{other_namespace_path}/configmaps"), &unwanted_config_map).await;
     });
 }
 
@@ -136,8 +136,8 @@ fn webhook_denies_writes_to_custom_resources() {
         register(cluster, "Validating", NAME, vec![reviewer.await.hook("deny", settings)]).await;
 
         let (existing_path, message) = (format!("{collection}/kept"), "the custom resource contains unwanted data");
-        let bad = thing(GROUP, "v1", "new", json!({"data": {"unwanted": "x"}}));
-        assert_denied(&cluster.post(&collection, &bad).await, message);
+        let unwanted_object = thing(GROUP, "v1", "new", json!({"data": {"unwanted": "x"}}));
+        assert_denied(&cluster.post(&collection, &unwanted_object).await, message);
         assert_denied(&cluster.merge_patch(&existing_path, &json!({"data": {"other": "x"}})).await, message);
         assert_denied(&cluster.delete(&existing_path, &no_body()).await, message);
         let corrected = cluster.merge_patch(&existing_path, &json!({"data": {"unwanted": null}})).await;
@@ -169,11 +169,11 @@ fn webhook_denies_crds_selected_by_label() {
         let mut settings = hook_settings(NAME, "apiextensions.k8s.io", &["customresourcedefinitions"]);
         settings["objectSelector"] = json!({"matchLabels": {"webhook-test": "unwanted"}});
         register(cluster, "Validating", NAME, vec![reviewer.hook("deny", settings)]).await;
-        let mut bad = definition("unwanted.example.com", &[("v1", any_fields_schema())]);
-        create(cluster, DEFINITIONS, &bad).await;
-        bad["metadata"] = json!({"name": "test-things.unwanted2.example.com", "labels": {"webhook-test": "unwanted"}});
-        bad["spec"]["group"] = "unwanted2.example.com".into();
-        assert_denied(&cluster.post(DEFINITIONS, &bad).await, "the crd contains unwanted label");
+        let mut crd = definition("unwanted.example.com", &[("v1", any_fields_schema())]);
+        create(cluster, DEFINITIONS, &crd).await;
+        crd["metadata"] = json!({"name": "test-things.unwanted2.example.com", "labels": {"webhook-test": "unwanted"}});
+        crd["spec"]["group"] = "unwanted2.example.com".into();
+        assert_denied(&cluster.post(DEFINITIONS, &crd).await, "the crd contains unwanted label");
     });
 }
 
