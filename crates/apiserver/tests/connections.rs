@@ -390,7 +390,7 @@ async fn pods_services_and_nodes_are_proxied() {
     create(Resource::new("discovery.k8s.io", "v1", "endpointslices"), slice).await;
     let get = async |path: &'static str| {
         let mut headers = http::HeaderMap::new();
-        for (name, value) in [("x-mine", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
+        for (name, value) in [("x-custom", "1"), ("te", "trailers"), ("proxy-authorization", "Basic eA==")] {
             headers.insert(name, value.parse().expect("a value"));
         }
         request(&api_server, "GET", path, headers).await.expect_err("a response")
@@ -399,7 +399,7 @@ async fn pods_services_and_nodes_are_proxied() {
     let link = "<a href=\"/api/v1/namespaces/default/pods/web:81/proxy/next\">10.42.0.7:81</a>";
     assert!(code == 201 && text.starts_with(link), "{code} {text}");
     let lowercase_text = text.to_ascii_lowercase();
-    for header_text in ["get /a%2fb?c=d http/1.1", "host: 10.42.0.7:81", "x-mine: 1", "x-forwarded-host: kybern"] {
+    for header_text in ["get /a%2fb?c=d http/1.1", "host: 10.42.0.7:81", "x-custom: 1", "x-forwarded-host: kybern"] {
         assert!(lowercase_text.contains(header_text), "no {header_text}: {text}");
     }
     for header_text in ["te: trailers", "proxy-authorization"] {

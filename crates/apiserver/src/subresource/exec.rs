@@ -55,7 +55,7 @@ pub(crate) async fn run(
     let (drain, audit_record) = (server.tasks.drain.clone(), RecordSlot::default());
     let response = switching_protocols(headers, &audit_record);
     server.tasks.spawn(async move {
-        let _record = audit_record;
+        let _audit_record = audit_record;
         let session = async {
             let io = TokioIo::new(upgrade.await.map_err(std::io::Error::other)?);
             Session::accept(io, framing, streams).await

@@ -19,7 +19,7 @@ pub(crate) struct TargetPod {
     init_containers: Vec<String>,
     ephemeral_containers: Vec<String>,
     /// The name and the `state.waiting.reason` of each container that is waiting and has never run.
-    waiting: Vec<(String, String)>,
+    waiting_reasons: Vec<(String, String)>,
 }
 
 #[derive(Deserialize, Default)]
@@ -102,7 +102,7 @@ impl TargetPod {
             containers: names(spec.containers),
             init_containers: names(spec.init_containers),
             ephemeral_containers: names(spec.ephemeral_containers),
-            waiting: status.waiting_reasons(),
+            waiting_reasons: status.waiting_reasons(),
         })
     }
     /// Returns the requested container, or the pod's only container if none was requested.
@@ -129,7 +129,7 @@ impl TargetPod {
     }
     /// Returns an error if the container has not started yet and therefore has no log.
     pub(crate) fn check_started(&self, container: &str) -> Result<(), Status> {
-        let Some((_, reason)) = self.waiting.iter().find(|(name, _)| name == container) else { return Ok(()) };
+        let Some((_, reason)) = self.waiting_reasons.iter().find(|(name, _)| name == container) else { return Ok(()) };
         let detail = match reason.as_str() {
             "ErrImagePull" => "image can't be pulled",
             "ImagePullBackOff" => "trying and failing to pull image",
@@ -170,7 +170,7 @@ mod tests {
             {"name": "b", "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 1}}},
             {"name": "c", "state": {"running": {}}}]}))
         .unwrap();
-        let pod = TargetPod { waiting: status.waiting_reasons(), ..pod(&["a", "b", "c"], &[]) };
+        let pod = TargetPod { waiting_reasons: status.waiting_reasons(), ..pod(&["a", "b", "c"], &[]) };
         let expected = "container \"a\" in pod \"web\" is waiting to start: trying and failing to pull image";
         assert_eq!(pod.check_started("a").unwrap_err().message, expected);
         assert!(pod.check_started("b").is_ok() && pod.check_started("c").is_ok());

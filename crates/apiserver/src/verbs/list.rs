@@ -25,8 +25,8 @@ pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRe
     let options = ListOptions::parse(&auth.query, &prefix)?;
     let selector = Selector::parse(resource.def(), &attributes.label_selector, &attributes.field_selector)?;
     let snapshot = snapshot(&server.storage, resource, options.version_match, options.start.as_deref()).await?;
-    // Components of the cluster continue with the last decodable state. Otherwise one damaged object would stop them,
-    // including the component that installs a missing encryption key.
+    // Cluster components get the last decodable state of a damaged object instead of an error. Otherwise one such
+    // object would stop them all, including the component that installs a missing encryption key.
     if !auth.in_process {
         snapshot.check_decodable(&prefix, selector.name())?;
     }

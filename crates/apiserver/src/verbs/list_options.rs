@@ -274,7 +274,12 @@ mod tests {
         );
         assert_eq!(ListOptions::parse(&Query::parse(Some(&text)), "b/").expect_err("another prefix").code, 400);
         let token_and_revision = format!("{text}&resourceVersion=3");
-        assert_eq!(ListOptions::parse(&Query::parse(Some(&token_and_revision)), "a/").expect_err("both").code, 400);
+        assert_eq!(
+            ListOptions::parse(&Query::parse(Some(&token_and_revision)), "a/")
+                .expect_err("a token and a revision")
+                .code,
+            400
+        );
         let newest = format!("continue={}", encode_continue(-1, "a/b\0"));
         assert_eq!(
             ListOptions::parse(&Query::parse(Some(&newest)), "a/").map(|o| o.version_match),

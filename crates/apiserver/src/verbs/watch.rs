@@ -57,7 +57,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
     };
     let watcher = Watcher::open(server.storage.caches.clone(), resource.kind.cache.clone(), start, options);
     // This check comes after the watch is opened, so that any object that becomes undecodable later ends the watch.
-    // Components of the cluster are exempt, as for lists.
+    // Cluster components skip the check, as they do for lists: one damaged object must not stop them.
     if !auth.in_process {
         resource.kind.cache.snapshot(0).check_decodable(&prefix, name.as_deref())?;
     }

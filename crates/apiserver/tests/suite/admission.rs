@@ -195,15 +195,15 @@ async fn pod_gets_the_topology_labels_of_its_node() {
     assert_eq!(labels("free").await, expected, "the node's labels replace the pod's");
 
     let mut preassigned = objects::pod("placed");
-    preassigned["metadata"]["labels"] = json!({"topology.kubernetes.io/region": "own"});
+    preassigned["metadata"]["labels"] = json!({"topology.kubernetes.io/region": "from-pod"});
     preassigned["spec"]["nodeName"] = "n1".into();
     create(&server, PODS, &preassigned).await;
-    let expected_labels = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "own"});
+    let expected_labels = json!({"topology.kubernetes.io/zone": "z", "topology.kubernetes.io/region": "from-pod"});
     assert_eq!(labels("placed").await, expected_labels);
 
     let mut labelled_binding = binding("later");
-    labelled_binding["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "carried"});
+    labelled_binding["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "from-binding"});
     create(&server, PODS, &objects::pod("later")).await;
     create(&server, &format!("{PODS}/later/binding"), &labelled_binding).await;
-    assert_eq!(labels("later").await["topology.kubernetes.io/zone"], "carried");
+    assert_eq!(labels("later").await["topology.kubernetes.io/zone"], "from-binding");
 }

@@ -379,7 +379,7 @@ async fn objects_are_deleted_individually_if_deletecollection_is_unsupported() {
 /// Changes a label on the APIService, which makes the API server fetch the extension's discovery and OpenAPI documents
 /// again.
 async fn trigger_refresh(server: &TestServer, label_value: &str) {
-    let patch = json!({"metadata": {"labels": {"look": label_value}}});
+    let patch = json!({"metadata": {"labels": {"refresh": label_value}}});
     let patched = server.call("PATCH", &format!("{API_SERVICES}/{API_SERVICE_NAME}"), &patch).await;
     assert_eq!(patched.code, 200, "{}", patched.text());
 }

@@ -111,11 +111,11 @@ async fn denied_and_impersonated_requests_are_audited() {
     assert_eq!(event["sourceIPs"], json!(["192.0.2.7"]));
 
     server
-        .http(request(&[("authorization", "Bearer admin"), ("impersonate-user", "jane"), ("audit-id", "mine")]))
+        .http(request(&[("authorization", "Bearer admin"), ("impersonate-user", "jane"), ("audit-id", "custom")]))
         .await;
     let event = sink.take().remove(0);
     assert_eq!((&event["user"]["username"], &event["impersonatedUser"]["username"]), (&json!("admin"), &json!("jane")));
-    assert_eq!((&event["auditID"], &event["responseStatus"]["code"]), (&json!("mine"), &json!(403)));
+    assert_eq!((&event["auditID"], &event["responseStatus"]["code"]), (&json!("custom"), &json!(403)));
 
     let long_id = "x".repeat(65);
     let response = server.http(request(&[("authorization", "Bearer admin"), ("audit-id", &long_id)])).await;

@@ -54,7 +54,7 @@ async fn cross_site_requests_cannot_use_the_client_certificate() {
         request.extensions_mut().insert(PeerCertificates(Arc::new(vec![vec![1]])));
         server.http(request).await.code
     };
-    assert_eq!(create("own", "same-origin").await, 201);
-    assert_eq!(create("other", "cross-site").await, 401);
-    assert_eq!(create("neighbour", "same-site").await, 401);
+    assert_eq!(create("same-origin", "same-origin").await, 201);
+    assert_eq!(create("cross-site", "cross-site").await, 401);
+    assert_eq!(create("same-site", "same-site").await, 401);
 }
