@@ -126,6 +126,8 @@ fn should_interrupt(target: &StreamTarget) -> bool {
     matches!(target, StreamTarget::Http(request) if request.path == "/logs/unreadable")
 }
 
+/// Responds to a frame from the server as the fake node. A command's output goes to stream 1 and its exit status to
+/// stream 3. All other data uses stream 0.
 fn handle_frame(
     to_server: &mpsc::UnboundedSender<FromNode>,
     open_channels: &mut HashMap<u64, StreamTarget>,
@@ -296,6 +298,7 @@ async fn websocket_port_forward_reads_ports_from_the_query() {
     let path = "/api/v1/namespaces/default/pods/web/portforward";
     let mut client =
         open_websocket(&api_server, &format!("{path}?ports=80,8080"), "v5.channel.k8s.io, v4.channel.k8s.io").await;
+    // Each port has a data and an error channel. Their first messages hold the channel and the port (little-endian).
     let expected: [&[u8]; 4] = [&[0, 80, 0], &[1, 80, 0], &[2, 0x90, 0x1f], &[3, 0x90, 0x1f]];
     for expected in expected {
         assert_eq!(client.next().await.expect("open").expect("a message").into_data(), expected);

@@ -42,8 +42,9 @@ pub(crate) async fn run(
     if metadata::text(&eviction, "name") != auth.name() {
         return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
-    let options = |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
-    let dry_run = options(&eviction)?.dry_run;
+    let parse_delete_options =
+        |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
+    let dry_run = parse_delete_options(&eviction)?.dry_run;
     let write_options = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
     let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write_options) };
     // Catch up with the other servers, so that a budget that one of them has just written is respected.
@@ -53,7 +54,7 @@ pub(crate) async fn run(
         let pipeline =
             AdmissionPipeline { dry_run: write_options.dry_run, ..AdmissionPipeline::new(server, &auth, resource) };
         pipeline.admit(Operation::Create, auth.name(), Some(&mut eviction), Some(&pod.tree)).await?;
-        let options = options(&eviction)?;
+        let options = parse_delete_options(&eviction)?;
         // Admission may have made it a dry run.
         let write_options = WriteOptions { dry_run: options.dry_run, ..write_options.clone() };
         let writer = ObjectWriter { options: &write_options, ..writer };
@@ -122,7 +123,9 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
     let marked_revision = match &decision {
         BudgetDecision::Allowed => add_disruption_target(writer, name).await?,
         BudgetDecision::AllowedIfUnchanged(budget) => {
-            match writer.commit_update(with_disruption_target(&pod.tree, writer.auth.now), pod, false).await? {
+            let marked_pod = with_disruption_target(&pod.tree, writer.auth.now);
+            let has_revision_precondition = false;
+            match writer.commit_update(marked_pod, pod, has_revision_precondition).await? {
                 WriteAttempt::Done(written) => written.object.revision,
                 WriteAttempt::Conflict(_) => return Err(EvictionError::Changed(budget.clone())),
             }
@@ -279,7 +282,8 @@ fn check_and_decrement(budget: &Value, pod_name: &str, now: jiff::Timestamp) -> 
 /// Returns the error for a budget whose latest generation has not been processed by the disruption controller yet.
 fn budget_pending_error(budget_name: &str) -> Status {
     let message = format!("The disruption budget {budget_name} is still being processed by the server.");
-    with_cause(Status::too_many_requests(BUDGET_VIOLATED_MESSAGE, 10), message)
+    let retry_after_seconds = 10;
+    with_cause(Status::too_many_requests(BUDGET_VIOLATED_MESSAGE, retry_after_seconds), message)
 }
 
 fn with_cause(mut status: Status, message: String) -> Status {

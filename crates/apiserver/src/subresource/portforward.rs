@@ -88,6 +88,7 @@ fn validated_ports(query: &Query, framing: Framing) -> Result<Vec<u16>, Status> 
 async fn serve(mut forwarder: Forwarder, nodes: Arc<Nodes>, pod: Arc<TargetPod>) -> Result<(), Error> {
     let mut connections = JoinSet::new();
     while let Some(connection) = forwarder.accept().await? {
+        // Remove the tasks that have finished.
         while connections.try_join_next().is_some() {}
         connections.spawn(forward_connection(connection, nodes.clone(), pod.clone()));
     }
@@ -157,7 +158,7 @@ async fn relay_streams(connection: ForwardedConnection, channel: mux::Channel) {
         () = &mut client_to_pod => pod_to_client.await,
         () = &mut pod_to_client => {}
     }
-    sender.close("");
+    sender.close(""); // An empty message means that there was no error.
 }
 
 async fn send_data(sender: &mut Sender, bytes: Bytes, end: bool) -> Result<(), Error> {

@@ -93,10 +93,9 @@ fn review_token(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value
     if requested_audiences.len() > MAX_AUDIENCES {
         return Err(Status::bad_request(format!("spec.audiences: Too many: must have at most {MAX_AUDIENCES} items")));
     }
-    let authenticate = |valid_audiences: &[String]| {
+    let authenticate = |audiences: &[String]| {
         let now = auth.now.as_second();
-        let credentials =
-            Credentials { bearer: Some(bearer), audiences: valid_audiences, now, ..Credentials::default() };
+        let credentials = Credentials { bearer: Some(bearer), audiences, now, ..Credentials::default() };
         access.authenticator.authenticate(&credentials, access.storage.kinds.as_ref())
     };
     // Each audience is checked separately, so that the response lists the audiences that the token is valid for.

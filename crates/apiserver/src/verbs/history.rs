@@ -53,8 +53,8 @@ pub(crate) async fn run(
         let def = resource.def();
         return Err(Status::not_found(&def.group, &def.plural, auth.name()));
     }
-    if let Some(next_revision) = auth.query.get("continue") {
-        let next_revision = query::parse_revision(next_revision)?;
+    if let Some(continue_token) = auth.query.get("continue") {
+        let next_revision = query::parse_revision(continue_token)?;
         states.retain(|(_, object)| object.revision <= next_revision);
         if states.is_empty() {
             return Err(too_old(next_revision, resource.kind.cache.oldest()));
@@ -68,8 +68,8 @@ pub(crate) async fn run(
     };
     let later_pages = states.split_off(states.iter().take_while(fits).count());
     let mut metadata = json!({"resourceVersion": current_revision.to_string()});
-    if let Some((_, next_revision)) = later_pages.first() {
-        metadata["continue"] = next_revision.revision.to_string().into();
+    if let Some((_, first_omitted)) = later_pages.first() {
+        metadata["continue"] = first_omitted.revision.to_string().into();
     }
     let (event_types, objects): (Vec<_>, Vec<_>) = states.into_iter().unzip();
     let objects = server.converter.convert_objects(resource, objects).await?;

@@ -79,7 +79,8 @@ fn expired_error(start_key: Option<&str>) -> Status {
              the results. Continuing with the provided token results in an inconsistent list.",
         ),
     };
-    status.continue_token = start_key.map(|s| encode_continue(-1, s));
+    let newest_revision = -1;
+    status.continue_token = start_key.map(|key| encode_continue(newest_revision, key));
     status
 }
 
@@ -103,6 +104,7 @@ fn read_page(snapshot: &Snapshot, prefix: &str, selector: &Selector, options: &L
         }
         last_suffix = Some(suffix);
     }
+    // The 1 counts the object at which the loop stopped.
     let remaining_item_count =
         (continue_token.is_some() && selector.is_everything()).then(|| 1 + candidates.count() as u64);
     ListPage { revision: snapshot.revision, items, continue_token, remaining_item_count }

@@ -144,8 +144,8 @@ fn apply(
     if stored.is_none() {
         check_create_by_apply(&mut config, resource, auth)?;
     }
-    let live = stored.map(|s| {
-        let mut tree = s.tree.clone();
+    let live = stored.map(|stored| {
+        let mut tree = stored.tree.clone();
         let managed_fields = take_managed_fields(&mut tree);
         let mut live = codec::served_tree(def, served, tree);
         metadata::fields_mut(&mut live).extend(managed_fields);

@@ -39,7 +39,7 @@ impl<'a> SchemeNamePort<'a> {
             [name] => ("", name, ""),
             [name, port] => ("", name, port),
             [scheme, name, port] => (scheme, name, port),
-            _ => ("?", "", ""),
+            _ => ("", "", ""), // Too many parts. The empty name is rejected below.
         };
         if name.is_empty() || !matches!(scheme, "" | "http" | "https") {
             return Err(Status::bad_request(format!("invalid {kind} request \"{text}\"")));

@@ -189,6 +189,7 @@ async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_sta
         assert_eq!(cluster.get(&first_path).await.json["status"]["conditions"], json!([condition]));
     }
     assert_eq!(cluster.delete(&first_path, &no_body()).await.code, 200);
+    // Without a status subresource, there is one MODIFIED event fewer.
     for event_type in ["MODIFIED", "MODIFIED", "MODIFIED", "DELETED"].iter().skip(usize::from(!has_status)) {
         assert_eq!(type_and_name(&next_event(&mut lines).await), format!("{event_type} {name}"));
     }

@@ -2,8 +2,8 @@
 //! for lists of objects stored in different versions, are in `three_servers/conversion.rs`.
 
 use super::{
-    DEFINITIONS, JSON_PATCH, any_fields_schema, create, create_crd, definition, finish_deletion, next_event, run,
-    thing, things_path, type_and_name, wait_for_all_servers,
+    DEFINITIONS, JSON_PATCH, SERVER_COUNT, any_fields_schema, create, create_crd, definition, finish_deletion,
+    next_event, run, thing, things_path, type_and_name, wait_for_all_servers,
 };
 use crate::conversion_webhooks::{V1, V2, Webhook, v1, v2};
 use crate::helpers::{names, no_body};
@@ -16,7 +16,7 @@ fn a_definition_is_created_and_deleted() {
         const GROUP: &str = "created.example.com";
         let path = create_crd(cluster, &definition(GROUP, &[("v1", any_fields_schema())])).await;
         create(cluster, &things_path(GROUP, "v1"), &thing(GROUP, "v1", "a", json!({}))).await;
-        for _ in 0..3 {
+        for _ in 0..SERVER_COUNT {
             assert_eq!(names(&cluster.get(&things_path(GROUP, "v1")).await.json), ["a"]);
         }
         let deleted = cluster.delete(&path, &no_body()).await;
@@ -48,7 +48,7 @@ fn definitions_are_listed_and_deleted_by_label() {
         for name in crd_names {
             finish_deletion(cluster, &format!("{DEFINITIONS}/{name}")).await;
         }
-        for _ in 0..3 {
+        for _ in 0..SERVER_COUNT {
             assert!(names(&cluster.get(&selector_path).await.json).is_empty());
         }
     });

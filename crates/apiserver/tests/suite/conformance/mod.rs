@@ -25,6 +25,8 @@ use tokio::runtime::{Builder, Runtime};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const JSON_PATCH: &str = "application/json-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
+/// The number of API servers in the cluster.
+const SERVER_COUNT: usize = 3;
 /// The stack size for the cluster's threads, in bytes. Unoptimised code needs more than the default.
 const STACK_SIZE: usize = 16 << 20;
 
@@ -44,7 +46,8 @@ impl SharedCluster {
             return running_cluster;
         }
         let runtime = Builder::new_multi_thread().enable_all().thread_stack_size(STACK_SIZE).build().expect("threads");
-        let cluster = runtime.block_on(TestCluster::replicated(true));
+        let has_front_proxy = true;
+        let cluster = runtime.block_on(TestCluster::replicated(has_front_proxy));
         let new_cluster = Arc::new(Self { runtime, cluster });
         *shared = Arc::downgrade(&new_cluster);
         new_cluster
@@ -83,7 +86,7 @@ async fn wait_for_all_servers(description: &str, mut check: impl AsyncFnMut() ->
                 return Err(last_value);
             }
         }
-        if consecutive_passes == 3 { Ok(()) } else { Err(Value::Null) }
+        if consecutive_passes == SERVER_COUNT { Ok(()) } else { Err(Value::Null) }
     })
     .await;
 }

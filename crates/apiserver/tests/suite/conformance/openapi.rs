@@ -1,7 +1,7 @@
 //! Conformance tests for the OpenAPI schemas that are published for custom resources. kubectl uses them to validate and
 //! explain objects.
 
-use super::{JSON_PATCH, any_fields_schema, create_crd, definition, run, thing, things_path};
+use super::{JSON_PATCH, SERVER_COUNT, any_fields_schema, create_crd, definition, run, thing, things_path};
 use crate::helpers::wait_until;
 use crate::three_servers::TestCluster;
 use serde_json::{Value, json};
@@ -126,7 +126,7 @@ fn a_crd_without_a_schema_is_published_as_a_plain_object() {
         let name = model_name(GROUP, "v1");
         let kind = json!([{"group": GROUP, "version": "v1", "kind": "Test-Thing"}]);
         let expected = json!({"type": "object", "x-kubernetes-group-version-kind": kind});
-        wait_for_definitions(cluster, 3, |definitions| definitions[&name] == expected).await;
+        wait_for_definitions(cluster, SERVER_COUNT, |definitions| definitions[&name] == expected).await;
         check_unknown_fields_are_stored(cluster, GROUP, json!({"a": {"b": [{"c": "d"}]}})).await;
         assert_eq!(explain(cluster, GROUP, "v1", &[]).await.as_deref(), Some(""));
     });
@@ -140,7 +140,7 @@ fn unknown_fields_are_kept_at_the_root() {
         schema["x-kubernetes-preserve-unknown-fields"] = true.into();
         create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model_name(GROUP, "v1");
-        wait_for_definitions(cluster, 3, |definitions| {
+        wait_for_definitions(cluster, SERVER_COUNT, |definitions| {
             definitions[&name]["type"] == "object" && definitions[&name]["properties"].is_null()
         })
         .await;
@@ -157,7 +157,7 @@ fn unknown_fields_are_kept_in_a_nested_object() {
         schema["properties"]["spec"]["x-kubernetes-preserve-unknown-fields"] = true.into();
         create_crd(cluster, &definition(GROUP, &[("v1", schema)])).await;
         let name = model_name(GROUP, "v1");
-        wait_for_definitions(cluster, 3, |definitions| {
+        wait_for_definitions(cluster, SERVER_COUNT, |definitions| {
             let fields = &definitions[&name]["properties"];
             fields["spec"].is_object() && fields["spec"]["properties"].is_null() && fields["status"].is_object()
         })
@@ -180,7 +180,7 @@ async fn check_published(cluster: &TestCluster, definitions: Vec<Value>) {
             models.push(model.replace("Test-Thing", kind.as_str().expect("a kind")));
         }
     }
-    wait_for_definitions(cluster, 3, |definitions| {
+    wait_for_definitions(cluster, SERVER_COUNT, |definitions| {
         models.iter().all(|model| definitions[model]["properties"]["spec"].is_object())
     })
     .await;
@@ -230,13 +230,16 @@ fn a_renamed_version_is_published_under_its_new_name() {
         let path = create_crd(cluster, &definition(GROUP, &[("v2", nested_schema()), ("v3", nested_schema())])).await;
         let [v2, v3, v4] = ["v2", "v3", "v4"].map(|version| model_name(GROUP, version));
         let contains = |definitions: &Value, name: &str| definitions.get(name).is_some();
-        wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v3)).await;
+        wait_for_definitions(cluster, SERVER_COUNT, |all| contains(all, &v2) && contains(all, &v3)).await;
         let pointer = "/spec/versions/1/name";
         let patch =
             json!([{"op": "test", "path": pointer, "value": "v3"}, {"op": "replace", "path": pointer, "value": "v4"}]);
         let changed = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
         assert_eq!(changed.code, 200, "{}", changed.json);
-        wait_for_definitions(cluster, 3, |all| contains(all, &v2) && contains(all, &v4) && !contains(all, &v3)).await;
+        wait_for_definitions(cluster, SERVER_COUNT, |all| {
+            contains(all, &v2) && contains(all, &v4) && !contains(all, &v3)
+        })
+        .await;
     });
 }
 
@@ -252,6 +255,6 @@ fn a_version_that_is_not_served_is_not_published() {
         assert_eq!(updated.code, 200, "{}", updated.json);
         assert!(updated.revision() > before.revision());
         let [v5, v6] = ["v5", "v6"].map(|version| model_name(GROUP, version));
-        wait_for_definitions(cluster, 3, |all| all.get(&v5).is_some() && all.get(&v6).is_none()).await;
+        wait_for_definitions(cluster, SERVER_COUNT, |all| all.get(&v5).is_some() && all.get(&v6).is_none()).await;
     });
 }
