@@ -171,11 +171,11 @@ async fn replaced_definition_is_freed() {
     for path in ["/openapi/v2", "/openapi/v3/apis/stable.example.com/v1"] {
         assert_eq!(test_server.call("GET", path, &no_body()).await.code, 200);
     }
-    let old = std::sync::Arc::downgrade(&current_def());
+    let weak_old_def = std::sync::Arc::downgrade(&current_def());
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
     let path = format!("{DEFINITIONS}/crontabs.stable.example.com");
     assert_eq!(test_server.call("PATCH", &path, &labels).await.code, 200);
-    assert!(old.upgrade().is_none(), "{} references remain", old.strong_count());
+    assert!(weak_old_def.upgrade().is_none(), "{} references remain", weak_old_def.strong_count());
 }
 
 #[tokio::test]
@@ -228,8 +228,8 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     assert_eq!(updated.code, 200, "{}", updated.text());
     let created = server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*"}))).await.json();
     assert_eq!(created["spec"]["image"], "new", "{created}");
-    let old = server.call("GET", &format!("{CRONTABS}/a"), &no_body()).await.json();
-    assert_eq!(old["spec"]["image"], "new", "old objects get new defaults when they are read");
+    let old_object = server.call("GET", &format!("{CRONTABS}/a"), &no_body()).await.json();
+    assert_eq!(old_object["spec"]["image"], "new", "old objects get new defaults when they are read");
     let deleted = server.call("DELETE", &crd_path, &no_body()).await.json();
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
@@ -267,8 +267,9 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
 async fn duplicate_fields_cause_an_error_or_a_warning() {
     let server = server_with_crontabs().await;
     let create = async |name: &str, validation: &str| {
-        let head = format!(r#""apiVersion":"stable.example.com/v1","kind":"CronTab","metadata":{{"name":"{name}"}}"#);
-        let body = format!(r#"{{{head},"spec":{{"cronSpec":"*","image":"a","image":"b"}}}}"#);
+        let type_and_metadata =
+            format!(r#""apiVersion":"stable.example.com/v1","kind":"CronTab","metadata":{{"name":"{name}"}}"#);
+        let body = format!(r#"{{{type_and_metadata},"spec":{{"cronSpec":"*","image":"a","image":"b"}}}}"#);
         let request = http::Request::post(format!("{CRONTABS}?fieldValidation={validation}"))
             .header("authorization", "Bearer admin")
             .header("content-type", "application/json")
@@ -276,8 +277,8 @@ async fn duplicate_fields_cause_an_error_or_a_warning() {
         server.http(request.expect("a request")).await
     };
     let response = create("a", "Strict").await;
-    let text = r#"CronTab in version "v1" cannot be handled as a CronTab: strict decoding error: duplicate field "spec.image""#;
-    assert_eq!((response.code, &response.json()["message"]), (400, &json!(text)));
+    let message = r#"CronTab in version "v1" cannot be handled as a CronTab: strict decoding error: duplicate field "spec.image""#;
+    assert_eq!((response.code, &response.json()["message"]), (400, &json!(message)));
     let warned = create("b", "Warn").await;
     assert_eq!((warned.code, &warned.json()["spec"]["image"]), (201, &json!("b")), "{}", warned.text());
     assert_eq!(warned.headers["warning"], "299 - \"duplicate field \\\"spec.image\\\"\"");
@@ -288,9 +289,9 @@ async fn duplicate_fields_cause_an_error_or_a_warning() {
 async fn quotas_count_objects_of_every_version() {
     let server = TestServer::start().await;
     let mut definition = definition();
-    let mut second = definition["spec"]["versions"][0].clone();
-    (second["name"], second["storage"]) = (json!("v2"), json!(false));
-    definition["spec"]["versions"].as_array_mut().expect("versions").push(second);
+    let mut second_version = definition["spec"]["versions"][0].clone();
+    (second_version["name"], second_version["storage"]) = (json!("v2"), json!(false));
+    definition["spec"]["versions"].as_array_mut().expect("versions").push(second_version);
     create_crd(&server, &definition).await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"count/crontabs.stable.example.com": "1"}}});
     let created = server.call("POST", "/api/v1/namespaces/default/resourcequotas", &quota).await;

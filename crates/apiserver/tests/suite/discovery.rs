@@ -49,9 +49,9 @@ fn parse_subresource(text: &'static str) -> Subresource {
 
 fn reference_entries() -> impl Iterator<Item = ReferenceEntry> {
     REFERENCE_DATA.lines().filter(|l| !l.is_empty() && !l.starts_with('#')).map(|line| {
-        let parts: Vec<&str> = line.split('|').collect();
-        let mut head = parts[0].split_whitespace();
-        let mut next_word = || head.next().expect("a word");
+        let columns: Vec<&str> = line.split('|').collect();
+        let mut resource_words = columns[0].split_whitespace();
+        let mut next_word = || resource_words.next().expect("a word");
         let api_version = next_word();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         ReferenceEntry {
@@ -61,9 +61,9 @@ fn reference_entries() -> impl Iterator<Item = ReferenceEntry> {
             kind: next_word(),
             namespaced: next_word() == "namespaced",
             verbs: split_list(next_word()),
-            subresources: parts[1].split_whitespace().map(parse_subresource).collect(),
-            short_names: split_list(parts[2]),
-            categories: split_list(parts[3]),
+            subresources: columns[1].split_whitespace().map(parse_subresource).collect(),
+            short_names: split_list(columns[2]),
+            categories: split_list(columns[3]),
         }
     })
 }
@@ -196,8 +196,7 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
             get_document(&server, &format!("/apis/{name}"), "application/json").await["versions"],
             group["versions"]
         );
-        let version_entry =
-            |s: &ServedVersion| json!({"groupVersion": format!("{name}/{}", s.version), "version": s.version});
+        let version_entry = |served: &ServedVersion| json!({"groupVersion": format!("{name}/{}", served.version), "version": served.version});
         let defs = kinds::table().iter().cloned().chain(kinds::metrics::defs()).collect::<Vec<_>>();
         let kind_with_most_versions = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
         let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(version_entry).collect();

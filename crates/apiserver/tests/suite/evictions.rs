@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 
-async fn create_running_pod(server: &TestServer, name: &str, ready: bool) {
+async fn create_running_pod(server: &TestServer, name: &str, is_ready: bool) {
     let mut pod = objects::pod(name);
     pod["metadata"]["labels"] = json!({"app": "web"});
     pod["spec"]["nodeName"] = "n".into();
     pod["spec"]["terminationGracePeriodSeconds"] = 0.into();
     assert_eq!(server.call("POST", PODS, &pod).await.code, 201);
-    let condition = json!({"type": "Ready", "status": if ready { "True" } else { "False" }});
+    let condition = json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }});
     let status = json!({"status": {"phase": "Running", "conditions": [condition]}});
     assert_eq!(server.call("PATCH", &format!("{PODS}/{name}/status"), &status).await.code, 200);
 }
@@ -33,9 +33,9 @@ async fn evict(server: &TestServer, pod: &str, options: Value) -> TestResponse {
     server.call("POST", &format!("{PODS}/{pod}/eviction"), &body).await
 }
 
-fn observed_status(disruptions_allowed: i64, healthy: i64) -> Value {
-    json!({"observedGeneration": 1, "disruptionsAllowed": disruptions_allowed, "currentHealthy": healthy,
-        "desiredHealthy": 2, "expectedPods": healthy})
+fn observed_status(disruptions_allowed: i64, healthy_count: i64) -> Value {
+    json!({"observedGeneration": 1, "disruptionsAllowed": disruptions_allowed, "currentHealthy": healthy_count,
+        "desiredHealthy": 2, "expectedPods": healthy_count})
 }
 
 async fn budget_status(server: &TestServer) -> Value {
@@ -127,7 +127,7 @@ async fn dry_run_and_failed_precondition_do_not_use_the_budget() {
 
 #[tokio::test]
 async fn unhealthy_pods_follow_the_eviction_policy() {
-    for (policy, healthy, code) in
+    for (policy, healthy_count, code) in
         [(Value::Null, 2, 201), (json!("IfHealthyBudget"), 1, 429), (json!("AlwaysAllow"), 1, 201)]
     {
         let server = TestServer::start().await;
@@ -135,10 +135,10 @@ async fn unhealthy_pods_follow_the_eviction_policy() {
         create_budget(
             &server,
             json!({"minAvailable": 2, "unhealthyPodEvictionPolicy": policy}),
-            observed_status(0, healthy),
+            observed_status(0, healthy_count),
         )
         .await;
-        assert_eq!(evict(&server, "sick", Value::Null).await.code, code, "{policy} with {healthy} healthy pods");
+        assert_eq!(evict(&server, "sick", Value::Null).await.code, code, "{policy} with {healthy_count} healthy pods");
         assert_eq!(budget_status(&server).await["disruptedPods"], Value::Null, "the budget is unchanged");
     }
 }

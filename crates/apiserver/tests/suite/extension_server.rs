@@ -104,14 +104,14 @@ impl ClusterCertificates {
     }
 
     /// Issues a serving certificate for this name and the loopback address.
-    fn issue(&self, name: &str) -> IssuedCertificate {
+    fn serving_certificate_for(&self, name: &str) -> IssuedCertificate {
         let names = [San::Dns(name.into())];
         self.keys.serving_certificate("server", &names, "cluster.local", machine_time()).expect("issued")
     }
 
     /// Returns the TLS configuration for an API server on the loopback address.
     pub fn api_server(&self) -> Arc<ServerConfig> {
-        let identity = Identity::new(&self.issue("server")).expect("identity");
+        let identity = Identity::new(&self.serving_certificate_for("server")).expect("identity");
         Arc::new(api_server(identity).expect("settings"))
     }
 }
@@ -143,7 +143,7 @@ impl ExtensionServer {
     /// `servers` can reach it.
     pub async fn start_in(path: &str, certificates: Arc<ClusterCertificates>, servers: &[TestServer]) -> Self {
         let authorities = certificates.front_proxy.authorities.borrow().clone();
-        let tls = tls_config(&certificates.issue("extension.default.svc"), &authorities.front_proxy);
+        let tls = tls_config(&certificates.serving_certificate_for("extension.default.svc"), &authorities.front_proxy);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let state = Arc::new(State {
@@ -264,23 +264,27 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
             event_stream(state).map(|line| Ok(Frame::data(line))),
         )));
     }
-    let things = format!("{}/namespaces/default/things", state.path);
+    let things_path = format!("{}/namespaces/default/things", state.path);
     match (parts.method, path.as_str()) {
         (Method::GET, path) if path == state.path => response_with(200, &resource_list(mode).to_string()),
         (Method::GET, "/openapi/v2") => {
             // Each response has a new ETag.
-            let count = state.requests.lock().iter().filter(|request| request.path == "/openapi/v2").count();
+            let request_count = state.requests.lock().iter().filter(|request| request.path == "/openapi/v2").count();
             let mut response = response_with(200, &openapi_document(&state.path).to_string());
-            response.headers_mut().insert("etag", format!("\"{count}\"").parse().expect("a value"));
+            response.headers_mut().insert("etag", format!("\"{request_count}\"").parse().expect("a value"));
             response
         }
-        (Method::DELETE, path) if path == things && mode == Mode::NoDeleteCollection => response_with(404, "not here"),
-        (Method::DELETE, path) if path == format!("{things}/a") => response_with(200, "{}"),
-        (Method::GET, path) if path == things => response_with(
+        (Method::DELETE, path) if path == things_path && mode == Mode::NoDeleteCollection => {
+            response_with(404, "not here")
+        }
+        (Method::DELETE, path) if path == format!("{things_path}/a") => response_with(200, "{}"),
+        (Method::GET, path) if path == things_path => response_with(
             200,
             r#"{"kind":"ThingList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}"#,
         ),
-        (Method::POST | Method::DELETE, path) if path == things => response_with(201, &String::from_utf8_lossy(&body)),
+        (Method::POST | Method::DELETE, path) if path == things_path => {
+            response_with(201, &String::from_utf8_lossy(&body))
+        }
         (_, path) if path.ends_with("/redirect") => {
             let response = Response::builder().status(302).header("location", "https://elsewhere.example");
             response.body(Full::default().boxed_unsync()).expect("a response")
@@ -294,9 +298,9 @@ fn event_stream(state: &State) -> impl futures::Stream<Item = Bytes> + Send + 's
     let mut events = state.events.subscribe();
     let sent_count = events.borrow_and_update().len();
     tokio_stream::wrappers::WatchStream::from_changes(events).scan(sent_count, |sent_count, events| {
-        let new = events[*sent_count..].concat();
+        let new_lines = events[*sent_count..].concat();
         *sent_count = events.len();
-        std::future::ready((!new.trim().is_empty()).then(|| Bytes::from(new)))
+        std::future::ready((!new_lines.trim().is_empty()).then(|| Bytes::from(new_lines)))
     })
 }
 
@@ -324,14 +328,14 @@ fn openapi_document(path: &str) -> Value {
 /// server.
 async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State>) {
     let (connection, mut queue) = test_server.server.nodes().attach("n1");
-    let to_server = connection.clone();
+    let server_connection = connection.clone();
     let link = Link::new(Box::new(move |channel, body| {
         let frame = match body {
             FrameBody::Data(d) => from_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),
             FrameBody::Close(error) => from_node::Frame::Close(pb::Close { error }),
             FrameBody::Credit(bytes) => from_node::Frame::Credit(bytes),
         };
-        to_server.deliver(FromNode { channel, frame: Some(frame) });
+        server_connection.deliver(FromNode { channel, frame: Some(frame) });
         true
     }));
     while let Some(ToNode { channel, frame }) = queue.recv().await {
@@ -362,24 +366,24 @@ async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State
 
 async fn relay(address: SocketAddr, channel: Channel) {
     let tcp = TcpStream::connect(address).await.expect("the server listens");
-    let (mut read, mut write) = tcp.into_split();
+    let (mut tcp_reader, mut tcp_writer) = tcp.into_split();
     let Channel { sender, mut receiver } = channel;
-    let from_server = async {
+    let from_extension_server = async {
         let mut buffer = vec![0; 16 << 10];
-        while let Ok(count @ 1..) = read.read(&mut buffer).await {
+        while let Ok(count @ 1..) = tcp_reader.read(&mut buffer).await {
             if sender.send(0, Bytes::copy_from_slice(&buffer[..count])).await.is_err() {
                 return;
             }
         }
     };
-    let to_server = async {
+    let to_extension_server = async {
         while let Ok(Some(data)) = receiver.recv().await {
-            write.write_all(&data.bytes).await.ok();
+            tcp_writer.write_all(&data.bytes).await.ok();
         }
     };
     tokio::select! {
-        () = from_server => {}
-        () = to_server => {}
+        () = from_extension_server => {}
+        () = to_extension_server => {}
     }
     sender.close("");
 }

@@ -67,24 +67,25 @@ async fn list_as(server: &TestServer, user: &str) -> kybern_testkit::TestRespons
 async fn default_flow_schemas_are_reconciled() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let schema = async |name: &str| server.call("GET", &format!("{FLOW_SCHEMAS}/{name}"), &Value::Null).await;
-    while schema("catch-all").await.code != 200 {
+    let get_schema = async |name: &str| server.call("GET", &format!("{FLOW_SCHEMAS}/{name}"), &Value::Null).await;
+    while get_schema("catch-all").await.code != 200 {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let global_default = schema("global-default").await.json();
+    let global_default = get_schema("global-default").await.json();
     for (name, auto_update) in [("service-accounts", "true"), ("kube-scheduler", "false")] {
         let annotations = json!({"apf.kubernetes.io/autoupdate-spec": auto_update});
         let change = json!({"metadata": {"annotations": annotations}, "spec": {"matchingPrecedence": 77}});
         assert_eq!(server.call("PATCH", &format!("{FLOW_SCHEMAS}/{name}"), &change).await.code, 200);
     }
-    let mut obsolete = global_default.clone();
-    obsolete["metadata"] = json!({"name": "of-an-older-version", "annotations": obsolete["metadata"]["annotations"]});
-    create(&server, FLOW_SCHEMAS, obsolete).await;
+    let mut obsolete_schema = global_default.clone();
+    obsolete_schema["metadata"] =
+        json!({"name": "of-an-older-version", "annotations": obsolete_schema["metadata"]["annotations"]});
+    create(&server, FLOW_SCHEMAS, obsolete_schema).await;
     tokio::time::sleep(Duration::from_secs(130)).await;
-    let precedence = async |name: &str| schema(name).await.json()["spec"]["matchingPrecedence"].clone();
+    let precedence = async |name: &str| get_schema(name).await.json()["spec"]["matchingPrecedence"].clone();
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
-    assert_eq!(schema("of-an-older-version").await.code, 404);
-    assert_eq!(schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
+    assert_eq!(get_schema("of-an-older-version").await.code, 404);
+    assert_eq!(get_schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
     listener.end().await;
 }
 

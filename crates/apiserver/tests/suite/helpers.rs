@@ -37,15 +37,15 @@ pub fn no_body() -> Value {
 
 /// Repeats `check` until it returns `Ok`. Panics if that takes more than about 30 seconds.
 pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
-    let mut last = Value::Null;
+    let mut last_value = Value::Null;
     for _ in 0..1_500 {
         match check().await {
             Ok(found) => return found,
-            Err(other) => last = other,
+            Err(other) => last_value = other,
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    panic!("timed out waiting for {description}; last value: {last}");
+    panic!("timed out waiting for {description}; last value: {last_value}");
 }
 
 /// Creates one ConfigMap per name. After each, advances the clock far enough for the caches to drop the earlier

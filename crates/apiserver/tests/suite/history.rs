@@ -90,7 +90,7 @@ async fn long_history_is_paginated() {
 async fn get_permission_is_enough_to_read_the_history() {
     let server = Builder::default().authorizer(Arc::new(UnionAuthorizer::new())).start().await;
     create_config_maps(&server, &["a", "b"]).await;
-    let api = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let rbac_path = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"], "verbs": ["get"]});
     let role = json!({"metadata": {"name": "reader"}, "rules": [rule]});
     let binding = json!({
@@ -99,7 +99,7 @@ async fn get_permission_is_enough_to_read_the_history() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "jane"}],
     });
     for (resource, object) in [("roles", role), ("rolebindings", binding)] {
-        let response = server.call("POST", &format!("{api}/{resource}"), &object).await;
+        let response = server.call("POST", &format!("{rbac_path}/{resource}"), &object).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
     let status_code_for = async |name: &str| {

@@ -105,17 +105,17 @@ async fn hostile_bodies_are_rejected() {
     let (map_apply_path, deployment_apply_path) =
         (format!("{map_path}?fieldManager=me"), format!("{deployment_path}?fieldManager=me"));
     let many_keys = config_map_json(&format!("{{{}}}", many_items(|i| format!(r#""k{i}":"""#), r#""..":"""#)));
-    let finalizers = many_items(|i| format!(r#""a.b/{i}""#), r#""-""#);
-    let finalizers = format!(r#"{{"metadata":{{"finalizers":[{finalizers}]}}}}"#);
+    let many_finalizers = many_items(|i| format!(r#""a.b/{i}""#), r#""-""#);
+    let many_finalizers = format!(r#"{{"metadata":{{"finalizers":[{many_finalizers}]}}}}"#);
     let huge_annotation = json!({"metadata": {"name": "x", "annotations": {"a": "x".repeat(257 << 10)}}}).to_string();
-    let yaml_deep = format!("metadata: {{name: x}}\ndata: {}{}", "[".repeat(10_000), "]".repeat(10_000));
+    let deep_yaml = format!("metadata: {{name: x}}\ndata: {}{}", "[".repeat(10_000), "]".repeat(10_000));
     let yaml_flow_maps =
         format!("revision: 1\nmetadata: {{name: s}}\ndata: {}1{}", "{a: ".repeat(110), "}".repeat(110));
     let cases: &[(&str, &str, &str, &str, String, &str)] = &[
         ("aliases", "POST", CONFIG_MAPS, YAML, alias_bomb(), "400 BadRequest"),
         ("aliases in an apply", "PATCH", &map_apply_path, APPLY_PATCH, alias_bomb(), "400 BadRequest"),
         ("10,000 levels", "POST", CONFIG_MAPS, JSON, config_map_json(&nested_json(10_000)), "400 BadRequest"),
-        ("10,000 levels of YAML", "POST", CONFIG_MAPS, YAML, yaml_deep, "400 BadRequest"),
+        ("10,000 levels of YAML", "POST", CONFIG_MAPS, YAML, deep_yaml, "400 BadRequest"),
         ("10,000 open brackets", "POST", CONFIG_MAPS, JSON, "[".repeat(10_000), "400 BadRequest"),
         ("10,000 levels in a patch", "PATCH", &map_path, MERGE_PATCH, nested_json(10_000), "400 BadRequest"),
         (
@@ -184,7 +184,7 @@ async fn hostile_bodies_are_rejected() {
         ("a list instead of an object", "POST", CONFIG_MAPS, JSON, "[]".into(), "400 BadRequest"),
         ("annotations of 257 KiB", "POST", CONFIG_MAPS, JSON, huge_annotation, "422 Invalid"),
         ("many keys", "POST", CONFIG_MAPS, JSON, many_keys, "422 Invalid"),
-        ("many members of a set", "PATCH", &map_path, STRATEGIC_PATCH, finalizers, "422 Invalid"),
+        ("many members of a set", "PATCH", &map_path, STRATEGIC_PATCH, many_finalizers, "422 Invalid"),
         (
             "many items of a list",
             "PATCH",
@@ -295,9 +295,14 @@ async fn requests_with_invalid_parameters_are_rejected() {
             ));
         }
     }
-    let manager = "m".repeat(129);
+    let long_manager_name = "m".repeat(129);
     let writes = [
-        ("POST", format!("{CONFIG_MAPS}?fieldManager={manager}"), objects::config_map("x", "1"), "422 Invalid"),
+        (
+            "POST",
+            format!("{CONFIG_MAPS}?fieldManager={long_manager_name}"),
+            objects::config_map("x", "1"),
+            "422 Invalid",
+        ),
         ("POST", format!("{CONFIG_MAPS}?fieldManager=%07"), objects::config_map("x", "1"), "422 Invalid"),
         ("DELETE", format!("{CONFIG_MAPS}/here"), json!({"preconditions": {"resourceVersion": "1"}}), "409 Conflict"),
         ("DELETE", format!("{CONFIG_MAPS}/here?gracePeriodSeconds=soon"), no_body(), "400 BadRequest"),

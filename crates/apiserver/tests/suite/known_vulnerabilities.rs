@@ -52,8 +52,8 @@ async fn names_cannot_reach_objects_of_another_namespace_or_kind() {
     assert_eq!(names(&server.call("GET", CONFIG_MAPS, &no_body()).await.json()), ["ours"]);
     let prefix_namespace_list = server.call("GET", "/api/v1/namespaces/def/configmaps", &no_body()).await.json();
     assert_eq!(names(&prefix_namespace_list), ["theirs"]);
-    let disguised = ["..%2Fdefaults%2Ftheirs", "%2E%2E%2Fdefaults%2Ftheirs", "..", "theirs%00", "%2F", "ours%2F"];
-    for name in disguised {
+    let disguised_names = ["..%2Fdefaults%2Ftheirs", "%2E%2E%2Fdefaults%2Ftheirs", "..", "theirs%00", "%2F", "ours%2F"];
+    for name in disguised_names {
         let response = server.call("GET", &format!("{CONFIG_MAPS}/{name}"), &no_body()).await;
         assert!(matches!(response.code, 400 | 404), "{name}: {} {}", response.code, response.text());
         assert!(!response.text().contains("theirs\",\"namespace\":\"defaults"), "{name}");
@@ -69,14 +69,14 @@ async fn permission_for_one_object_does_not_expose_others() {
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["ours"], "verbs": verbs});
     let server = server_with_rules_for_jane(json!([rule])).await;
     create_config_maps(&server, &["ours", "theirs"]).await;
-    let watch = "/api/v1/watch/namespaces/default/configmaps/ours?timeoutSeconds=1";
+    let watch_path = "/api/v1/watch/namespaces/default/configmaps/ours?timeoutSeconds=1";
     let get_as_jane = async |path: &str| server.call_as("jane", "GET", path, &no_body()).await;
-    for path in [watch.to_owned(), format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Dours")] {
+    for path in [watch_path.to_owned(), format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Dours")] {
         let response = get_as_jane(&path).await;
         assert_eq!(response.code, 200, "{path}: {}", response.text());
         assert!(response.text().contains("ours") && !response.text().contains("theirs"), "{path}: {}", response.text());
     }
-    let other_response = get_as_jane(&format!("{watch}&fieldSelector=metadata.name%3Dtheirs")).await;
+    let other_response = get_as_jane(&format!("{watch_path}&fieldSelector=metadata.name%3Dtheirs")).await;
     assert!(!other_response.text().contains("theirs\""), "{}", other_response.text());
     for suffix in ["/theirs", "", "?fieldSelector=metadata.namespace!%3Dx%5C,metadata.name%3Dours"] {
         assert_eq!(get_as_jane(&format!("{CONFIG_MAPS}{suffix}")).await.code, 403, "{suffix}");
@@ -115,25 +115,25 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
     let enforce_baseline = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}});
     assert_eq!(server.call("PATCH", "/api/v1/namespaces/default", &enforce_baseline).await.code, 200);
     // Admission reads the namespace from a cache, which lags behind the store, so wait until the label is enforced.
-    let mut privileged = objects::pod("q");
-    privileged["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
+    let mut privileged_pod = objects::pod("q");
+    privileged_pod["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
     let until_enforced = async {
-        while server.call("POST", &format!("{pods}?dryRun=All"), &privileged).await.code != 403 {
+        while server.call("POST", &format!("{pods}?dryRun=All"), &privileged_pod).await.code != 403 {
             tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(10), until_enforced).await.expect("the label is enforced");
-    let debugger = |privileged: bool| {
-        let context = json!({"privileged": privileged});
-        let debugger =
+    let debugger_patch = |privileged_pod: bool| {
+        let context = json!({"privileged": privileged_pod});
+        let debugger_patch =
             json!({"name": "d", "image": "i", "securityContext": context, "terminationMessagePolicy": "File"});
-        json!({"spec": {"ephemeralContainers": [debugger]}})
+        json!({"spec": {"ephemeralContainers": [debugger_patch]}})
     };
     let path = format!("{pods}/p/ephemeralcontainers");
-    let response = server.call("PATCH", &path, &debugger(true)).await;
+    let response = server.call("PATCH", &path, &debugger_patch(true)).await;
     assert_eq!(response.code, 403, "{}", response.text());
     assert!(response.text().contains("violates PodSecurity"), "{}", response.text());
-    let allowed = server.call("PATCH", &path, &debugger(false)).await;
+    let allowed = server.call("PATCH", &path, &debugger_patch(false)).await;
     assert_eq!(allowed.code, 200, "{}", allowed.text());
 }
 
@@ -142,28 +142,28 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
 #[tokio::test]
 async fn node_updates_are_compared_with_the_stored_object() {
     let server = TestServer::start().await;
-    let (path, node) = ("/api/v1/nodes/n1", "system:node:n1");
+    let (path, node_user) = ("/api/v1/nodes/n1", "system:node:n1");
     let label = "node-restriction.kubernetes.io/trusted";
     assert_eq!(server.call("POST", "/api/v1/nodes", &objects::node("n1")).await.code, 201);
     let mut stored = server.call("GET", path, &no_body()).await.json();
     stored["metadata"]["labels"][label] = "yes".into();
     for (method, path) in [("PUT", path.to_owned()), ("PUT", format!("{path}/status"))] {
-        let response = server.call_as(node, method, &path, &stored).await;
+        let response = server.call_as(node_user, method, &path, &stored).await;
         let labels = server.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
         assert!(labels.get(label).is_none(), "{method} {path}: {} {labels}", response.code);
     }
     let patch = json!({"metadata": {"labels": {label: "yes"}}});
     for path in [path.to_owned(), format!("{path}/status")] {
-        let response = server.call_as(node, "PATCH", &path, &patch).await;
+        let response = server.call_as(node_user, "PATCH", &path, &patch).await;
         let labels = server.call("GET", "/api/v1/nodes/n1", &no_body()).await.json()["metadata"]["labels"].clone();
         assert!(labels.get(label).is_none(), "PATCH {path}: {} {labels}", response.code);
     }
-    let rejected = server.call_as(node, "PATCH", path, &patch).await;
+    let rejected = server.call_as(node_user, "PATCH", path, &patch).await;
     assert_eq!(rejected.code, 403, "{}", rejected.text());
     // A node must also not change the owner references of its Node, which control garbage collection (CVE-2025-5187).
     let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "gone"});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
-    assert_eq!(server.call_as(node, "PATCH", path, &patch).await.code, 403);
+    assert_eq!(server.call_as(node_user, "PATCH", path, &patch).await.code, 403);
 }
 
 /// CVE-2020-8554: a Service could intercept traffic to any address through `externalIPs`. By default, Services that set

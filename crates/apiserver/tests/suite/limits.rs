@@ -54,15 +54,15 @@ async fn get_healthz(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> String 
 #[tokio::test]
 async fn incomplete_headers_time_out_without_delaying_other_clients() {
     let listener = serve(&server_with_short_timeouts().await).await;
-    let mut stalled = Vec::new();
+    let mut stalled_streams = Vec::new();
     for _ in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(listener.address).await.expect("connected");
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: ").await.expect("sent");
-        stalled.push(stream);
+        stalled_streams.push(stream);
     }
     let response = get_healthz(TcpStream::connect(listener.address).await.expect("connected")).await;
     assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("ok"), "{response}");
-    for mut stream in stalled {
+    for mut stream in stalled_streams {
         let received = read_until_closed(&mut stream).await;
         assert!(received.is_empty() || received.starts_with("HTTP/1.1 408"), "{received}");
     }
@@ -93,10 +93,10 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     // A consistent list ensures that the cache holds all objects.
     assert_eq!(test_server.call("GET", &format!("{CONFIG_MAPS}?limit=1"), &no_body()).await.code, 200);
     let reference_count = || {
-        let last = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
-        Arc::strong_count(&last.metadata)
+        let last_config_map = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
+        Arc::strong_count(&last_config_map.metadata)
     };
-    let (listener, before) = (serve(&test_server).await, reference_count());
+    let (listener, count_before_list) = (serve(&test_server).await, reference_count());
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.set_recv_buffer_size(64 << 10).expect("a small buffer");
     let mut stream = socket.connect(listener.address).await.expect("connected");
@@ -105,7 +105,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     stream.read_exact(&mut [0; 1024]).await.expect("the start of the response");
     // Wait as long as the server would need to serialise the whole list if it ignored backpressure.
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(reference_count() > before, "the last object must not have been serialised yet");
+    assert!(reference_count() > count_before_list, "the last object must not have been serialised yet");
     drop(stream);
     listener.end().await;
 }
@@ -132,19 +132,19 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
     let localhost = ServerName::try_from("localhost").expect("a name");
     let mut client = rustls::ClientConnection::new(connector.config().clone(), localhost).expect("a client");
     client.write_tls(&mut client_hello).expect("written");
-    let mut stalled = Vec::new();
+    let mut stalled_streams = Vec::new();
     for i in 0..STALLED_CONNECTIONS {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         // Send nothing, an incomplete TLS record, or a complete ClientHello without the rest of the handshake.
         let prefix = [&[], &client_hello[..6], &client_hello[..]][i % 3];
         stream.write_all(prefix).await.expect("sent");
-        stalled.push(stream);
+        stalled_streams.push(stream);
     }
     let tcp = TcpStream::connect(address).await.expect("connected");
     let tls = connector.connect(ServerName::try_from("localhost").expect("a name"), tcp).await.expect("a handshake");
     let response = get_healthz(tls).await;
     assert!(response.starts_with("HTTP/1.1 200 OK"), "{response}");
-    for mut stream in stalled {
+    for mut stream in stalled_streams {
         read_until_closed(&mut stream).await;
     }
     stop.cancel();
@@ -153,8 +153,8 @@ async fn incomplete_handshakes_time_out_without_delaying_other_clients() {
 /// Opens an HTTP/2 connection. Also returns a task that finishes when the connection closes.
 async fn connect_http2(listener: &TestListener) -> (SendRequest<Empty<Bytes>>, tokio::task::JoinHandle<()>) {
     let stream = TcpStream::connect(listener.address).await.expect("a connection");
-    let opened = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
-    let (sender, connection) = opened.expect("HTTP/2");
+    let handshake_result = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+    let (sender, connection) = handshake_result.expect("HTTP/2");
     // The server may close the connection with or without an error.
     let connection_task = tokio::spawn(async move { drop(connection.await) });
     (sender, connection_task)
@@ -170,19 +170,20 @@ fn request(listener: &TestListener, token: Option<&str>, query: &str) -> http::R
 async fn unauthenticated_clients_get_one_request_over_http2() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let (mut anonymous, connection_task) = connect_http2(&listener).await;
-    let rejected = anonymous.send_request(request(&listener, None, "")).await.expect("a response");
+    let (mut anonymous_client, connection_task) = connect_http2(&listener).await;
+    let rejected = anonymous_client.send_request(request(&listener, None, "")).await.expect("a response");
     assert_eq!(rejected.status(), 401);
     tokio::time::timeout(Duration::from_secs(5), connection_task)
         .await
         .expect("the server closes it")
         .expect("no panic");
-    let (mut authenticated, connection_task) = connect_http2(&listener).await;
+    let (mut authenticated_client, connection_task) = connect_http2(&listener).await;
     for _ in 0..3 {
-        let response = authenticated.send_request(request(&listener, Some("admin"), "")).await.expect("a response");
+        let response =
+            authenticated_client.send_request(request(&listener, Some("admin"), "")).await.expect("a response");
         assert_eq!(response.status(), 200);
     }
-    drop(authenticated);
+    drop(authenticated_client);
     connection_task.await.expect("no panic");
     listener.end().await;
 }

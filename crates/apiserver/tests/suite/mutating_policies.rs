@@ -69,8 +69,8 @@ async fn apply_configuration_is_merged_by_the_schema_and_defaulted() {
     assert_eq!(created["spec"]["replicas"], 1337);
     assert_eq!(created["metadata"]["annotations"], json!({"scaled": "yes", "pull": "Always"}));
     assert_eq!(created["spec"]["template"]["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
-    let managed = created["metadata"]["managedFields"].to_string();
-    assert!(!managed.contains("f:initContainers"), "fields set by a policy have no manager: {managed}");
+    let managed_fields = created["metadata"]["managedFields"].to_string();
+    assert!(!managed_fields.contains("f:initContainers"), "fields set by a policy have no manager: {managed_fields}");
 }
 
 #[tokio::test]
@@ -153,9 +153,14 @@ async fn policies_are_reinvoked_if_needed() {
     let server = TestServer::start().await;
     let record_labels = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
     let record_labels = |name: &str| json!([apply_configuration(&record_labels.replace("NAME", name))]);
-    let reinvoked = json!({"reinvocationPolicy": "IfNeeded"});
-    create_bound_policy(&server, "a-again", policy(("", "configmaps"), record_labels("again"), reinvoked), json!({}))
-        .await;
+    let reinvoke_if_needed = json!({"reinvocationPolicy": "IfNeeded"});
+    create_bound_policy(
+        &server,
+        "a-again",
+        policy(("", "configmaps"), record_labels("again"), reinvoke_if_needed),
+        json!({}),
+    )
+    .await;
     create_bound_policy(&server, "a-once", policy(("", "configmaps"), record_labels("once"), json!({})), json!({}))
         .await;
     let reply =
@@ -164,15 +169,15 @@ async fn policies_are_reinvoked_if_needed() {
     configure(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
     let created = server.call("POST", CONFIG_MAPS, &config_map("a")).await.json();
     assert_eq!(created["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{created}");
-    let reviewed = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
-    assert_eq!(reviewed, &json!({"again": "false", "once": "false"}), "webhooks come after policies");
+    let reviewed_annotations = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
+    assert_eq!(reviewed_annotations, &json!({"again": "false", "once": "false"}), "webhooks come after policies");
 }
 
 #[tokio::test]
 async fn parameters_and_match_conditions_select_the_mutations() {
     let server = TestServer::start().await;
     let add_label = "Object{metadata: Object.metadata{labels: {params.metadata.name: params.data.value}}}";
-    let extra = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+    let policy_fields = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConditions": [{"name": "c", "expression": "object.metadata.name != params.data.except"}]});
     let param_ref = json!({"selector": {"matchLabels": {"parameter": "yes"}}, "parameterNotFoundAction": "Deny"});
     let binding =
@@ -180,12 +185,12 @@ async fn parameters_and_match_conditions_select_the_mutations() {
     create_bound_policy(
         &server,
         "p",
-        policy(("", "configmaps"), json!([apply_configuration(add_label)]), extra),
+        policy(("", "configmaps"), json!([apply_configuration(add_label)]), policy_fields),
         binding,
     )
     .await;
-    let labelled = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
-    let rejected = server.call("POST", CONFIG_MAPS, &labelled("a")).await;
+    let labelled_config_map = |name: &str| json!({"metadata": {"name": name, "labels": {"mutate": "yes"}}});
+    let rejected = server.call("POST", CONFIG_MAPS, &labelled_config_map("a")).await;
     let message = "policy 'p' with binding 'p-binding' denied request: failed to configure binding: no params \
                    found for policy binding with `Deny` parameterNotFoundAction";
     assert_eq!((rejected.code, &rejected.json()["message"]), (403, &json!(message)));
@@ -195,7 +200,7 @@ async fn parameters_and_match_conditions_select_the_mutations() {
         assert_eq!(server.call("POST", CONFIG_MAPS, &parameter).await.code, 201);
     }
     let create_and_get_labels = async |name: &str| {
-        let created = server.call("POST", CONFIG_MAPS, &labelled(name)).await;
+        let created = server.call("POST", CONFIG_MAPS, &labelled_config_map(name)).await;
         assert_eq!(created.code, 201, "{}", created.text());
         created.json()["metadata"]["labels"].clone()
     };
@@ -231,8 +236,9 @@ async fn policies_are_served_and_validated_but_never_mutated() {
     assert!(response.code == 422 && response.text().contains(message), "{}", response.text());
     // Unlike policies, webhook configurations are mutated.
     configure(&server, "Validating", Vec::new()).await;
-    let hooks = server.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
-    assert_eq!(hooks.json()["metadata"]["labels"], json!({"a": "b"}), "{}", hooks.text());
+    let hook_configuration =
+        server.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
+    assert_eq!(hook_configuration.json()["metadata"]["labels"], json!({"a": "b"}), "{}", hook_configuration.text());
 }
 
 #[tokio::test]

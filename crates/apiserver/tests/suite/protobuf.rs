@@ -67,8 +67,8 @@ async fn responses_are_protobuf_if_the_client_prefers_it() {
     let get = async |path: &str, accept: &str| server.http(request("GET", path, ("accept", accept), Vec::new())).await;
     let path = format!("{CONFIG_MAPS}/a");
 
-    let preferred = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
-    assert_eq!(preferred.headers["content-type"], codec::PROTOBUF);
+    let protobuf_preferred = get(&path, "application/vnd.kubernetes.protobuf,application/json").await;
+    assert_eq!(protobuf_preferred.headers["content-type"], codec::PROTOBUF);
     let unsupported = get("/apis/metrics.k8s.io/v1beta1/nodes", "application/vnd.kubernetes.protobuf,application/json");
     assert_eq!(unsupported.await.headers["content-type"], "application/json", "a kind without a protobuf form");
     let protobuf_only = get(&path, codec::PROTOBUF).await;
@@ -94,8 +94,8 @@ async fn long_list_is_one_message_with_and_without_compression() {
     for name in &names {
         server.call("POST", CONFIG_MAPS, &objects::config_map(name, &"x".repeat(1_000))).await;
     }
-    let plain = server.http(request("GET", CONFIG_MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
-    let list = decode("ConfigMapList", &plain.bytes);
+    let uncompressed = server.http(request("GET", CONFIG_MAPS, ("accept", codec::PROTOBUF), Vec::new())).await;
+    let list = decode("ConfigMapList", &uncompressed.bytes);
     assert_eq!(crate::helpers::names(&list), names);
     let json = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!((&list["items"], &list["metadata"]), (&json["items"], &json["metadata"]));
@@ -106,7 +106,7 @@ async fn long_list_is_one_message_with_and_without_compression() {
     assert_eq!(compressed.headers.remove("content-encoding").expect("compressed"), "gzip");
     std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(compressed.bytes.as_ref()), &mut decompressed)
         .expect("gzip");
-    assert_eq!(decompressed, plain.bytes);
+    assert_eq!(decompressed, uncompressed.bytes);
 }
 
 #[tokio::test]
@@ -119,7 +119,7 @@ async fn watch_events_are_length_prefixed_frames() {
     let chunk = response.into_body().frame().await.expect("a chunk").expect("no errors").into_data().expect("data");
     let (length, frame) = chunk.split_first_chunk::<4>().expect("a length");
     assert_eq!(u32::from_be_bytes(*length) as usize, frame.len());
-    let object = frame.windows(4).position(|w| w == b"k8s\0").map(|at| &frame[at..]).expect("an object");
+    let object = frame.windows(4).position(|w| w == b"k8s\0").map(|offset| &frame[offset..]).expect("an object");
     assert_eq!(decode("ConfigMap", object)["metadata"]["name"], "a");
     assert!(frame.starts_with(b"\x0a\x05ADDED"));
 }

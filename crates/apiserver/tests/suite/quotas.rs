@@ -64,13 +64,13 @@ async fn quota_error_uses_generate_name_as_the_object_name() {
 
 #[tokio::test]
 async fn concurrent_writers_on_three_servers_use_exactly_the_quota() {
-    let first = TestServer::start().await;
-    let mut servers = vec![first.clone()];
+    let first_server = TestServer::start().await;
+    let mut servers = vec![first_server.clone()];
     for _ in 0..2 {
-        servers.push(Builder::default().store(first.store.clone()).without_bootstrap().start().await);
+        servers.push(Builder::default().store(first_server.store.clone()).without_bootstrap().start().await);
     }
-    create_quota(&first, "q", json!({"hard": {"pods": "7"}})).await;
-    create_quota(&first, "wide", json!({"hard": {"count/pods": "100"}})).await;
+    create_quota(&first_server, "q", json!({"hard": {"pods": "7"}})).await;
+    create_quota(&first_server, "wide", json!({"hard": {"count/pods": "100"}})).await;
     let tasks: Vec<_> = (0..30)
         .map(|i| {
             let server = servers[i % 3].clone();
@@ -94,8 +94,8 @@ async fn new_quota_counts_existing_objects_and_raised_quota_admits_more() {
     create_quota(&server, "q", json!({"hard": {"pods": "2"}})).await;
     let response = create_pod(&server, "d").await;
     assert!(response.text().contains("used: pods=3, limited: pods=2"), "{}", response.text());
-    let raised = json!({"spec": {"hard": {"pods": "4", "count/configmaps": "1"}}});
-    assert_eq!(server.call("PATCH", &format!("{QUOTAS}/q"), &raised).await.code, 200);
+    let raise_limits = json!({"spec": {"hard": {"pods": "4", "count/configmaps": "1"}}});
+    assert_eq!(server.call("PATCH", &format!("{QUOTAS}/q"), &raise_limits).await.code, 200);
     assert_eq!((create_pod(&server, "d").await.code, create_pod(&server, "e").await.code), (201, 403));
     let config_maps = "/api/v1/namespaces/default/configmaps";
     assert_eq!(server.call("POST", config_maps, &objects::config_map("m", "v")).await.code, 201);
@@ -113,11 +113,11 @@ async fn status_write_corrects_counters_that_missed_objects() {
     let server = TestServer::start().await;
     create_quota(&server, "q", json!({"hard": {"pods": "2"}})).await;
     // A server without the ResourceQuota plugin writes without charging the quota.
-    let without_quota =
+    let server_without_quota =
         Builder::default().store(server.store.clone()).without_plugins(&["ServiceAccount", "ResourceQuota"]);
-    let without_quota = without_quota.without_bootstrap().start().await;
+    let server_without_quota = server_without_quota.without_bootstrap().start().await;
     for name in ["a", "b"] {
-        assert_eq!(create_pod(&without_quota, name).await.code, 201);
+        assert_eq!(create_pod(&server_without_quota, name).await.code, 201);
     }
     let observed_usage = json!({"status": {"hard": {"pods": "2"}, "used": {"pods": "2"}}});
     assert_eq!(server.call("PATCH", &format!("{QUOTAS}/q/status"), &observed_usage).await.code, 200);

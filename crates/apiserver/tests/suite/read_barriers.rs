@@ -102,14 +102,14 @@ async fn unauthenticated_clients_share_read_barriers() {
         node: None,
     };
     let spec = TokenSpec { claim, audiences: &[], lifetime: jiff::SignedDuration::from_hours(1) };
-    let forged =
+    let forged_token =
         other_cluster.issuer.mint(&spec, &SystemIdGenerator, START.parse().expect("a time")).expect("minted").token;
     let server = Builder::default().store(store.clone()).authenticator(this_cluster.authenticator).start().await;
-    let before = store.barriers.load(Ordering::Relaxed);
-    for token in ["nonsense", &forged, "a.b.c", "abcdef.0123"] {
+    let initial_barrier_count = store.barriers.load(Ordering::Relaxed);
+    for token in ["nonsense", &forged_token, "a.b.c", "abcdef.0123"] {
         assert_eq!(status_for_token(&server, token).await, 401, "{token}");
     }
-    assert_eq!(store.barriers.load(Ordering::Relaxed), before, "invalid tokens cause no barrier");
+    assert_eq!(store.barriers.load(Ordering::Relaxed), initial_barrier_count, "invalid tokens cause no barrier");
 
     // An unknown bootstrap token may have been created a moment ago, so the server looks it up again after a barrier.
     // Concurrent requests share that barrier.
@@ -120,7 +120,7 @@ async fn unauthenticated_clients_share_read_barriers() {
     for request in requests.collect::<Vec<_>>() {
         assert_eq!(request.await.expect("the request ran"), 401);
     }
-    let barrier_count = store.barriers.load(Ordering::Relaxed) - before;
+    let barrier_count = store.barriers.load(Ordering::Relaxed) - initial_barrier_count;
     assert!((1..=2).contains(&barrier_count), "{barrier_count} barriers for 200 concurrent unknown tokens");
 }
 
@@ -134,9 +134,9 @@ async fn new_token_is_valid_immediately_on_every_server() {
         let name = format!("account-{i}");
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         assert_eq!(issuing_server.call("POST", accounts, &json!({"metadata": {"name": name}})).await.code, 201);
-        let minted =
+        let token_request =
             issuing_server.call("POST", &format!("{accounts}/{name}/token"), &json!({"spec": {}})).await.json();
-        let token = minted["status"]["token"].as_str().expect("a token").to_owned();
+        let token = token_request["status"]["token"].as_str().expect("a token").to_owned();
         assert_eq!(status_for_token(&other_server, &token).await, 200);
     }
 }
@@ -148,18 +148,19 @@ async fn no_write_is_checked_against_stale_state() {
     let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     create_config_maps(&other_server, &["a"]).await;
     let path = format!("{CONFIG_MAPS}/a");
-    let first = stale_server.call("GET", &path, &no_body()).await.json();
+    let original = stale_server.call("GET", &path, &no_body()).await.json();
     let set_key = |value: &str| json!({"data": {"key": value}});
 
     store.set_stale_view(Some(store.store.view()));
     assert_eq!(other_server.call("PATCH", &path, &set_key("2")).await.code, 200);
-    let reverted = stale_server.call("PATCH", &path, &json!({"data": first["data"]})).await;
-    assert_eq!((reverted.code, &reverted.json()["data"]), (200, &first["data"]), "the patch is not a no-op");
-    assert_eq!(other_server.call("GET", &path, &no_body()).await.json()["data"], first["data"]);
+    let reverted = stale_server.call("PATCH", &path, &json!({"data": original["data"]})).await;
+    assert_eq!((reverted.code, &reverted.json()["data"]), (200, &original["data"]), "the patch is not a no-op");
+    assert_eq!(other_server.call("GET", &path, &no_body()).await.json()["data"], original["data"]);
 
     store.set_stale_view(Some(store.store.view()));
-    let newest = other_server.call("PATCH", &path, &set_key("3")).await.json()["metadata"]["resourceVersion"].clone();
-    let options = json!({"preconditions": {"resourceVersion": newest}});
+    let newest_revision =
+        other_server.call("PATCH", &path, &set_key("3")).await.json()["metadata"]["resourceVersion"].clone();
+    let options = json!({"preconditions": {"resourceVersion": newest_revision}});
     let deleted = stale_server.call("DELETE", &path, &options).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
 }
@@ -239,9 +240,9 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     let store = CountingStore::new(false);
     let server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     let start = tokio::time::Instant::now();
-    let ready = server.call("GET", "/readyz?verbose", &no_body()).await;
-    assert_eq!(ready.code, 500);
-    assert!(ready.text().contains("[-]etcd failed") && ready.text().contains("[-]informer-sync failed"));
+    let readiness = server.call("GET", "/readyz?verbose", &no_body()).await;
+    assert_eq!(readiness.code, 500);
+    assert!(readiness.text().contains("[-]etcd failed") && readiness.text().contains("[-]informer-sync failed"));
     assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
     assert_eq!(start.elapsed(), Duration::ZERO, "health checks do not wait");
     // Even requests that accept any resource version fail, because the store's state may be older than what the server
@@ -257,8 +258,8 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
     let start = tokio::time::Instant::now();
     store.caught_up.send_replace(true);
     assert_eq!(early_request.await.expect("the request ran"), 200, "the waiting request completes");
-    let ready = server.call("GET", "/readyz", &no_body()).await;
-    assert_eq!((ready.code, ready.text().as_str(), start.elapsed()), (200, "ok", Duration::ZERO));
+    let readiness = server.call("GET", "/readyz", &no_body()).await;
+    assert_eq!((readiness.code, readiness.text().as_str(), start.elapsed()), (200, "ok", Duration::ZERO));
 }
 
 #[tokio::test(start_paused = true)]
@@ -266,8 +267,8 @@ async fn lost_quorum_fails_readiness_but_not_liveness() {
     let store = CountingStore::new(true);
     let server = Builder::default().store(store.clone()).start().await;
     store.caught_up.send_replace(false);
-    let ready = server.call("GET", "/readyz?verbose", &no_body()).await;
-    assert!(ready.code == 500 && ready.text().contains("[-]etcd failed"), "{}", ready.text());
+    let readiness = server.call("GET", "/readyz?verbose", &no_body()).await;
+    assert!(readiness.code == 500 && readiness.text().contains("[-]etcd failed"), "{}", readiness.text());
     assert_eq!(server.call("GET", "/livez", &no_body()).await.code, 200);
     let read = server.call("GET", "/api/v1/namespaces/default", &no_body()).await;
     assert_eq!(read.json()["reason"], "ServerTimeout", "no consistent read without a quorum");
@@ -316,19 +317,19 @@ async fn server_without_quorum_closes_its_watches() {
     let (client, config_maps) = (server.admin(), Resource::new("", "v1", "configmaps"));
     let selection = Selection::default();
     let list = client.list(&config_maps, &selection).await.expect("a list");
-    let watch = || client.watch(&config_maps, &selection, list.revision);
-    let mut stream = watch().await.expect("a watch");
+    let start_watch = || client.watch(&config_maps, &selection, list.revision);
+    let mut stream = start_watch().await.expect("a watch");
     store.caught_up.send_replace(false);
     let start = tokio::time::Instant::now();
     while let Some(item) = stream.next().await {
         assert!(matches!(item, Ok(WatchEvent::Bookmark(_))), "{item:?}");
     }
     assert!(start.elapsed() < Duration::from_secs(20), "{:?}", start.elapsed());
-    let error = watch().await.err().expect("no watch without a quorum");
+    let error = start_watch().await.err().expect("no watch without a quorum");
     assert_eq!(error.reason, Reason::ServerTimeout);
     store.caught_up.send_replace(true);
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(watch().await.is_ok());
+    assert!(start_watch().await.is_ok());
 }
 
 #[tokio::test]

@@ -14,17 +14,17 @@ async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestRes
 async fn pages_share_one_revision() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a", "b", "c", "d", "e"]).await;
-    let first = server.call("GET", &format!("{CONFIG_MAPS}?limit=2"), &no_body()).await.json();
-    assert_eq!(names(&first), ["a", "b"]);
-    assert_eq!(first["metadata"]["remainingItemCount"], 3);
+    let first_page = server.call("GET", &format!("{CONFIG_MAPS}?limit=2"), &no_body()).await.json();
+    assert_eq!(names(&first_page), ["a", "b"]);
+    assert_eq!(first_page["metadata"]["remainingItemCount"], 3);
     // Later pages do not show changes made after the first page.
     server.call("DELETE", &format!("{CONFIG_MAPS}/d"), &no_body()).await;
     create_config_maps(&server, &["bb"]).await;
-    let token = first["metadata"]["continue"].as_str().expect("more to come");
-    let rest = server.call("GET", &format!("{CONFIG_MAPS}?limit=9&continue={token}"), &no_body()).await.json();
-    assert_eq!(names(&rest), ["c", "d", "e"]);
-    assert_eq!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
-    assert!(rest["metadata"].get("continue").is_none());
+    let token = first_page["metadata"]["continue"].as_str().expect("more to come");
+    let last_page = server.call("GET", &format!("{CONFIG_MAPS}?limit=9&continue={token}"), &no_body()).await.json();
+    assert_eq!(names(&last_page), ["c", "d", "e"]);
+    assert_eq!(last_page["metadata"]["resourceVersion"], first_page["metadata"]["resourceVersion"]);
+    assert!(last_page["metadata"].get("continue").is_none());
     let current = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(names(&current), ["a", "b", "bb", "c", "e"]);
 }
@@ -37,18 +37,18 @@ async fn continue_token_expires_even_if_the_kind_has_not_changed() {
         let response = server.call("POST", LEASES, &json!({"metadata": {"name": name}})).await;
         assert_eq!(response.code, 201, "{}", response.text());
     }
-    let first = server.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
+    let first_page = server.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
     let next_page = async |list: &serde_json::Value| {
         let token = list["metadata"]["continue"].as_str().expect("more to come");
         server.call("GET", &format!("{LEASES}?continue={token}"), &no_body()).await
     };
-    assert_eq!(names(&next_page(&first).await.json()), ["b"]);
+    assert_eq!(names(&next_page(&first_page).await.json()), ["b"]);
     expire_changes(&server, &["a", "b", "c"]).await;
-    let expired = next_page(&first).await;
+    let expired = next_page(&first_page).await;
     assert_eq!(code_and_reason(&expired), "410 Expired");
-    let rest = next_page(&expired.json()).await.json();
-    assert_eq!(names(&rest), ["b"]);
-    assert_ne!(rest["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
+    let last_page = next_page(&expired.json()).await.json();
+    assert_eq!(names(&last_page), ["b"]);
+    assert_ne!(last_page["metadata"]["resourceVersion"], first_page["metadata"]["resourceVersion"]);
 }
 
 #[tokio::test]
@@ -88,12 +88,13 @@ async fn list_honours_the_requested_resource_version() {
     let old_revision = server.call("GET", CONFIG_MAPS, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
     let old_revision = old_revision.as_str().expect("a revision");
     create_config_maps(&server, &["b"]).await;
-    let exact = format!("{CONFIG_MAPS}?resourceVersion={old_revision}&resourceVersionMatch=Exact");
-    assert_eq!(names(&server.call("GET", &exact, &no_body()).await.json()), ["a"]);
-    let latest =
+    let exact_path = format!("{CONFIG_MAPS}?resourceVersion={old_revision}&resourceVersionMatch=Exact");
+    assert_eq!(names(&server.call("GET", &exact_path, &no_body()).await.json()), ["a"]);
+    let latest_revision =
         server.call("GET", &format!("{CONFIG_MAPS}/b"), &no_body()).await.json()["metadata"]["resourceVersion"].clone();
-    let fresh = format!("{CONFIG_MAPS}?resourceVersion={}", latest.as_str().expect("a revision"));
-    assert_eq!(names(&server.call("GET", &fresh, &no_body()).await.json()), ["a", "b"]);
+    let not_older_than_path =
+        format!("{CONFIG_MAPS}?resourceVersion={}", latest_revision.as_str().expect("a revision"));
+    assert_eq!(names(&server.call("GET", &not_older_than_path, &no_body()).await.json()), ["a", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,14 +305,14 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
         assert_eq!((written.code, &written.json()["data"]["key"]), (200, &serde_json::json!("aGVsbG8=")));
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
-    let first = write_and_get_revision().await;
-    assert_eq!(write_and_get_revision().await, first, "a no-op write stores nothing");
-    let switched = ring.announced().expect("announced").switched();
-    *encryptor.0.lock() = switched.clone();
-    let second = write_and_get_revision().await;
-    assert_ne!(second, first);
-    assert_eq!(write_and_get_revision().await, second, "the secret is re-encrypted only once");
-    *encryptor.0.lock() = switched.without_old();
+    let first_page = write_and_get_revision().await;
+    assert_eq!(write_and_get_revision().await, first_page, "a no-op write stores nothing");
+    let rotated_ring = ring.announced().expect("announced").switched();
+    *encryptor.0.lock() = rotated_ring.clone();
+    let second_revision = write_and_get_revision().await;
+    assert_ne!(second_revision, first_page);
+    assert_eq!(write_and_get_revision().await, second_revision, "the secret is re-encrypted only once");
+    *encryptor.0.lock() = rotated_ring.without_old();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
     assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");
 }

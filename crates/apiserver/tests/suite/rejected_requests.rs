@@ -183,9 +183,9 @@ async fn invalid_and_oversized_objects_are_rejected() {
 async fn each_rejection_has_its_specific_message() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let mut strict = objects::namespace("strict");
-    strict["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
-    assert_eq!(server.call("POST", "/api/v1/namespaces", &strict).await.code, 201);
+    let mut strict_namespace = objects::namespace("strict");
+    strict_namespace["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
+    assert_eq!(server.call("POST", "/api/v1/namespaces", &strict_namespace).await.code, 201);
     assert_eq!(server.call("POST", "/api/v1/namespaces", &objects::namespace("ending")).await.code, 201);
     assert_eq!(server.call("DELETE", "/api/v1/namespaces/ending", &no_body()).await.code, 200);
     create_config_maps(&server, &["here"]).await;

@@ -38,9 +38,9 @@ async fn released_resources_keep_their_verbs() {
         let list = server.call("GET", &format!("/{root}/{version}"), &Value::Null).await.json();
         let resources = list["resources"].as_array().expect(line);
         let resource = resources.iter().find(|resource| resource["name"] == name).expect(line);
-        let current = resource["verbs"].as_array().expect(line);
+        let served_verbs = resource["verbs"].as_array().expect(line);
         for verb in verbs.split(',') {
-            assert!(current.contains(&Value::from(verb)), "{version} {name} has lost the verb {verb}");
+            assert!(served_verbs.contains(&Value::from(verb)), "{version} {name} has lost the verb {verb}");
         }
     }
 }

@@ -29,11 +29,11 @@ async fn post(client: &Arc<dyn Transport>, resource: Resource, location: (&str, 
 }
 
 /// Returns a token for the service account `web` that is valid for `audiences`.
-async fn token(client: &Arc<dyn Transport>, audiences: &Value) -> String {
+async fn create_token(client: &Arc<dyn Transport>, audiences: &Value) -> String {
     let resource = Resource::new("", "v1", "serviceaccounts");
     let body = json!({"spec": {"audiences": audiences}});
-    let minted = post(client, resource, ("default", "web", "token"), &body).await;
-    minted["status"]["token"].as_str().expect("a token").to_owned()
+    let token_request = post(client, resource, ("default", "web", "token"), &body).await;
+    token_request["status"]["token"].as_str().expect("a token").to_owned()
 }
 
 async fn review(client: &Arc<dyn Transport>, token: &str, audiences: &Value) -> Value {
@@ -50,7 +50,7 @@ async fn token_is_reviewed_for_the_requested_audiences() {
     post(&admin, resource, ("default", "", ""), &json!({"metadata": {"name": "web"}})).await;
     let api_audience = "https://kubernetes.default.svc.cluster.local";
     let (default_token, vault_token) =
-        (token(&admin, &json!([])).await, token(&admin, &json!(["vault", "backup"])).await);
+        (create_token(&admin, &json!([])).await, create_token(&admin, &json!(["vault", "backup"])).await);
     let cases = [
         (&default_token, json!([]), Some(json!([api_audience]))),
         (&default_token, json!([api_audience]), Some(json!([api_audience]))),
@@ -74,8 +74,8 @@ async fn token_is_reviewed_for_the_requested_audiences() {
             }
         }
     }
-    let forged = format!("{}x", &default_token[..default_token.len() - 1]);
-    assert_eq!(review(&admin, &forged, &json!([])).await["authenticated"], false);
+    let forged_token = format!("{}x", &default_token[..default_token.len() - 1]);
+    assert_eq!(review(&admin, &forged_token, &json!([])).await["authenticated"], false);
 }
 
 /// The Node authoriser lets a node list the pods that run on it, and no others.

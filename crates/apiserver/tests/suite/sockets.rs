@@ -106,8 +106,8 @@ impl Lines {
     /// Returns the next line as JSON, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(at) = self.1.iter().position(|b| *b == b'\n') {
-                let line: Vec<u8> = self.1.drain(..=at).collect();
+            if let Some(newline_index) = self.1.iter().position(|b| *b == b'\n') {
+                let line: Vec<u8> = self.1.drain(..=newline_index).collect();
                 return serde_json::from_slice(&line).ok();
             }
             let frame = self.0.frame().await?.ok()?;
@@ -248,10 +248,10 @@ async fn deleted_system_objects_are_restored() {
         tokio::time::timeout(Duration::from_secs(30), poll_uid).await.unwrap_or_else(|_| panic!("{path} is missing"))
     };
     for path in &paths {
-        let first = wait_for_uid(path, "").await;
+        let original_uid = wait_for_uid(path, "").await;
         // System priority classes cannot be deleted. The other objects can, and the server must then recreate them.
         if server.call("DELETE", path, &Value::Null).await.code == 200 {
-            wait_for_uid(path, &first).await;
+            wait_for_uid(path, &original_uid).await;
         }
     }
     listener.end().await;
@@ -273,9 +273,10 @@ async fn discovery_and_openapi_are_served() {
     let url = index["paths"]["api/v1"]["serverRelativeURL"].as_str().expect("a document").to_owned();
     let document = get(&url).await;
     assert_eq!(document.headers["cache-control"], "public, immutable, max-age=31536000");
-    let tag = document.headers["etag"].clone();
-    let conditional = http::Request::get(&url).header("authorization", "Bearer admin").header("if-none-match", tag);
-    assert_eq!(server.http(conditional.body(Bytes::new()).expect("a request")).await.code, 304);
+    let etag = document.headers["etag"].clone();
+    let conditional_request =
+        http::Request::get(&url).header("authorization", "Bearer admin").header("if-none-match", etag);
+    assert_eq!(server.http(conditional_request.body(Bytes::new()).expect("a request")).await.code, 304);
 }
 
 #[tokio::test]
@@ -296,6 +297,6 @@ async fn connection_of_an_unresponsive_client_is_closed() {
     // From here on, the client does not respond to anything that the server sends.
     tokio::time::pause();
     let mut rest = Vec::new();
-    let closed = tokio::time::timeout(Duration::from_secs(120), tcp.read_to_end(&mut rest)).await;
-    assert!(closed.is_ok(), "the connection is still open");
+    let read_result = tokio::time::timeout(Duration::from_secs(120), tcp.read_to_end(&mut rest)).await;
+    assert!(read_result.is_ok(), "the connection is still open");
 }

@@ -14,8 +14,8 @@ fn template() -> Value {
 async fn new_objects_have_a_status() {
     let server = TestServer::start().await;
     let (selector, template) = (json!({"matchLabels": {"a": "b"}}), template());
-    let mut job = template.clone();
-    job["spec"]["restartPolicy"] = "Never".into();
+    let mut job_template = template.clone();
+    job_template["spec"]["restartPolicy"] = "Never".into();
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
     let cases = [
         (
@@ -32,8 +32,13 @@ async fn new_objects_have_a_status() {
         ),
         ("apps/v1", "replicasets", json!({"selector": selector, "template": template}), json!({"replicas": 0})),
         ("apps/v1", "deployments", json!({"selector": selector, "template": template}), json!({})),
-        ("batch/v1", "jobs", json!({"template": job}), json!({})),
-        ("batch/v1", "cronjobs", json!({"schedule": "@daily", "jobTemplate": {"spec": {"template": job}}}), json!({})),
+        ("batch/v1", "jobs", json!({"template": job_template}), json!({})),
+        (
+            "batch/v1",
+            "cronjobs",
+            json!({"schedule": "@daily", "jobTemplate": {"spec": {"template": job_template}}}),
+            json!({}),
+        ),
         (
             "policy/v1",
             "poddisruptionbudgets",
@@ -63,8 +68,8 @@ async fn update_does_not_change_a_spec_created_with_zero_values() {
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template()});
     let created = server.call("POST", path, &json!({"metadata": {"name": "a"}, "spec": spec})).await.json();
-    let pod = &created["spec"]["template"]["spec"];
-    assert_eq!((pod.get("hostNetwork"), &pod["containers"][0]["env"]), (None, &json!([{"name": "E"}])));
+    let pod_spec = &created["spec"]["template"]["spec"];
+    assert_eq!((pod_spec.get("hostNetwork"), &pod_spec["containers"][0]["env"]), (None, &json!([{"name": "E"}])));
     let mut annotated = created.clone();
     annotated["metadata"]["annotations"] = json!({"x": "y"});
     let put = server.call("PUT", &format!("{path}/a"), &annotated).await.json();

@@ -106,9 +106,9 @@ impl Reviewer {
 
     /// Returns the requests that the webhook `name` has received since the last call to this method.
     pub fn take(&self, name: &str) -> Vec<Value> {
-        let mut all = self.requests.lock();
-        let (taken, remaining) = std::mem::take(&mut *all).into_iter().partition(|(path, _)| path == name);
-        *all = remaining;
+        let mut requests = self.requests.lock();
+        let (taken, remaining) = std::mem::take(&mut *requests).into_iter().partition(|(path, _)| path == name);
+        *requests = remaining;
         taken.into_iter().map(|(_, request)| request).collect()
     }
 }

@@ -131,13 +131,13 @@ impl Clients {
 
     async fn initial_objects_from_feed(&self, resource: &Resource, namespace: &str) -> Vec<Value> {
         let mut feed = self.subscribe(resource, namespace, 0).await;
-        let mut found = Vec::new();
+        let mut initial_objects = Vec::new();
         loop {
             let event = feed.message().await.expect("open").expect("an event");
             match event.r#type() {
                 Type::Reset => {}
-                Type::Added => found.push(event_object(&event)),
-                Type::Synced => return found,
+                Type::Added => initial_objects.push(event_object(&event)),
+                Type::Synced => return initial_objects,
                 other => panic!("{other:?} {}", String::from_utf8_lossy(&event.object)),
             }
         }

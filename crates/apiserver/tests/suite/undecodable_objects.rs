@@ -55,8 +55,8 @@ async fn only_lists_and_watches_that_cover_an_undecodable_object_fail() {
         let response = server.call("GET", &format!("{SECRETS}{query}"), &no_body()).await;
         assert_eq!(code_and_reason(&response), "500 InternalError", "{query}");
     }
-    let other_name = format!("{SECRETS}?fieldSelector=metadata.name%3Db");
-    for path in [other_name.as_str(), "/api/v1/namespaces/kube-public/secrets"] {
+    let other_secret_path = format!("{SECRETS}?fieldSelector=metadata.name%3Db");
+    for path in [other_secret_path.as_str(), "/api/v1/namespaces/kube-public/secrets"] {
         assert_eq!(server.call("GET", path, &no_body()).await.code, 200, "{path}");
     }
 }

@@ -75,9 +75,9 @@ async fn watch_from_a_compacted_revision_is_expired() {
     let mut watch = client.watch(&config_maps(), &Selection::default(), 1).await.expect("a watch");
     assert_eq!(describe_next_event(&mut watch).await, format!("{:?}", Reason::Expired));
     assert_eq!(describe_next_event(&mut watch).await, "end");
-    let mut fresh = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
+    let mut fresh_watch = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
     create_config_maps(&server, &["e"]).await;
-    assert_eq!(describe_next_event(&mut fresh).await, "ADDED e");
+    assert_eq!(describe_next_event(&mut fresh_watch).await, "ADDED e");
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,13 +118,13 @@ async fn every_event_comes_once_and_in_order() {
             create_config_maps(&writer, &[&format!("m{i:03}")]).await;
         }
     });
-    let mut last = list.revision;
+    let mut last_revision = list.revision;
     for i in 0..600 {
         match watch.next().await {
             Some(Ok(WatchEvent::Object(EventType::Added, object))) => {
                 assert_eq!(object.metadata.name, format!("m{i:03}"));
-                assert!(object.revision > last);
-                last = object.revision;
+                assert!(object.revision > last_revision);
+                last_revision = object.revision;
             }
             other => panic!("event {i} is {other:?}"),
         }
@@ -135,9 +135,10 @@ async fn every_event_comes_once_and_in_order() {
 #[tokio::test]
 async fn a_second_server_sees_what_the_first_wrote() {
     let server = TestServer::start().await;
-    let second = kybern_testkit::Builder::default().store(server.store.clone()).without_bootstrap().start().await;
+    let second_server =
+        kybern_testkit::Builder::default().store(server.store.clone()).without_bootstrap().start().await;
     create_config_maps(&server, &["a"]).await;
-    assert_eq!(second.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 200);
-    let list = second.call("GET", CONFIG_MAPS, &no_body()).await.json();
+    assert_eq!(second_server.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 200);
+    let list = second_server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(crate::helpers::names(&list), ["a"]);
 }

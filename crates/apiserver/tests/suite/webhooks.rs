@@ -40,8 +40,8 @@ async fn webhook_authorises_after_rbac_and_its_decisions_are_cached() {
     let get = async |user: &str, path: &str| server.call_as(user, "GET", path, &no_body()).await;
     assert_eq!(get("jane", CONFIG_MAPS).await.code, 200);
     let attributes = json!({"namespace": "default", "verb": "list", "version": "v1", "resource": "configmaps"});
-    let jane = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": attributes});
-    assert_eq!(reviews.take(), [jane]);
+    let expected_spec = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": attributes});
+    assert_eq!(reviews.take(), [expected_spec]);
     assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 0), "the decision is cached");
     clock.advance(Duration::from_secs(300));
     assert_eq!((get("jane", CONFIG_MAPS).await.code, reviews.take().len()), (200, 1), "cached for only five minutes");
@@ -95,19 +95,19 @@ async fn escalation_check_also_calls_the_webhook() {
 
 #[tokio::test]
 async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
-    let (contradictory, _) = HttpsServer::webhook(|_| json!({"allowed": true, "denied": true})).await;
-    let silent = HttpsServer::silent().await;
+    let (contradictory_webhook, _) = HttpsServer::webhook(|_| json!({"allowed": true, "denied": true})).await;
+    let silent_webhook = HttpsServer::silent().await;
     for (fails_closed, code) in [(true, 403), (false, 200)] {
-        for https_server in [&contradictory, &silent] {
+        for https_server in [&contradictory_webhook, &silent_webhook] {
             let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
             let settings = WebhookSettings { fails_closed, ..WebhookSettings::new("hook", "".into()) };
-            let first = AuthorizerKind::Webhook(WebhookAuthorizer::new(
+            let webhook = AuthorizerKind::Webhook(WebhookAuthorizer::new(
                 settings,
                 &https_server.url,
                 https_server.client(),
                 clock,
             ));
-            let authorizer = UnionAuthorizer::with(vec![first, AuthorizerKind::Node, AuthorizerKind::Rbac]);
+            let authorizer = UnionAuthorizer::with(vec![webhook, AuthorizerKind::Node, AuthorizerKind::Rbac]);
             let server = Builder::default().authorizer(Arc::new(authorizer)).start().await;
             const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
             let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]);
@@ -134,9 +134,9 @@ async fn server_with_image_policy(https_server: &HttpsServer, settings: Value) -
     config.as_object_mut().expect("an object").extend(settings.as_object().expect("an object").clone());
     let settings = parse_image_policy_settings(&json!({"imagePolicy": config})).expect("settings");
     let policy = ImagePolicy::new(settings, &https_server.url, https_server.client());
-    let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
-        s.enable = vec!["ImagePolicyWebhook".into()];
-        s.image_policy = Some(policy);
+    let enable_plugin = |options: &mut kybern_admission::ChainOptions| {
+        options.enable = vec!["ImagePolicyWebhook".into()];
+        options.image_policy = Some(policy);
     };
     Builder::default().admission(enable_plugin).start().await
 }
@@ -150,15 +150,15 @@ fn pod(name: &str, image: &str) -> Value {
 #[tokio::test]
 async fn image_policy_webhook_allows_and_denies_images() {
     let (https_server, reviews) = HttpsServer::webhook(|spec| {
-        let evil = spec["containers"].as_array().into_iter().flatten().any(|c| c["image"] == "evil");
-        if evil { json!({"allowed": false, "reason": "it is evil"}) } else { json!({"allowed": true}) }
+        let has_evil_image = spec["containers"].as_array().into_iter().flatten().any(|c| c["image"] == "evil");
+        if has_evil_image { json!({"allowed": false, "reason": "it is evil"}) } else { json!({"allowed": true}) }
     })
     .await;
     let server = server_with_image_policy(&https_server, json!({})).await;
-    let mut good = pod("a", "good");
-    good["spec"]["initContainers"] = json!([{"name": "i", "image": "first"}]);
-    good["metadata"]["annotations"] = json!({"mycluster.image-policy.k8s.io/ticket": "1", "other": "2"});
-    let created = server.call("POST", PODS, &good).await;
+    let mut good_pod = pod("a", "good");
+    good_pod["spec"]["initContainers"] = json!([{"name": "i", "image": "first"}]);
+    good_pod["metadata"]["annotations"] = json!({"mycluster.image-policy.k8s.io/ticket": "1", "other": "2"});
+    let created = server.call("POST", PODS, &good_pod).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let spec = json!({
         "containers": [{"image": "good"}, {"image": "first"}], "namespace": "default",
@@ -175,16 +175,16 @@ async fn image_policy_webhook_allows_and_denies_images() {
     server.call("POST", PODS, &pod("c", "evil")).await;
     assert_eq!(reviews.take().len(), 1, "the cached denial expires after 30 seconds");
 
-    let debug = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
-    let response = server.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debug).await;
+    let debugger_patch = json!({"spec": {"ephemeralContainers": [{"name": "d", "image": "evil"}]}});
+    let response = server.call("PATCH", &format!("{PODS}/a/ephemeralcontainers"), &debugger_patch).await;
     assert_eq!(response.code, 403, "{}", response.text());
     assert_eq!(reviews.take()[0]["containers"], json!([{"image": "evil"}]));
 }
 
 #[tokio::test]
 async fn failing_image_policy_webhook_follows_the_default_allow_setting() {
-    let (malformed, _) = HttpsServer::webhook(|_| json!({})).await;
-    for https_server in [malformed, HttpsServer::silent().await] {
+    let (malformed_webhook, _) = HttpsServer::webhook(|_| json!({})).await;
+    for https_server in [malformed_webhook, HttpsServer::silent().await] {
         let create_pod_and_get_code = async |settings| {
             server_with_image_policy(&https_server, settings).await.call("POST", PODS, &pod("a", "i")).await.code
         };

@@ -38,10 +38,10 @@ async fn apply_empties_lists_that_other_managers_filled() {
     let server = TestServer::start().await;
     let networking = "/apis/networking.k8s.io/v1";
     let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]});
-    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "c"});
+    let role_ref = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "c"});
     let subject = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "jane"});
     let policy = |ingress: Value| json!({"spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": ingress}});
-    let binding = |subjects: Value| json!({"roleRef": role, "subjects": subjects});
+    let binding = |subjects: Value| json!({"roleRef": role_ref, "subjects": subjects});
     let cases = [
         (
             "NetworkPolicy",
@@ -104,15 +104,15 @@ async fn apply_empties_a_list_that_the_same_manager_filled() {
 #[tokio::test]
 async fn apply_rejects_unknown_fields_and_a_missing_name() {
     let server = TestServer::start().await;
-    let map = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"ty","namespace":"default"}"#;
+    let unclosed_config_map = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"ty","namespace":"default"}"#;
     let cases = [
-        (format!(r#"{map},"dta":{{"a":"b"}}}}"#), "500", ".dta: field not declared in schema"),
+        (format!(r#"{unclosed_config_map},"dta":{{"a":"b"}}}}"#), "500", ".dta: field not declared in schema"),
         (r#"{"apiVersion":"v1","kind":"ConfigMap","data":{}}"#.to_owned(), "400 BadRequest", "name must be provided"),
     ];
-    for (body, expected, text) in cases {
+    for (body, expected, message_part) in cases {
         let response = patch(&server, APPLY, &format!("{CONFIG_MAPS}/ty?fieldManager=me"), body).await;
         assert_eq!(code_and_reason(&response), expected, "{}", response.text());
-        assert!(response.text().contains(text), "{}", response.text());
+        assert!(response.text().contains(message_part), "{}", response.text());
     }
     assert_eq!(server.call("GET", &format!("{CONFIG_MAPS}/ty"), &no_body()).await.code, 404);
 }
@@ -146,11 +146,11 @@ async fn request_body_must_name_the_object_that_it_changes() {
         found
     };
     let before = read_objects().await;
-    for (method, path, text) in cases {
+    for (method, path, message_part) in cases {
         let body = if method == "PATCH" { json!({"metadata": {"name": null}}) } else { json!({}) };
         let response = server.call(method, &path, &body).await;
         assert_eq!(code_and_reason(&response), "400 BadRequest", "{method} {path}: {}", response.text());
-        assert!(response.text().contains(text), "{method} {path}: {}", response.text());
+        assert!(response.text().contains(message_part), "{method} {path}: {}", response.text());
     }
     assert_eq!(read_objects().await, before);
 }
@@ -233,17 +233,17 @@ async fn duplicate_fields_in_a_patch_cause_a_warning_or_an_error() {
         (STRATEGIC_PATCH, body, r#"duplicate field \"data.a\""#),
         (JSON_PATCH, operations, r#"json patch duplicate field \"[0].value\""#),
     ];
-    for (media_type, body, text) in cases {
+    for (media_type, body, message_part) in cases {
         let response = patch(&server, media_type, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
         assert_eq!(code_and_reason(&response), "422 Invalid", "{media_type}: {}", response.text());
         assert!(
-            response.text().contains(&format!("strict decoding error: {text}")),
+            response.text().contains(&format!("strict decoding error: {message_part}")),
             "{media_type}: {}",
             response.text()
         );
         let warned = patch(&server, media_type, &format!("{CONFIG_MAPS}/m"), body).await;
         assert_eq!((warned.code, &warned.json()["data"]["a"]), (200, &json!("2")), "{media_type}");
-        assert_eq!(warnings(&warned), [format!("299 - \"{text}\"")], "{media_type}");
+        assert_eq!(warnings(&warned), [format!("299 - \"{message_part}\"")], "{media_type}");
         let ignored = patch(&server, media_type, &format!("{CONFIG_MAPS}/m?fieldValidation=Ignore"), body).await;
         assert_eq!((ignored.code, warnings(&ignored).len()), (200, 0), "{media_type}");
     }
@@ -354,10 +354,10 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
     server.call("POST", CONFIG_MAPS, &map).await;
     let path = format!("{CONFIG_MAPS}/m");
     server.call("DELETE", &path, &no_body()).await;
-    for (grace, expected) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
-        map["metadata"]["deletionGracePeriodSeconds"] = grace.clone();
+    for (grace_period, expected) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
+        map["metadata"]["deletionGracePeriodSeconds"] = grace_period.clone();
         let response = server.call("PUT", &path, &map).await;
-        assert_eq!(code_and_reason(&response), expected, "{grace}: {}", response.text());
+        assert_eq!(code_and_reason(&response), expected, "{grace_period}: {}", response.text());
     }
 }
 
@@ -366,8 +366,8 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
 async fn number_of_field_errors_for_a_patch_is_limited() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["m"]).await;
-    let unknown: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
-    let body = format!(r#"[{{"op":"add","path":"/data/a","value":"b",{}}}]"#, unknown.join(","));
+    let unknown_fields: Vec<String> = (0..500).map(|i| format!("\"x{i}\":1")).collect();
+    let body = format!(r#"[{{"op":"add","path":"/data/a","value":"b",{}}}]"#, unknown_fields.join(","));
     let response = patch(&server, JSON_PATCH, &format!("{CONFIG_MAPS}/m?fieldValidation=Strict"), body).await;
     assert_eq!(code_and_reason(&response), "422 Invalid", "{}", response.text());
     assert_eq!(response.json()["message"].as_str().map(|text| text.matches("unknown field").count()), Some(100));
@@ -398,16 +398,16 @@ async fn setting_managed_fields_to_an_empty_list_stops_field_tracking() {
 #[tokio::test]
 async fn an_object_that_is_too_large_loses_its_managed_fields() {
     let server = TestServer::start().await;
-    let map = |name: &str, key_count: u32| {
+    let config_map = |name: &str, key_count: u32| {
         let data: Value = (0..key_count).map(|key| (format!("k{key:05}"), json!(""))).collect();
         json!({"metadata": {"name": name}, "data": data})
     };
-    let small = server.call("POST", CONFIG_MAPS, &map("a", 10)).await.json();
+    let small = server.call("POST", CONFIG_MAPS, &config_map("a", 10)).await.json();
     assert!(small["metadata"]["managedFields"].is_array());
     for (method, path, name, code) in
         [("PUT", format!("{CONFIG_MAPS}/a"), "a", 200), ("POST", CONFIG_MAPS.to_owned(), "b", 201)]
     {
-        let response = server.call(method, &path, &map(name, 70_000)).await;
+        let response = server.call(method, &path, &config_map(name, 70_000)).await;
         assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (code, None), "{method}");
     }
 }

@@ -39,9 +39,9 @@ fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<Cer
         description += &result_text(signer.check(&request, &usages));
         description += &format!("{:?}", signer.approval(&request, &usages, &node));
     }
-    let (start, hour) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
+    let (start, lifetime) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
     let usages = Usages::parse(&usages).expect("usages");
-    if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, hour) {
+    if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, lifetime) {
         let chain: Vec<Vec<u8>> = certificates(&signed).expect("a valid chain").iter().map(|c| c.to_vec()).collect();
         let outcome = authenticate_chain(fixture, &chain);
         // The certificate must name the same user and groups as the request that was checked.
@@ -146,25 +146,26 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let account_token = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
     let account_token = account_token["status"]["token"].as_str().expect("a token").to_owned();
 
-    let admin = keys.admin_certificate(start).expect("issued");
-    let der = certificates(&admin.chain).expect("a chain").remove(0).to_vec();
-    let request = signed_request(str::to_owned);
-    let pem = format!(
+    let admin_certificate = keys.admin_certificate(start).expect("issued");
+    let admin_der = certificates(&admin_certificate.chain).expect("a chain").remove(0).to_vec();
+    let request_der = signed_request(str::to_owned);
+    let request_pem = format!(
         "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
-        base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &request)
+        base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &request_der)
     );
     let ca = keys.server_ca.certificate_pem();
-    let kubeconfig = Kubeconfig::with_certificate("a", "https://a.example", &ca, &admin.chain, &admin.key);
-    let join = JoinToken::generate(keys.server_ca.der()).expect("a token");
+    let kubeconfig =
+        Kubeconfig::with_certificate("a", "https://a.example", &ca, &admin_certificate.chain, &admin_certificate.key);
+    let join_token = JoinToken::generate(keys.server_ca.der()).expect("a token");
     let sealed = keys.sealing.seal(b"a secret", b"here").expect("sealed");
     let seeds: Vec<(&'static str, Reader, Vec<u8>)> = vec![
-        ("a request", READ_REQUEST_PEM, pem.into_bytes()),
-        ("a request in DER", READ_REQUEST_DER, request),
-        ("certificates", READ_CERTIFICATES_PEM, admin.chain.clone().into_bytes()),
-        ("a certificate in DER", READ_CERTIFICATE_DER, der),
+        ("a request", READ_REQUEST_PEM, request_pem.into_bytes()),
+        ("a request in DER", READ_REQUEST_DER, request_der),
+        ("certificates", READ_CERTIFICATES_PEM, admin_certificate.chain.clone().into_bytes()),
+        ("a certificate in DER", READ_CERTIFICATE_DER, admin_der),
         ("a token", check_token, account_token.into_bytes()),
         ("a kubeconfig", READ_KUBECONFIG, kubeconfig.to_text().expect("text").into_bytes()),
-        ("a join token", READ_JOIN_TOKEN, join.to_string().into_bytes()),
+        ("a join token", READ_JOIN_TOKEN, join_token.to_string().into_bytes()),
         ("a server's keys", READ_KEY_BUNDLE, keys.to_bundle().expect("a bundle").into_bytes()),
         ("a sealed value", READ_SEALED_VALUE, sealed),
     ];

@@ -75,9 +75,9 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     let mut causes = Vec::new();
     validate::metadata(&ctx, &new, None, &mut causes);
     def.strategy.validate(&ctx, &new, None, &mut causes);
-    let mut changed = tree.clone();
-    def.strategy.prepare(&ctx, &mut changed, Some(&input.tree));
-    def.strategy.validate(&ctx, &changed, Some(&input.tree), &mut Vec::new());
+    let mut updated_tree = tree.clone();
+    def.strategy.prepare(&ctx, &mut updated_tree, Some(&input.tree));
+    def.strategy.validate(&ctx, &updated_tree, Some(&input.tree), &mut Vec::new());
     drop(validate::warnings(&ctx, &new, None));
     drop(def.strategy.allocation_requests(&new));
     drop(def.strategy.usage(def, &new));
@@ -106,8 +106,8 @@ fn check_protobuf_round_trip(input: &Input, tree: &Value) {
         let decoded = codec::decode_body(BodyType::Protobuf, &bytes, def, version, FieldValidation::Strict);
         Some(decoded.expect("the encoded message decodes").tree)
     };
-    if let Some(once) = round_trip(tree.clone()) {
-        assert_eq!(round_trip(once.clone()), Some(once), "{}", def.kind);
+    if let Some(after_one_trip) = round_trip(tree.clone()) {
+        assert_eq!(round_trip(after_one_trip.clone()), Some(after_one_trip), "{}", def.kind);
     }
 }
 
@@ -149,15 +149,15 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     let text = mutate::text(random.choose::<&str>(VALID_TEXTS), random);
     let text = mutate::text(&text, random);
     let _guard = ExecutionGuard::new("a text", text.as_bytes());
-    let labels = Selector::parse(&text);
-    let fields = FieldSelector::parse(input.def, &text);
+    let label_selector = Selector::parse(&text);
+    let field_selector = FieldSelector::parse(input.def, &text);
     let quantity = text.parse::<Quantity>();
     if let Ok(quantity) = &quantity {
         let reparsed: Quantity = quantity.to_string().parse().expect("the printed quantity parses");
         assert_eq!(reparsed, *quantity, "{text}");
         assert_eq!(reparsed.to_string(), quantity.to_string(), "{text}");
     }
-    if let Ok(selector) = &labels {
+    if let Ok(selector) = &label_selector {
         let reparsed = Selector::parse(&selector.to_string()).expect("the printed selector parses");
         assert_eq!(reparsed.to_string(), selector.to_string(), "{text}");
     }
@@ -172,8 +172,8 @@ fn check_text_parsers(input: &Input, random: &mut Random) -> String {
     let describe = |e: Option<String>| e.unwrap_or_else(|| "fine".into());
     format!(
         "{} | {} | {} | {} | {} | {} | {}",
-        describe(labels.err()),
-        describe(fields.err()),
+        describe(label_selector.err()),
+        describe(field_selector.err()),
         describe(quantity.err().map(|e| e.to_string())),
         timestamp.is_some(),
         describe(schedule.err()),

@@ -32,8 +32,8 @@ impl ExternalServer {
     }
     fn response(&self, url: &str) -> HttpFuture<'static> {
         let path = url.splitn(4, '/').nth(3).unwrap_or_default();
-        let found = self.0.lock().get(&format!("/{path}")).cloned().ok_or_else(|| format!("{url}: HTTP 404"));
-        Box::pin(std::future::ready(found))
+        let response = self.0.lock().get(&format!("/{path}")).cloned().ok_or_else(|| format!("{url}: HTTP 404"));
+        Box::pin(std::future::ready(response))
     }
 }
 
@@ -51,9 +51,9 @@ enum ResponseKind {
     Discovery,
     Keys,
     Claims,
-    Token,
-    Access,
-    Images,
+    TokenReview,
+    AccessReview,
+    ImageReview,
 }
 
 struct Fixture {
@@ -85,9 +85,9 @@ impl Fixture {
         let settings =
             parse_image_policy_settings(&json!({"imagePolicy": {"kubeConfigFile": "unused"}})).expect("settings");
         let policy = ImagePolicy::new(settings, "https://hook.example/images", external_server.clone());
-        let enable_plugin = |s: &mut kybern_admission::ChainOptions| {
-            s.enable = vec!["ImagePolicyWebhook".into()];
-            s.image_policy = Some(policy);
+        let enable_plugin = |options: &mut kybern_admission::ChainOptions| {
+            options.enable = vec!["ImagePolicyWebhook".into()];
+            options.image_policy = Some(policy);
         };
         let server = Builder::default().admission(enable_plugin).start().await;
         Self {
@@ -106,10 +106,10 @@ impl Fixture {
             (ResponseKind::Discovery, page(OIDC_DISCOVERY_PATH)),
             (ResponseKind::Keys, page("/keys")),
             (ResponseKind::Claims, self.issuer.claims("jane")),
-            (ResponseKind::Token, json!({"status": {"authenticated": true, "user": user, "audiences": ["api"]}})),
-            (ResponseKind::Access, json!({"status": {"allowed": true, "denied": false, "reason": "so"}})),
+            (ResponseKind::TokenReview, json!({"status": {"authenticated": true, "user": user, "audiences": ["api"]}})),
+            (ResponseKind::AccessReview, json!({"status": {"allowed": true, "denied": false, "reason": "so"}})),
             (
-                ResponseKind::Images,
+                ResponseKind::ImageReview,
                 json!({"status": {"allowed": true, "reason": "so", "auditAnnotations": {"a": "b"}}}),
             ),
         ]
@@ -120,7 +120,7 @@ impl Fixture {
             ResponseKind::Discovery | ResponseKind::Keys | ResponseKind::Claims => {
                 self.authenticate_oidc(response_kind, tree, bytes).await
             }
-            ResponseKind::Token => {
+            ResponseKind::TokenReview => {
                 self.external_server.set_response("/token", bytes);
                 let audiences = ["api".to_owned()];
                 let url = "https://hook.example/token";
@@ -128,8 +128,8 @@ impl Fixture {
                     WebhookAuthenticator::new(url, &audiences, Duration::from_secs(60), self.external_server.clone());
                 self.authenticate(&authenticator, "t").await
             }
-            ResponseKind::Access => self.authorize_by_webhook(bytes).await,
-            ResponseKind::Images => {
+            ResponseKind::AccessReview => self.authorize_by_webhook(bytes).await,
+            ResponseKind::ImageReview => {
                 self.external_server.set_response("/images", bytes);
                 let mut pod = objects::pod("a");
                 pod["spec"]["containers"][0]["image"] = format!("i{input_number}").into();

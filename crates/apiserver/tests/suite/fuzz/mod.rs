@@ -73,7 +73,7 @@ fn input(def: &'static KindDef, mut tree: Value) -> Input {
     if tree.get("metadata").is_none() {
         tree["metadata"] = serde_json::json!({"name": "a"});
     }
-    let complete = codec::served_tree(def, &def.served[0], tree.clone());
-    let bytes = codec::to_protobuf(complete.to_string().as_bytes()).ok().flatten().unwrap_or_default();
+    let served_tree = codec::served_tree(def, &def.served[0], tree.clone());
+    let bytes = codec::to_protobuf(served_tree.to_string().as_bytes()).ok().flatten().unwrap_or_default();
     Input { def, tree, bytes }
 }

@@ -91,15 +91,15 @@ fn random_path(input: &Input, random: &mut Random) -> String {
         let index = random.below(parts.len());
         parts[index] = mutate::text(&parts[index], random);
     }
-    let encoded = parts.iter().map(|p| {
+    let valid_parts = parts.iter().map(|part| {
         // Characters that are invalid in a path never reach the server.
-        p.chars()
+        part.chars()
             .filter(|c| {
                 c.is_ascii_graphic() && !matches!(c, '"' | '<' | '>' | '\\' | '^' | '`' | '{' | '|' | '}' | '#' | '?')
             })
             .collect::<String>()
     });
-    let mut path = format!("/{}", encoded.collect::<Vec<_>>().join("/"));
+    let mut path = format!("/{}", valid_parts.collect::<Vec<_>>().join("/"));
     let parameters: Vec<String> = (0..random.below(4))
         .map(|_| {
             let (name, values) = random.choose(PARAMETERS);
@@ -242,9 +242,9 @@ async fn malformed_http_ends_only_its_connection() {
         // Close the sending side, so that the server does not wait for more data.
         let _ = stream.shutdown().await;
         let mut response = Vec::new();
-        let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;
+        let read_result = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut response)).await;
         // Only a timeout is a failure: a read error means that the server reset the connection, which also ends it.
-        assert!(read.is_ok(), "the server did not close the connection");
+        assert!(read_result.is_ok(), "the server did not close the connection");
         let status_line = String::from_utf8_lossy(&response).lines().next().unwrap_or("closed").to_owned();
         assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");
         run.learn(input, &status_line);

@@ -12,13 +12,16 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
     for cluster in TestCluster::start_on_each_store().await {
         for round in 0..6 {
             let name = format!("m{round}");
-            let written = cluster.create_config_maps(&[&name]).await;
+            let written_revision = cluster.create_config_maps(&[&name]).await;
             let path = format!("{CONFIG_MAPS}/{name}");
             let read = cluster.get(&path).await;
-            assert_eq!((read.code, read.revision()), (200, written), "unset means latest");
-            assert_eq!(cluster.get(&format!("{path}?resourceVersion={written}")).await.revision(), written);
-            let any = cluster.get(&format!("{path}?resourceVersion=0")).await;
-            assert!(any.code == 200 || any.code == 404, "{}", any.json);
+            assert_eq!((read.code, read.revision()), (200, written_revision), "unset means latest");
+            assert_eq!(
+                cluster.get(&format!("{path}?resourceVersion={written_revision}")).await.revision(),
+                written_revision
+            );
+            let cached_read = cluster.get(&format!("{path}?resourceVersion=0")).await;
+            assert!(cached_read.code == 200 || cached_read.code == 404, "{}", cached_read.json);
             assert_eq!(cluster.get(&format!("{path}?resourceVersion=")).await.code, 200, "empty is unset");
         }
         assert_eq!(
@@ -32,8 +35,8 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
 #[tokio::test]
 async fn too_large_resource_version_is_reported_with_its_cause() {
     let cluster = TestCluster::start().await;
-    let newest = cluster.create_config_maps(&["a"]).await;
-    let future_revision = newest + 1_000;
+    let newest_revision = cluster.create_config_maps(&["a"]).await;
+    let future_revision = newest_revision + 1_000;
     // Each request waits three seconds, so they are sent concurrently, one to each server.
     let (get_path, list_path) = (
         format!("{CONFIG_MAPS}/a?resourceVersion={future_revision}"),
@@ -43,9 +46,13 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
     let replies = tokio::join!(cluster.get(&get_path), cluster.get(&list_path), cluster.get(&exact_list_path));
     for reply in [replies.0, replies.1, replies.2] {
         assert_eq!(reply.code_and_reason(), "504 Timeout", "{}", reply.json);
-        let text = format!("Timeout: Too large resource version: {future_revision}, current: ");
-        let current = reply.message().strip_prefix(&text).and_then(|n| n.parse::<u64>().ok());
-        assert!(current.is_some_and(|n| (newest..future_revision).contains(&n)), "{}", reply.message());
+        let message_prefix = format!("Timeout: Too large resource version: {future_revision}, current: ");
+        let current_revision = reply.message().strip_prefix(&message_prefix).and_then(|n| n.parse::<u64>().ok());
+        assert!(
+            current_revision.is_some_and(|n| (newest_revision..future_revision).contains(&n)),
+            "{}",
+            reply.message()
+        );
         assert_eq!(reply.json["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
         assert_eq!(reply.json["details"]["retryAfterSeconds"], 1);
         assert_eq!(reply.headers["retry-after"], "1");
@@ -74,34 +81,40 @@ async fn list_waits_for_a_future_revision() {
 #[tokio::test]
 async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
     for cluster in TestCluster::start_on_each_store().await {
-        let old = cluster.create_config_maps(&["a"]).await;
-        let new = cluster.create_config_maps(&["b", "c"]).await;
+        let old_revision = cluster.create_config_maps(&["a"]).await;
+        let new_revision = cluster.create_config_maps(&["b", "c"]).await;
         let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
         let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
         // The servers also write objects of their own, so the newest revision may be higher than the last ConfigMap's.
-        let latest = new..=new + 100;
-        let page_revision = page.revision()..=page.revision();
+        let latest_revisions = new_revision..=new_revision + 100;
+        let only_page_revision = page.revision()..=page.revision();
         let ok = |names: &str, revisions: &RangeInclusive<u64>| (200, names.to_owned(), revisions.clone());
         let error = |code: u16| (code, String::new(), 0..=0);
-        let old_revision = old..=old;
+        let only_old_revision = old_revision..=old_revision;
         // Columns: the query, then the expected code, names and range of revisions.
         let table = [
-            (String::new(), ok("a b c", &latest)),
-            (format!("resourceVersion={new}"), ok("a b c", &latest)),
-            ("limit=2".into(), ok("a b", &latest)),
-            (format!("limit=2&resourceVersion={old}"), ok("a", &old_revision)),
-            (format!("limit=2&continue={token}"), ok("b c", &page_revision)),
-            (format!("limit=2&continue={token}&resourceVersion=0"), ok("b c", &page_revision)),
-            (format!("limit=2&continue={token}&resourceVersion={old}"), error(400)),
+            (String::new(), ok("a b c", &latest_revisions)),
+            (format!("resourceVersion={new_revision}"), ok("a b c", &latest_revisions)),
+            ("limit=2".into(), ok("a b", &latest_revisions)),
+            (format!("limit=2&resourceVersion={old_revision}"), ok("a", &only_old_revision)),
+            (format!("limit=2&continue={token}"), ok("b c", &only_page_revision)),
+            (format!("limit=2&continue={token}&resourceVersion=0"), ok("b c", &only_page_revision)),
+            (format!("limit=2&continue={token}&resourceVersion={old_revision}"), error(400)),
             (format!("limit=2&continue={token}&resourceVersionMatch=Exact"), error(422)),
-            (format!("resourceVersionMatch=Exact&resourceVersion={old}"), ok("a", &old_revision)),
-            (format!("resourceVersionMatch=Exact&resourceVersion={old}&limit=5"), ok("a", &old_revision)),
+            (format!("resourceVersionMatch=Exact&resourceVersion={old_revision}"), ok("a", &only_old_revision)),
+            (format!("resourceVersionMatch=Exact&resourceVersion={old_revision}&limit=5"), ok("a", &only_old_revision)),
             ("resourceVersionMatch=Exact".into(), error(422)),
             ("resourceVersionMatch=Exact&resourceVersion=0".into(), error(422)),
-            (format!("resourceVersionMatch=NotOlderThan&resourceVersion={new}"), ok("a b c", &latest)),
-            (format!("resourceVersionMatch=NotOlderThan&resourceVersion={new}&limit=9"), ok("a b c", &latest)),
+            (
+                format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}"),
+                ok("a b c", &latest_revisions),
+            ),
+            (
+                format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}&limit=9"),
+                ok("a b c", &latest_revisions),
+            ),
             ("resourceVersionMatch=NotOlderThan".into(), error(422)),
-            (format!("resourceVersionMatch=Newest&resourceVersion={old}"), error(422)),
+            (format!("resourceVersionMatch=Newest&resourceVersion={old_revision}"), error(422)),
             ("resourceVersion=x".into(), error(400)),
             ("resourceVersion=-1".into(), error(400)),
             ("sendInitialEvents=true".into(), error(422)),
@@ -120,8 +133,12 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             }
         }
         // A list from the cache may be out of date, but must show a state that once existed.
-        let any = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion=0")).await;
-        assert!(["", "a", "a b", "a b c"].contains(&names(&any.json).join(" ").as_str()), "{}", any.json);
+        let cached_list = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion=0")).await;
+        assert!(
+            ["", "a", "a b", "a b c"].contains(&names(&cached_list.json).join(" ").as_str()),
+            "{}",
+            cached_list.json
+        );
         cluster.end().await;
     }
 }
@@ -137,16 +154,16 @@ async fn pages_come_from_any_server_at_one_revision() {
             let page = cluster.get(&format!("{CONFIG_MAPS}?{query}")).await;
             assert_eq!(page.code, 200, "{}", page.json);
             assert_eq!(*revision.get_or_insert(page.revision()), page.revision());
-            let found = names(&page.json);
-            remaining_count -= found.len();
-            listed_names.extend(found);
-            let remaining = &page.json["metadata"]["remainingItemCount"];
-            let Some(next) = page.json["metadata"]["continue"].as_str() else {
-                assert!(remaining.is_null());
+            let page_names = names(&page.json);
+            remaining_count -= page_names.len();
+            listed_names.extend(page_names);
+            let reported_count = &page.json["metadata"]["remainingItemCount"];
+            let Some(continue_token) = page.json["metadata"]["continue"].as_str() else {
+                assert!(reported_count.is_null());
                 break;
             };
-            assert_eq!(remaining.as_u64(), Some(remaining_count as u64));
-            query = format!("limit=2&continue={next}");
+            assert_eq!(reported_count.as_u64(), Some(remaining_count as u64));
+            query = format!("limit=2&continue={continue_token}");
             // Changes made between requests do not appear in later pages.
             cluster
                 .delete(
@@ -169,7 +186,7 @@ async fn pages_come_from_any_server_at_one_revision() {
 #[tokio::test]
 async fn continue_token_for_a_compacted_revision_expires_and_offers_a_new_token() {
     let cluster = TestCluster::start().await;
-    let old = cluster.create_config_maps(&["a", "b", "c"]).await;
+    let old_revision = cluster.create_config_maps(&["a", "b", "c"]).await;
     let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
     let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
     for name in ["d", "e", "f"] {
@@ -177,17 +194,17 @@ async fn continue_token_for_a_compacted_revision_expires_and_offers_a_new_token(
         cluster.create_config_maps(&[name]).await;
     }
     cluster.advance_clock(EXPIRY_TIME).await;
-    let exact = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion={old}&resourceVersionMatch=Exact")).await;
+    let exact = cluster.get(&format!("{CONFIG_MAPS}?resourceVersion={old_revision}&resourceVersionMatch=Exact")).await;
     assert_eq!(exact.code_and_reason(), "410 Expired");
     assert_eq!(exact.message(), "The resourceVersion for the provided list is too old.");
     let expired = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={token}")).await;
     assert_eq!(expired.code_and_reason(), "410 Expired");
     let new_token = expired.json["metadata"]["continue"].as_str().expect("a new continue token").to_owned();
-    let second = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={new_token}")).await;
-    assert_eq!(names(&second.json), ["b", "c"]);
-    let next = second.json["metadata"]["continue"].as_str().expect("a continue token");
-    let third = cluster.get(&format!("{CONFIG_MAPS}?limit=9&continue={next}")).await;
-    assert_eq!(names(&third.json), ["d", "e", "f"]);
-    assert_eq!(third.revision(), second.revision(), "the later pages share the newer revision");
+    let second_page = cluster.get(&format!("{CONFIG_MAPS}?limit=2&continue={new_token}")).await;
+    assert_eq!(names(&second_page.json), ["b", "c"]);
+    let next_token = second_page.json["metadata"]["continue"].as_str().expect("a continue token");
+    let third_page = cluster.get(&format!("{CONFIG_MAPS}?limit=9&continue={next_token}")).await;
+    assert_eq!(names(&third_page.json), ["d", "e", "f"]);
+    assert_eq!(third_page.revision(), second_page.revision(), "the later pages share the newer revision");
     cluster.end().await;
 }

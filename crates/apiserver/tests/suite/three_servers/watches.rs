@@ -13,14 +13,14 @@ fn describe(event: &Value) -> String {
 #[tokio::test]
 async fn watch_starts_at_its_resource_version() {
     let cluster = TestCluster::start().await;
-    let first = cluster.create_config_maps(&["a"]).await;
+    let first_revision = cluster.create_config_maps(&["a"]).await;
     cluster.create_config_maps(&["b"]).await;
-    let latest = cluster.get(CONFIG_MAPS).await.revision();
+    let latest_revision = cluster.get(CONFIG_MAPS).await.revision();
     let cases = [
         ("".to_owned(), vec!["ADDED a", "ADDED b"]),
         ("&resourceVersion=0".to_owned(), vec!["ADDED a", "ADDED b"]),
-        (format!("&resourceVersion={first}"), vec!["ADDED b"]),
-        (format!("&resourceVersion={latest}"), vec![]),
+        (format!("&resourceVersion={first_revision}"), vec!["ADDED b"]),
+        (format!("&resourceVersion={latest_revision}"), vec![]),
     ];
     // A watch with `resourceVersion=0` may start from an older state. A consistent read on every server rules that out.
     for _ in 0..3 {
@@ -81,14 +81,14 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
             }
         }
         for lines in &mut streams {
-            let mut last = start_revision;
+            let mut last_revision = start_revision;
             for (event_type, revision) in &expected_events {
                 let event = lines.next().await.expect("an event");
                 let event_revision: u64 =
                     event["object"]["metadata"]["resourceVersion"].as_str().expect("text").parse().expect("a number");
                 assert_eq!(event["type"], *event_type);
-                assert!(event_revision > last && (*revision == 0 || event_revision == *revision), "{event}");
-                last = event_revision;
+                assert!(event_revision > last_revision && (*revision == 0 || event_revision == *revision), "{event}");
+                last_revision = event_revision;
             }
         }
         cluster.end().await;
@@ -125,18 +125,20 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
 #[tokio::test]
 async fn initial_events_end_with_a_bookmark() {
     for cluster in TestCluster::start_on_each_store().await {
-        let newest = cluster.create_config_maps(&["a", "b"]).await;
-        let base = format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
-        for rv in [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest}")] {
-            let mut lines = cluster.watch(&format!("{base}&allowWatchBookmarks=true{rv}")).await;
-            assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED a", "{rv}");
-            assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED b", "{rv}");
+        let newest_revision = cluster.create_config_maps(&["a", "b"]).await;
+        let base_path = format!("{CONFIG_MAPS}?watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan");
+        for revision_parameter in
+            [String::new(), "&resourceVersion=".into(), format!("&resourceVersion={newest_revision}")]
+        {
+            let mut lines = cluster.watch(&format!("{base_path}&allowWatchBookmarks=true{revision_parameter}")).await;
+            assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED a", "{revision_parameter}");
+            assert_eq!(describe(&lines.next().await.expect("an object")), "ADDED b", "{revision_parameter}");
             let bookmark = lines.next().await.expect("a bookmark");
             assert_eq!((&bookmark["type"], &bookmark["object"]["kind"]), (&json!("BOOKMARK"), &json!("ConfigMap")));
             let metadata = &bookmark["object"]["metadata"];
             assert_eq!(metadata["annotations"]["k8s.io/initial-events-end"], "true");
             let event_revision: u64 = metadata["resourceVersion"].as_str().expect("text").parse().expect("a number");
-            assert!(event_revision >= newest);
+            assert!(event_revision >= newest_revision);
         }
         // With `sendInitialEvents=false`, a watch receives only new events.
         let mut lines = cluster
@@ -160,12 +162,12 @@ async fn initial_events_end_with_a_bookmark() {
 #[tokio::test]
 async fn watch_ends_at_its_timeout_with_a_bookmark() {
     let cluster = TestCluster::start().await;
-    let newest = cluster.create_config_maps(&["a"]).await;
-    let query = format!("watch=1&resourceVersion={newest}&allowWatchBookmarks=true&timeoutSeconds=3");
+    let newest_revision = cluster.create_config_maps(&["a"]).await;
+    let query = format!("watch=1&resourceVersion={newest_revision}&allowWatchBookmarks=true&timeoutSeconds=3");
     let start = tokio::time::Instant::now();
     let (mut with_bookmarks, mut without_bookmarks) = (
         cluster.watch(&format!("{CONFIG_MAPS}?{query}")).await,
-        cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={newest}&timeoutSeconds=3")).await,
+        cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={newest_revision}&timeoutSeconds=3")).await,
     );
     // After a write to another kind, the bookmark's revision is newer than that of every ConfigMap event.
     let newer_revision = cluster.post("/api/v1/namespaces", &kybern_testkit::objects::namespace("n")).await.revision();
@@ -184,20 +186,20 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
 #[tokio::test]
 async fn expired_revision_is_reported_as_an_error_event() {
     let cluster = TestCluster::start().await;
-    let old = cluster.create_config_maps(&["a"]).await;
+    let old_revision = cluster.create_config_maps(&["a"]).await;
     for name in ["b", "c", "d"] {
         cluster.advance_clock(Duration::from_secs(600)).await;
         cluster.create_config_maps(&[name]).await;
     }
     cluster.advance_clock(Duration::from_secs(600)).await;
     for _ in 0..3 {
-        let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={old}")).await;
+        let mut lines = cluster.watch(&format!("{CONFIG_MAPS}?watch=1&resourceVersion={old_revision}")).await;
         let error = lines.next().await.expect("an error event");
         let status = &error["object"];
         assert_eq!((&error["type"], &status["kind"]), (&json!("ERROR"), &json!("Status")));
         assert_eq!((&status["code"], &status["reason"]), (&json!(410), &json!("Expired")));
         let text = status["message"].as_str().expect("a message");
-        assert!(text.starts_with(&format!("too old resource version: {old} (")), "{text}");
+        assert!(text.starts_with(&format!("too old resource version: {old_revision} (")), "{text}");
         assert!(lines.next().await.is_none());
     }
     cluster.end().await;

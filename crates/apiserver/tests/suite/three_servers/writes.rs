@@ -31,12 +31,13 @@ async fn writes_without_changes_are_skipped() {
             cluster.request("PATCH", &path, "application/strategic-merge-patch+json", r#"{"data":{"key":"x"}}"#).await;
         assert_eq!(strategic.revision(), revision);
         let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {key: x}}";
-        let applied = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await.revision();
-        assert!(applied > revision, "an apply adds a field manager");
+        let applied_revision =
+            cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await.revision();
+        assert!(applied_revision > revision, "an apply adds a field manager");
         let again = cluster.request("PATCH", &format!("{path}?fieldManager=me"), APPLY_PATCH, apply).await;
-        assert_eq!(again.revision(), applied, "the same apply again is a no-op");
-        let changed = cluster.merge_patch(&path, &json!({"data": {"key": "y"}})).await.revision();
-        for expected in [applied, changed] {
+        assert_eq!(again.revision(), applied_revision, "the same apply again is a no-op");
+        let changed_revision = cluster.merge_patch(&path, &json!({"data": {"key": "y"}})).await.revision();
+        for expected in [applied_revision, changed_revision] {
             let event = lines.next().await.expect("an event");
             assert_eq!(event["object"]["metadata"]["resourceVersion"], expected.to_string(), "no other events");
         }
@@ -48,10 +49,10 @@ async fn writes_without_changes_are_skipped() {
 async fn stale_update_conflicts_and_unconditional_update_does_not() {
     for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
-        let old = cluster.create_config_maps(&["a"]).await;
+        let old_revision = cluster.create_config_maps(&["a"]).await;
         cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
         let mut stale = objects::config_map("a", "3");
-        stale["metadata"]["resourceVersion"] = old.to_string().into();
+        stale["metadata"]["resourceVersion"] = old_revision.to_string().into();
         for response in [cluster.put(&path, &stale).await, cluster.merge_patch(&path, &stale).await] {
             assert_eq!(response.code_and_reason(), "409 Conflict");
             let text = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again";
@@ -89,12 +90,12 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
 async fn delete_checks_its_preconditions() {
     for cluster in TestCluster::start_on_each_store().await {
         let path = format!("{CONFIG_MAPS}/a");
-        let old = cluster.create_config_maps(&["a"]).await;
+        let old_revision = cluster.create_config_maps(&["a"]).await;
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
         cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
         for (preconditions, message_part) in [
             (json!({"uid": "other"}), "UID in precondition: other"),
-            (json!({"resourceVersion": old.to_string()}), "ResourceVersion in precondition: "),
+            (json!({"resourceVersion": old_revision.to_string()}), "ResourceVersion in precondition: "),
         ] {
             let response = cluster.delete(&path, &json!({"preconditions": preconditions})).await;
             assert_eq!(response.code_and_reason(), "409 Conflict");
@@ -189,9 +190,9 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
     let path = format!("{CONFIG_MAPS}/quiet?fieldValidation=Strict");
     let put = cluster.request("PUT", &path, json, body("quiet")).await;
     assert_eq!(put.code_and_reason(), "400 BadRequest");
-    let patch = cluster.merge_patch(&path, &json!({"dta": {}})).await;
-    assert_eq!(patch.code_and_reason(), "422 Invalid");
-    assert_eq!(patch.json["details"]["causes"][0]["field"], "patch");
+    let patched = cluster.merge_patch(&path, &json!({"dta": {}})).await;
+    assert_eq!(patched.code_and_reason(), "422 Invalid");
+    assert_eq!(patched.json["details"]["causes"][0]["field"], "patch");
     let apply = "{apiVersion: v1, kind: ConfigMap, metadata: {name: quiet}, dta: {}}";
     let applied = cluster.request("PATCH", &format!("{path}&fieldManager=me"), APPLY_PATCH, apply).await;
     assert_eq!(applied.code, 500);
@@ -260,24 +261,24 @@ async fn collection_delete_applies_the_selector() {
 #[tokio::test]
 async fn names_are_generated_and_put_creates_objects_only_for_some_kinds() {
     let cluster = TestCluster::start().await;
-    let generated = json!({"metadata": {"generateName": "web-"}});
-    let mut seen = std::collections::BTreeSet::new();
+    let with_generate_name = json!({"metadata": {"generateName": "web-"}});
+    let mut generated_names = std::collections::BTreeSet::new();
     for _ in 0..6 {
-        let created = cluster.post(CONFIG_MAPS, &generated).await;
+        let created = cluster.post(CONFIG_MAPS, &with_generate_name).await;
         let name = created.json["metadata"]["name"].as_str().expect("a name").to_owned();
         let suffix = name.strip_prefix("web-").expect("its prefix");
         assert!(suffix.len() == 5 && suffix.chars().all(|c| "bcdfghjklmnpqrstvwxz2456789".contains(c)), "{name}");
         assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/{name}")).await.code, 200);
-        seen.insert(name);
+        generated_names.insert(name);
     }
-    assert_eq!(seen.len(), 6);
-    let duplicate = cluster.post(CONFIG_MAPS, &json!({"metadata": {"name": seen.first()}})).await;
+    assert_eq!(generated_names.len(), 6);
+    let duplicate = cluster.post(CONFIG_MAPS, &json!({"metadata": {"name": generated_names.first()}})).await;
     assert_eq!(duplicate.code_and_reason(), "409 AlreadyExists");
     assert!(duplicate.message().ends_with("already exists"), "{}", duplicate.message());
     assert_eq!(cluster.put(&format!("{CONFIG_MAPS}/new"), &objects::config_map("new", "1")).await.code, 404);
-    let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}});
-    let ranges = "/api/v1/namespaces/default/limitranges";
-    assert_eq!(cluster.put(&format!("{ranges}/l"), &range).await.code, 201);
-    assert_eq!(cluster.put(&format!("{ranges}/l"), &range).await.code, 200);
+    let limit_range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}});
+    let limit_ranges = "/api/v1/namespaces/default/limitranges";
+    assert_eq!(cluster.put(&format!("{limit_ranges}/l"), &limit_range).await.code, 201);
+    assert_eq!(cluster.put(&format!("{limit_ranges}/l"), &limit_range).await.code, 200);
     cluster.end().await;
 }

@@ -59,18 +59,18 @@ impl ManagedFieldsEntry {
 
     fn read(value: Value) -> Option<Self> {
         let Value::Object(mut map) = value else { return None };
-        let mut text = |key: &str| match map.remove(key) {
+        let mut take_string = |key: &str| match map.remove(key) {
             Some(Value::String(s)) => s,
             _ => String::new(),
         };
-        let operation = match text("operation").as_str() {
+        let operation = match take_string("operation").as_str() {
             "Apply" => Operation::Apply,
             "Update" => Operation::Update,
             _ => return None,
         };
-        let (manager, api_version) = (text("manager"), text("apiVersion"));
-        let (subresource, time) = (text("subresource"), text("time"));
-        if text("fieldsType") != "FieldsV1" || api_version.is_empty() {
+        let (manager, api_version) = (take_string("manager"), take_string("apiVersion"));
+        let (subresource, time) = (take_string("subresource"), take_string("time"));
+        if take_string("fieldsType") != "FieldsV1" || api_version.is_empty() {
             return None;
         }
         let fields = FieldSet::read(map.remove("fieldsV1")?)?;
@@ -79,17 +79,17 @@ impl ManagedFieldsEntry {
 
     fn write(self) -> Value {
         let mut map = Map::new();
-        let mut put = |key: &str, value: String| {
+        let mut insert_if_set = |key: &str, value: String| {
             if !value.is_empty() {
                 map.insert(key.to_owned(), Value::String(value));
             }
         };
-        put("manager", self.manager);
-        put("operation", if self.operation == Operation::Apply { "Apply" } else { "Update" }.to_owned());
-        put("apiVersion", self.api_version);
-        put("time", self.time);
-        put("subresource", self.subresource);
-        put("fieldsType", "FieldsV1".to_owned());
+        insert_if_set("manager", self.manager);
+        insert_if_set("operation", if self.operation == Operation::Apply { "Apply" } else { "Update" }.to_owned());
+        insert_if_set("apiVersion", self.api_version);
+        insert_if_set("time", self.time);
+        insert_if_set("subresource", self.subresource);
+        insert_if_set("fieldsType", "FieldsV1".to_owned());
         map.insert("fieldsV1".to_owned(), self.fields.into_value());
         Value::Object(map)
     }
@@ -113,7 +113,7 @@ fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
 /// Writes entries into a tree, in Kubernetes' order and without empty ones.
 fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
-    cap_managers(&mut entries);
+    limit_update_entries(&mut entries);
     entries.sort_by(|a, b| {
         let b = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
         (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b)
@@ -170,42 +170,44 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
         if entry.belongs_to(writer, Operation::Update) {
             writer_index = Some(index);
         } else {
-            entry.fields.subtract(&changes.touched);
+            entry.fields.subtract(&changes.added_or_modified);
         }
         entry.fields.subtract(&changes.removed);
     }
     match writer_index {
-        Some(index) if !changes.touched.is_empty() => {
+        Some(index) if !changes.added_or_modified.is_empty() => {
             let entry = &mut entries[index];
-            entry.fields.union_with(changes.touched);
+            entry.fields.union_with(changes.added_or_modified);
             entry.time = time::rfc3339(writer.now);
         }
-        None => entries.push(ManagedFieldsEntry::new(writer, Operation::Update, changes.touched)),
+        None => entries.push(ManagedFieldsEntry::new(writer, Operation::Update, changes.added_or_modified)),
         Some(_) => {}
     }
 }
 
 /// Merges the oldest Update entries until the number of Update entries is within the limit. They are merged into one
 /// `ancient-changes` entry per API version and subresource.
-fn cap_managers(entries: &mut Vec<ManagedFieldsEntry>) {
+fn limit_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
     let update_count =
         |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
     while update_count(entries) > MAX_UPDATE_ENTRIES {
-        let oldest = (0..entries.len())
+        let oldest_index = (0..entries.len())
             .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_CHANGES)
             .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
-        let Some(oldest) = oldest else { return };
-        let old = entries.remove(oldest);
-        let ancient = entries.iter_mut().find(|e| {
-            e.manager == ANCIENT_CHANGES && e.api_version == old.api_version && e.subresource == old.subresource
+        let Some(oldest_index) = oldest_index else { return };
+        let oldest_entry = entries.remove(oldest_index);
+        let ancient_entry = entries.iter_mut().find(|e| {
+            e.manager == ANCIENT_CHANGES
+                && e.api_version == oldest_entry.api_version
+                && e.subresource == oldest_entry.subresource
         });
-        match ancient {
-            Some(ancient) => {
-                ancient.fields.union_with(old.fields);
-                ancient.time = ancient.time.clone().max(old.time);
+        match ancient_entry {
+            Some(ancient_entry) => {
+                ancient_entry.fields.union_with(oldest_entry.fields);
+                ancient_entry.time = ancient_entry.time.clone().max(oldest_entry.time);
             }
             // Renaming the entry does not yet reduce the count, but later iterations can merge other entries into it.
-            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_CHANGES.to_owned(), ..old }),
+            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_CHANGES.to_owned(), ..oldest_entry }),
         }
     }
 }
@@ -228,7 +230,7 @@ const UNTRACKED_METADATA: &[&str] = &[
 #[derive(Debug, Default, PartialEq)]
 struct Changes {
     /// Fields that were added or modified.
-    touched: FieldSet,
+    added_or_modified: FieldSet,
     /// Fields that were removed.
     removed: FieldSet,
 }
@@ -236,7 +238,7 @@ struct Changes {
 impl Changes {
     /// True when the tracked fields of both trees are equal.
     fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.removed.is_empty()
+        self.added_or_modified.is_empty() && self.removed.is_empty()
     }
 }
 
@@ -247,24 +249,31 @@ fn compute_changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: O
         codec::normalize_zeros(node, &mut empty_object);
     }
     let mut diff = Diff::default();
-    let empty = Map::new();
+    let no_members = Map::new();
     let (old, new) =
-        (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty), members(Some(new)).unwrap_or(&empty));
+        (members(Some(old.unwrap_or(&empty_object))).unwrap_or(&no_members), members(Some(new)).unwrap_or(&no_members));
     for key in keys(old, new).filter(|key| scope.covers(key)) {
         let (node, is_always_present) = member(node, key);
-        let (a, b) = (old.get(key), new.get(key));
+        let (old_child, new_child) = (old.get(key), new.get(key));
         if key == "metadata" {
-            let mut inner = Diff::default();
-            let (a, b) = (members(a).unwrap_or(&empty), members(b).unwrap_or(&empty));
-            for key in keys(a, b).filter(|k| !UNTRACKED_METADATA.contains(k)) {
-                inner.compare_child(field(key), node.member(key).unwrap_or(&ANY), a.get(key), b.get(key), false);
+            let mut metadata_diff = Diff::default();
+            let (old_child, new_child) =
+                (members(old_child).unwrap_or(&no_members), members(new_child).unwrap_or(&no_members));
+            for key in keys(old_child, new_child).filter(|k| !UNTRACKED_METADATA.contains(k)) {
+                metadata_diff.compare_child(
+                    field(key),
+                    node.member(key).unwrap_or(&ANY),
+                    old_child.get(key),
+                    new_child.get(key),
+                    false,
+                );
             }
-            diff.add_nested(field(key), inner);
+            diff.add_nested(field(key), metadata_diff);
         } else {
-            diff.compare_child(field(key), node, a, b, is_always_present);
+            diff.compare_child(field(key), node, old_child, new_child, is_always_present);
         }
     }
-    Changes { touched: FieldSet::from_map(diff.touched), removed: FieldSet::from_map(diff.removed) }
+    Changes { added_or_modified: FieldSet::from_map(diff.added_or_modified), removed: FieldSet::from_map(diff.removed) }
 }
 
 fn members(tree: Option<&Value>) -> Option<&Map<String, Value>> {
@@ -284,7 +293,7 @@ fn field(name: &str) -> String {
 
 #[derive(Default)]
 struct Diff {
-    touched: Map<String, Value>,
+    added_or_modified: Map<String, Value>,
     removed: Map<String, Value>,
 }
 
@@ -302,7 +311,7 @@ impl Diff {
         match (old, new) {
             (None, Some(new)) => {
                 let children = paths_below(node, new);
-                self.touched
+                self.added_or_modified
                     .insert(element, if is_always_present { Value::Object(children) } else { with_self(children) });
             }
             (Some(old), None) => {
@@ -313,7 +322,7 @@ impl Diff {
                 if inner.compare_contents(node, old, new) {
                     self.add_nested(element, inner);
                 } else {
-                    self.touched.insert(element, Value::Object(Map::new()));
+                    self.added_or_modified.insert(element, Value::Object(Map::new()));
                 }
             }
             _ => {}
@@ -321,8 +330,8 @@ impl Diff {
     }
 
     fn add_nested(&mut self, element: String, inner: Self) {
-        if !inner.touched.is_empty() {
-            self.touched.insert(element.clone(), Value::Object(inner.touched));
+        if !inner.added_or_modified.is_empty() {
+            self.added_or_modified.insert(element.clone(), Value::Object(inner.added_or_modified));
         }
         if !inner.removed.is_empty() {
             self.removed.insert(element, Value::Object(inner.removed));
@@ -337,18 +346,18 @@ impl Diff {
         match (old, new) {
             (Value::Object(old), Value::Object(new)) => {
                 for key in keys(old, new) {
-                    let (inner, is_always_present) = member(node, key);
-                    self.compare_child(field(key), inner, old.get(key), new.get(key), is_always_present);
+                    let (field_node, is_always_present) = member(node, key);
+                    self.compare_child(field(key), field_node, old.get(key), new.get(key), is_always_present);
                 }
                 true
             }
             (Value::Array(old), Value::Array(new)) => {
-                let item = node.element().unwrap_or(&ANY);
+                let item_node = node.element().unwrap_or(&ANY);
                 let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 let removed_keys = old.keys().filter(|k| !new.contains_key(*k));
                 for element in new.keys().chain(removed_keys) {
-                    let (a, b) = (old.get(element).copied(), new.get(element).copied());
-                    self.compare_child(element.clone(), item, a, b, false);
+                    let (old_item, new_item) = (old.get(element).copied(), new.get(element).copied());
+                    self.compare_child(element.clone(), item_node, old_item, new_item, false);
                 }
                 true
             }
@@ -370,10 +379,10 @@ fn items_by_key<'a>(node: &SchemaNode, items: &'a [Value]) -> BTreeMap<String, &
 }
 
 /// Returns the FieldsV1 path element for a list item: `k:...` in a keyed list, or `v:...` in a set.
-fn item_key(list: &SchemaNode, item: &Value) -> String {
-    match &list.rules().list_type {
+fn item_key(list_node: &SchemaNode, item: &Value) -> String {
+    match &list_node.rules().list_type {
         ListType::Map(keys) => {
-            let node = list.element().unwrap_or(&ANY);
+            let node = list_node.element().unwrap_or(&ANY);
             let value = |key: &str| {
                 let default = || node.member(key)?.rules().default.as_deref().map(|d| Cow::Owned(d.into()));
                 item.get(key).map(Cow::Borrowed).or_else(default)
@@ -431,8 +440,8 @@ fn paths_below(node: &SchemaNode, value: &Value) -> Map<String, Value> {
             map.iter().map(|(key, value)| (field(key), with_self(paths_below(member(node, key).0, value)))).collect()
         }
         Value::Array(items) => {
-            let item = node.element().unwrap_or(&ANY);
-            items.iter().map(|value| (item_key(node, value), with_self(paths_below(item, value)))).collect()
+            let item_node = node.element().unwrap_or(&ANY);
+            items.iter().map(|value| (item_key(node, value), with_self(paths_below(item_node, value)))).collect()
         }
         _ => Map::new(),
     }
