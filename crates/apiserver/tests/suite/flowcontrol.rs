@@ -79,12 +79,12 @@ async fn default_flow_schemas_are_reconciled() {
     }
     let mut obsolete_schema = global_default.clone();
     obsolete_schema["metadata"] =
-        json!({"name": "of-an-older-version", "annotations": obsolete_schema["metadata"]["annotations"]});
+        json!({"name": "obsolete", "annotations": obsolete_schema["metadata"]["annotations"]});
     create(&server, FLOW_SCHEMAS, obsolete_schema).await;
     tokio::time::sleep(Duration::from_secs(130)).await;
     let precedence = async |name: &str| get_schema(name).await.json()["spec"]["matchingPrecedence"].clone();
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
-    assert_eq!(get_schema("of-an-older-version").await.code, 404);
+    assert_eq!(get_schema("obsolete").await.code, 404);
     assert_eq!(get_schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
     listener.end().await;
 }

@@ -48,7 +48,7 @@ pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Re
     panic!("timed out waiting for {description}; last value: {last_value}");
 }
 
-/// Creates one ConfigMap per name. After each, advances the clock far enough for the caches to drop the earlier
+/// Creates one ConfigMap per name. After each, advances the clock far enough for the watch caches to drop the earlier
 /// changes.
 pub async fn expire_changes(server: &TestServer, map_names: &[&str]) {
     for name in map_names {

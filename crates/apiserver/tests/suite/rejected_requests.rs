@@ -186,8 +186,8 @@ async fn each_rejection_has_its_specific_message() {
     let mut strict_namespace = objects::namespace("strict");
     strict_namespace["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
     assert_eq!(server.call("POST", "/api/v1/namespaces", &strict_namespace).await.code, 201);
-    assert_eq!(server.call("POST", "/api/v1/namespaces", &objects::namespace("ending")).await.code, 201);
-    assert_eq!(server.call("DELETE", "/api/v1/namespaces/ending", &no_body()).await.code, 200);
+    assert_eq!(server.call("POST", "/api/v1/namespaces", &objects::namespace("terminating")).await.code, 201);
+    assert_eq!(server.call("DELETE", "/api/v1/namespaces/terminating", &no_body()).await.code, 200);
     create_config_maps(&server, &["here"]).await;
     let apply_body =
         |value: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: here}}, data: {{key: {value}}}}}");
@@ -219,7 +219,7 @@ async fn each_rejection_has_its_specific_message() {
         (
             "a terminating namespace",
             "POST",
-            "/api/v1/namespaces/ending/configmaps".into(),
+            "/api/v1/namespaces/terminating/configmaps".into(),
             JSON,
             objects::config_map("x", "1").to_string(),
             "403 Forbidden",
@@ -275,7 +275,7 @@ async fn each_rejection_has_its_specific_message() {
     let terminating = send(
         &listener,
         "POST",
-        "/api/v1/namespaces/ending/configmaps",
+        "/api/v1/namespaces/terminating/configmaps",
         JSON,
         objects::config_map("x", "1").to_string(),
     )

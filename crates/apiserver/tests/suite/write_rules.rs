@@ -104,17 +104,18 @@ async fn apply_empties_a_list_that_the_same_manager_filled() {
 #[tokio::test]
 async fn apply_rejects_unknown_fields_and_a_missing_name() {
     let server = TestServer::start().await;
-    let unclosed_config_map = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"ty","namespace":"default"}"#;
+    let unclosed_config_map =
+        r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"typo","namespace":"default"}"#;
     let cases = [
         (format!(r#"{unclosed_config_map},"dta":{{"a":"b"}}}}"#), "500", ".dta: field not declared in schema"),
         (r#"{"apiVersion":"v1","kind":"ConfigMap","data":{}}"#.to_owned(), "400 BadRequest", "name must be provided"),
     ];
     for (body, expected, message_part) in cases {
-        let response = patch(&server, APPLY, &format!("{CONFIG_MAPS}/ty?fieldManager=me"), body).await;
+        let response = patch(&server, APPLY, &format!("{CONFIG_MAPS}/typo?fieldManager=me"), body).await;
         assert_eq!(code_and_reason(&response), expected, "{}", response.text());
         assert!(response.text().contains(message_part), "{}", response.text());
     }
-    assert_eq!(server.call("GET", &format!("{CONFIG_MAPS}/ty"), &no_body()).await.code, 404);
+    assert_eq!(server.call("GET", &format!("{CONFIG_MAPS}/typo"), &no_body()).await.code, 404);
 }
 
 #[tokio::test]
@@ -307,7 +308,7 @@ async fn system_metadata_cannot_be_changed_by_updates() {
 #[tokio::test]
 async fn namespace_of_a_cluster_scoped_object_is_cleared() {
     let server = TestServer::start().await;
-    let role = json!({"metadata": {"name": "a", "namespace": "pt"}, "rules": []});
+    let role = json!({"metadata": {"name": "a", "namespace": "ignored"}, "rules": []});
     let created = server.call("POST", &format!("{RBAC}/clusterroles"), &role).await;
     assert_eq!((created.code, created.json()["metadata"].get("namespace")), (201, None), "{}", created.text());
     assert_eq!(server.call("PUT", &format!("{RBAC}/clusterroles/a"), &role).await.code, 200);
@@ -354,7 +355,7 @@ async fn an_update_does_not_change_the_grace_period_of_a_deletion() {
     server.call("POST", CONFIG_MAPS, &map).await;
     let path = format!("{CONFIG_MAPS}/m");
     server.call("DELETE", &path, &no_body()).await;
-    for (grace_period, expected) in [(no_body(), "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
+    for (grace_period, expected) in [(Value::Null, "200"), (json!(0), "200"), (json!(5), "422 Invalid")] {
         map["metadata"]["deletionGracePeriodSeconds"] = grace_period.clone();
         let response = server.call("PUT", &path, &map).await;
         assert_eq!(code_and_reason(&response), expected, "{grace_period}: {}", response.text());

@@ -63,7 +63,7 @@ fn check_chain(fixture: &Fixture, chain: &[Vec<u8>]) -> String {
     match authenticate_chain(fixture, chain) {
         AuthOutcome::Authenticated(user) => {
             assert_eq!(user.name, "kybern-admin", "no other user has a certificate");
-            "known".into()
+            "authenticated".into()
         }
         other => format!("{other:?}"),
     }
@@ -75,7 +75,7 @@ fn check_token(fixture: &Fixture, bytes: &[u8]) -> String {
     match fixture.authentication.authenticator.authenticate(&credentials, fixture.objects.as_ref()) {
         AuthOutcome::Authenticated(user) => {
             assert_eq!(user.name, "system:serviceaccount:default:web", "nobody else has a token");
-            "known".into()
+            "authenticated".into()
         }
         other => format!("{other:?}"),
     }
@@ -96,7 +96,7 @@ const READ_KUBECONFIG: Reader = |_, bytes| match Kubeconfig::parse(&String::from
 };
 const READ_JOIN_TOKEN: Reader = |_, bytes| result_text(String::from_utf8_lossy(bytes).parse::<JoinToken>());
 const READ_KEY_BUNDLE: Reader = |_, bytes| result_text(ClusterKeys::from_bundle(&String::from_utf8_lossy(bytes)));
-const READ_SEALED_VALUE: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"here") {
+const READ_SEALED_VALUE: Reader = |fixture, bytes| match fixture.keys.sealing.open(bytes, b"/storage/key") {
     Ok(plain) => {
         assert_eq!(plain, b"a secret", "only the original plaintext can be decrypted");
         "opened".into()
@@ -157,7 +157,7 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let kubeconfig =
         Kubeconfig::with_certificate("a", "https://a.example", &ca, &admin_certificate.chain, &admin_certificate.key);
     let join_token = JoinToken::generate(keys.server_ca.der()).expect("a token");
-    let sealed = keys.sealing.seal(b"a secret", b"here").expect("sealed");
+    let sealed = keys.sealing.seal(b"a secret", b"/storage/key").expect("sealed");
     let seeds: Vec<(&'static str, Reader, Vec<u8>)> = vec![
         ("a request", READ_REQUEST_PEM, request_pem.into_bytes()),
         ("a request in DER", READ_REQUEST_DER, request_der),

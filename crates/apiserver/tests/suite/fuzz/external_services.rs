@@ -107,10 +107,10 @@ impl Fixture {
             (ResponseKind::Keys, page("/keys")),
             (ResponseKind::Claims, self.issuer.claims("jane")),
             (ResponseKind::TokenReview, json!({"status": {"authenticated": true, "user": user, "audiences": ["api"]}})),
-            (ResponseKind::AccessReview, json!({"status": {"allowed": true, "denied": false, "reason": "so"}})),
+            (ResponseKind::AccessReview, json!({"status": {"allowed": true, "denied": false, "reason": "a reason"}})),
             (
                 ResponseKind::ImageReview,
-                json!({"status": {"allowed": true, "reason": "so", "auditAnnotations": {"a": "b"}}}),
+                json!({"status": {"allowed": true, "reason": "a reason", "auditAnnotations": {"a": "b"}}}),
             ),
         ]
     }
@@ -165,7 +165,7 @@ impl Fixture {
         match authenticator.authenticate(&credentials, objects.as_ref()) {
             AuthOutcome::Authenticated(user) => {
                 assert!(!user.name.is_empty(), "a user without a name");
-                "known".into()
+                "authenticated".into()
             }
             other => format!("{other:?}"),
         }

@@ -75,7 +75,7 @@ impl TestCluster {
         Self::with_stores(vec![store.clone(), store.clone(), store], None, false).await
     }
 
-    /// Starts two clusters: one on an in-memory store, one on a replicated store.
+    /// Starts two clusters without a front proxy: one on an in-memory store, one on a replicated store.
     pub async fn start_on_each_store() -> [Self; 2] {
         [Self::start().await, Self::replicated(false).await]
     }
