@@ -277,8 +277,8 @@ async fn duplicate_fields_cause_an_error_or_a_warning() {
         server.http(request.expect("a request")).await
     };
     let response = create("a", "Strict").await;
-    let message = r#"CronTab in version "v1" cannot be handled as a CronTab: strict decoding error: duplicate field "spec.image""#;
-    assert_eq!((response.code, &response.json()["message"]), (400, &json!(message)));
+    let text = r#"CronTab in version "v1" cannot be handled as a CronTab: strict decoding error: duplicate field "spec.image""#;
+    assert_eq!((response.code, &response.json()["message"]), (400, &json!(text)));
     let warned = create("b", "Warn").await;
     assert_eq!((warned.code, &warned.json()["spec"]["image"]), (201, &json!("b")), "{}", warned.text());
     assert_eq!(warned.headers["warning"], "299 - \"duplicate field \\\"spec.image\\\"\"");

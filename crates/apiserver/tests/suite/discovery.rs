@@ -196,7 +196,8 @@ async fn groups_prefer_the_version_that_kubernetes_prefers() {
             get_document(&server, &format!("/apis/{name}"), "application/json").await["versions"],
             group["versions"]
         );
-        let version_entry = |served: &ServedVersion| json!({"groupVersion": format!("{name}/{}", served.version), "version": served.version});
+        let version_entry =
+            |s: &ServedVersion| json!({"groupVersion": format!("{name}/{}", s.version), "version": s.version});
         let defs = kinds::table().iter().cloned().chain(kinds::metrics::defs()).collect::<Vec<_>>();
         let kind_with_most_versions = defs.iter().filter(|d| d.group == name).max_by_key(|d| d.served.len());
         let expected: Vec<Value> = kind_with_most_versions.expect("a kind").served.iter().map(version_entry).collect();

@@ -6,6 +6,9 @@ use serde_json::{Value, json};
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 
+const READY: bool = true;
+const NOT_READY: bool = false;
+
 async fn create_running_pod(server: &TestServer, name: &str, is_ready: bool) {
     let mut pod = objects::pod(name);
     pod["metadata"]["labels"] = json!({"app": "web"});
@@ -45,7 +48,7 @@ async fn budget_status(server: &TestServer) -> Value {
 #[tokio::test]
 async fn evictions_and_bindings_return_a_bare_status() {
     let server = TestServer::start().await;
-    create_running_pod(&server, "a", true).await;
+    create_running_pod(&server, "a", READY).await;
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     let evicted = evict(&server, "a", Value::Null).await;
     assert_eq!((evicted.code, evicted.json()), (201, status.clone()));
@@ -58,7 +61,7 @@ async fn evictions_and_bindings_return_a_bare_status() {
 #[tokio::test]
 async fn exhausted_budget_rejects_eviction_with_a_cause() {
     let server = TestServer::start().await;
-    create_running_pod(&server, "a", true).await;
+    create_running_pod(&server, "a", READY).await;
     create_budget(&server, json!({"minAvailable": 2}), observed_status(0, 2)).await;
     let response = evict(&server, "a", Value::Null).await;
     let status = response.json();
@@ -72,7 +75,7 @@ async fn exhausted_budget_rejects_eviction_with_a_cause() {
 #[tokio::test]
 async fn budget_with_an_outdated_status_rejects_eviction_with_retry_after() {
     let server = TestServer::start().await;
-    create_running_pod(&server, "a", true).await;
+    create_running_pod(&server, "a", READY).await;
     let status = json!({"observedGeneration": 0, "disruptionsAllowed": 5, "currentHealthy": 7, "desiredHealthy": 2,
         "expectedPods": 7});
     create_budget(&server, json!({"minAvailable": 2}), status).await;
@@ -88,7 +91,7 @@ async fn budget_with_an_outdated_status_rejects_eviction_with_retry_after() {
 async fn concurrent_evictions_do_not_exceed_the_budget() {
     let server = TestServer::start().await;
     for i in 0..12 {
-        create_running_pod(&server, &format!("p{i}"), true).await;
+        create_running_pod(&server, &format!("p{i}"), READY).await;
     }
     create_budget(&server, json!({"minAvailable": 2}), observed_status(5, 12)).await;
     let tasks = (0..12).map(|i| {
@@ -109,7 +112,7 @@ async fn concurrent_evictions_do_not_exceed_the_budget() {
 #[tokio::test]
 async fn dry_run_and_failed_precondition_do_not_use_the_budget() {
     let server = TestServer::start().await;
-    create_running_pod(&server, "a", true).await;
+    create_running_pod(&server, "a", READY).await;
     create_budget(&server, json!({"minAvailable": 2}), observed_status(1, 3)).await;
     assert_eq!(evict(&server, "a", json!({"dryRun": ["All"]})).await.code, 201);
     assert_eq!(evict(&server, "a", json!({"preconditions": {"uid": "other"}})).await.code, 409);
@@ -131,7 +134,7 @@ async fn unhealthy_pods_follow_the_eviction_policy() {
         [(Value::Null, 2, 201), (json!("IfHealthyBudget"), 1, 429), (json!("AlwaysAllow"), 1, 201)]
     {
         let server = TestServer::start().await;
-        create_running_pod(&server, "sick", false).await;
+        create_running_pod(&server, "sick", NOT_READY).await;
         create_budget(
             &server,
             json!({"minAvailable": 2, "unhealthyPodEvictionPolicy": policy}),
@@ -146,7 +149,7 @@ async fn unhealthy_pods_follow_the_eviction_policy() {
 #[tokio::test]
 async fn evicted_pod_gets_the_disruption_target_condition() {
     let server = TestServer::start().await;
-    create_running_pod(&server, "held", true).await;
+    create_running_pod(&server, "held", READY).await;
     let add_finalizer = json!({"metadata": {"finalizers": ["example.com/hold"]}});
     assert_eq!(server.call("PATCH", &format!("{PODS}/held"), &add_finalizer).await.code, 200);
     assert_eq!(evict(&server, "held", Value::Null).await.code, 201);

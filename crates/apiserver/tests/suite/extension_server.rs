@@ -84,9 +84,12 @@ impl ClusterCertificates {
     pub fn create() -> Self {
         let now = machine_time();
         let keys = ClusterKeys::create(now).expect("keys");
-        let front_proxy = keys.front_proxy_authorities().expect("a CA");
-        let authorities =
-            ClientAuthorities { client: keys.client_ca.certificate_pem(), front_proxy, is_switching: false };
+        let front_proxy_ca = keys.front_proxy_authorities().expect("a CA");
+        let authorities = ClientAuthorities {
+            client: keys.client_ca.certificate_pem(),
+            front_proxy: front_proxy_ca,
+            is_switching: false,
+        };
         let authorities = watch::Sender::new(Arc::new(authorities));
         let identity = Identity::new(&keys.front_proxy_certificate(now).expect("issued")).expect("identity");
         let front_proxy = FrontProxy { identity, authorities: authorities.subscribe() };
@@ -99,7 +102,7 @@ impl ClusterCertificates {
     }
 
     /// Issues a client certificate for the cluster's administrator.
-    pub fn client(&self) -> IssuedCertificate {
+    pub fn admin_certificate(&self) -> IssuedCertificate {
         self.keys.admin_certificate(machine_time()).expect("issued")
     }
 
@@ -248,6 +251,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
         Mode::Healthy | Mode::Down | Mode::NoDeleteCollection => {}
     }
     if let Some(upgrade) = upgrade {
+        // The upgraded connection echoes one word of five bytes, in upper case.
         tokio::spawn(async move {
             let mut io = TokioIo::new(upgrade.await.expect("upgraded"));
             let mut word = [0; 5];
@@ -264,7 +268,7 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
             event_stream(state).map(|line| Ok(Frame::data(line))),
         )));
     }
-    let things_path = format!("{}/namespaces/default/things", state.path);
+    let things = format!("{}/namespaces/default/things", state.path);
     match (parts.method, path.as_str()) {
         (Method::GET, path) if path == state.path => response_with(200, &resource_list(mode).to_string()),
         (Method::GET, "/openapi/v2") => {
@@ -274,17 +278,13 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
             response.headers_mut().insert("etag", format!("\"{request_count}\"").parse().expect("a value"));
             response
         }
-        (Method::DELETE, path) if path == things_path && mode == Mode::NoDeleteCollection => {
-            response_with(404, "not here")
-        }
-        (Method::DELETE, path) if path == format!("{things_path}/a") => response_with(200, "{}"),
-        (Method::GET, path) if path == things_path => response_with(
+        (Method::DELETE, path) if path == things && mode == Mode::NoDeleteCollection => response_with(404, "not here"),
+        (Method::DELETE, path) if path == format!("{things}/a") => response_with(200, "{}"),
+        (Method::GET, path) if path == things => response_with(
             200,
             r#"{"kind":"ThingList","metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"a"}}]}"#,
         ),
-        (Method::POST | Method::DELETE, path) if path == things_path => {
-            response_with(201, &String::from_utf8_lossy(&body))
-        }
+        (Method::POST | Method::DELETE, path) if path == things => response_with(201, &String::from_utf8_lossy(&body)),
         (_, path) if path.ends_with("/redirect") => {
             let response = Response::builder().status(302).header("location", "https://elsewhere.example");
             response.body(Full::default().boxed_unsync()).expect("a response")
@@ -364,6 +364,7 @@ async fn run_node(test_server: TestServer, address: SocketAddr, state: Arc<State
     }
 }
 
+/// Copies bytes in both directions between `channel` and the extension API server at `address`.
 async fn relay(address: SocketAddr, channel: Channel) {
     let tcp = TcpStream::connect(address).await.expect("the server listens");
     let (mut tcp_reader, mut tcp_writer) = tcp.into_split();
@@ -385,5 +386,6 @@ async fn relay(address: SocketAddr, channel: Channel) {
         () = from_extension_server => {}
         () = to_extension_server => {}
     }
-    sender.close("");
+    let no_error = "";
+    sender.close(no_error);
 }

@@ -123,11 +123,11 @@ async fn ephemeral_containers_are_admitted_like_the_pod() {
         }
     };
     tokio::time::timeout(std::time::Duration::from_secs(10), until_enforced).await.expect("the label is enforced");
-    let debugger_patch = |privileged_pod: bool| {
-        let context = json!({"privileged": privileged_pod});
-        let debugger_patch =
+    let debugger_patch = |is_privileged: bool| {
+        let context = json!({"privileged": is_privileged});
+        let container =
             json!({"name": "d", "image": "i", "securityContext": context, "terminationMessagePolicy": "File"});
-        json!({"spec": {"ephemeralContainers": [debugger_patch]}})
+        json!({"spec": {"ephemeralContainers": [container]}})
     };
     let path = format!("{pods}/p/ephemeralcontainers");
     let response = server.call("PATCH", &path, &debugger_patch(true)).await;

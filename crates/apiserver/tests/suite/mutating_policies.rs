@@ -151,8 +151,8 @@ async fn atomic_values_are_not_replaced() {
 #[tokio::test]
 async fn policies_are_reinvoked_if_needed() {
     let server = TestServer::start().await;
-    let record_labels = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
-    let record_labels = |name: &str| json!([apply_configuration(&record_labels.replace("NAME", name))]);
+    let expression = "Object{metadata: Object.metadata{annotations: {'NAME': string(has(object.metadata.labels))}}}";
+    let record_labels = |name: &str| json!([apply_configuration(&expression.replace("NAME", name))]);
     let reinvoke_if_needed = json!({"reinvocationPolicy": "IfNeeded"});
     create_bound_policy(
         &server,

@@ -79,8 +79,8 @@ async fn responses_are_protobuf_if_the_client_prefers_it() {
 
     let list = decode("ConfigMapList", &get(CONFIG_MAPS, codec::PROTOBUF).await.bytes);
     assert_eq!(crate::helpers::names(&list), ["a", "b"]);
-    let partial = format!("{};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", codec::PROTOBUF);
-    let partial = get(CONFIG_MAPS, &partial).await;
+    let partial_accept = format!("{};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", codec::PROTOBUF);
+    let partial = get(CONFIG_MAPS, &partial_accept).await;
     let list = decode_as("ConfigMapList", ("meta.k8s.io/v1", "PartialObjectMetadataList"), &partial.bytes);
     assert_eq!((crate::helpers::names(&list), list["items"][0].get("data")), (vec!["a".into(), "b".into()], None));
     let missing = get(&format!("{CONFIG_MAPS}/c"), codec::PROTOBUF).await;

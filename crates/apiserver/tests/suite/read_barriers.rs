@@ -21,6 +21,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 
+const CAUGHT_UP: bool = true;
+const NOT_CAUGHT_UP: bool = false;
+
 /// A store that counts read barriers, and blocks them while `caught_up` is false.
 struct CountingStore {
     store: Arc<dyn Store>,
@@ -92,7 +95,7 @@ async fn status_for_token(server: &TestServer, token: &str) -> u16 {
 
 #[tokio::test(start_paused = true)]
 async fn unauthenticated_clients_share_read_barriers() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let (this_cluster, other_cluster) = (new_authentication(), new_authentication());
     let claim = KubernetesClaim {
         namespace: "default".into(),
@@ -143,7 +146,7 @@ async fn new_token_is_valid_immediately_on_every_server() {
 
 #[tokio::test]
 async fn no_write_is_checked_against_stale_state() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     create_config_maps(&other_server, &["a"]).await;
@@ -167,7 +170,7 @@ async fn no_write_is_checked_against_stale_state() {
 
 #[tokio::test]
 async fn patch_is_not_rejected_because_of_stale_state() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     create_config_maps(&other_server, &["a"]).await;
@@ -192,7 +195,7 @@ async fn patch_is_not_rejected_because_of_stale_state() {
 
 #[tokio::test]
 async fn dry_run_sees_a_node_port_that_was_just_released() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let other_server = Builder::default().store(store.store.clone()).start().await;
     let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     let services = "/api/v1/namespaces/default/services";
@@ -237,7 +240,7 @@ async fn policy_does_not_deny_because_of_stale_parameters() {
 
 #[tokio::test(start_paused = true)]
 async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
-    let store = CountingStore::new(false);
+    let store = CountingStore::new(NOT_CAUGHT_UP);
     let server = Builder::default().store(store.clone()).without_bootstrap().start().await;
     let start = tokio::time::Instant::now();
     let readiness = server.call("GET", "/readyz?verbose", &no_body()).await;
@@ -264,7 +267,7 @@ async fn only_health_checks_are_answered_before_the_store_has_caught_up() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_quorum_fails_readiness_but_not_liveness() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let server = Builder::default().store(store.clone()).start().await;
     store.caught_up.send_replace(false);
     let readiness = server.call("GET", "/readyz?verbose", &no_body()).await;
@@ -276,7 +279,7 @@ async fn lost_quorum_fails_readiness_but_not_liveness() {
 
 #[tokio::test(start_paused = true)]
 async fn components_are_unhealthy_without_a_quorum() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let server = Builder::default().store(store.clone()).start().await;
     for name in ["kube-scheduler", "kube-controller-manager"] {
         let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": "server-1"}});
@@ -299,7 +302,7 @@ async fn components_are_unhealthy_without_a_quorum() {
 /// Responding with an error would make the client retry a write that has already been committed.
 #[tokio::test(start_paused = true)]
 async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let server = Builder::default().store(store.clone()).start().await;
     let definition = json!({"metadata": {"name": "foos.example.com"}, "spec": {
         "group": "example.com", "scope": "Cluster", "names": {"plural": "foos", "kind": "Foo"},
@@ -312,7 +315,7 @@ async fn committed_crd_is_reported_as_created_despite_lost_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn server_without_quorum_closes_its_watches() {
-    let store = CountingStore::new(true);
+    let store = CountingStore::new(CAUGHT_UP);
     let server = Builder::default().store(store.clone()).start().await;
     let (client, config_maps) = (server.admin(), Resource::new("", "v1", "configmaps"));
     let selection = Selection::default();

@@ -148,8 +148,8 @@ async fn objects_are_returned_as_table_partial_metadata_and_yaml() {
     assert_eq!(partial["items"][0]["metadata"]["name"], "a");
     assert!(partial["items"][0].get("data").is_none());
 
-    for (requested_kind, kind) in [("Table", "Table"), ("PartialObjectMetadataList", "PartialObjectMetadataList")] {
-        let v1beta1_accept = format!("application/json;as={requested_kind};v=v1beta1;g=meta.k8s.io");
+    for kind in ["Table", "PartialObjectMetadataList"] {
+        let v1beta1_accept = format!("application/json;as={kind};v=v1beta1;g=meta.k8s.io");
         let list = get_accepting(&server, CONFIG_MAPS, &v1beta1_accept).await.json();
         assert_eq!((&list["kind"], &list["apiVersion"]), (&json!(kind), &json!("meta.k8s.io/v1beta1")));
         let row = if kind == "Table" { &list["rows"][0]["object"] } else { &list["items"][0] };
@@ -305,12 +305,12 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
         assert_eq!((written.code, &written.json()["data"]["key"]), (200, &serde_json::json!("aGVsbG8=")));
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
-    let first_page = write_and_get_revision().await;
-    assert_eq!(write_and_get_revision().await, first_page, "a no-op write stores nothing");
+    let first_revision = write_and_get_revision().await;
+    assert_eq!(write_and_get_revision().await, first_revision, "a no-op write stores nothing");
     let rotated_ring = ring.announced().expect("announced").switched();
     *encryptor.0.lock() = rotated_ring.clone();
     let second_revision = write_and_get_revision().await;
-    assert_ne!(second_revision, first_page);
+    assert_ne!(second_revision, first_revision);
     assert_eq!(write_and_get_revision().await, second_revision, "the secret is re-encrypted only once");
     *encryptor.0.lock() = rotated_ring.without_old();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");

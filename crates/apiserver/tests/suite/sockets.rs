@@ -65,6 +65,11 @@ pub async fn send_request(
     TestResponse { code: parts.status.as_u16(), headers: parts.headers, bytes }
 }
 
+/// The argument to `client` that selects HTTP/1.1.
+pub const HTTP1: bool = false;
+/// The argument to `client` that selects HTTP/2.
+const HTTP2: bool = true;
+
 /// Returns an HTTP client. It uses HTTP/2 if `use_http2` is true, and HTTP/1.1 otherwise.
 pub fn client(use_http2: bool) -> Client<HttpConnector, Empty<Bytes>> {
     Client::builder(TokioExecutor::new()).http2_only(use_http2).build_http()
@@ -95,23 +100,27 @@ async fn lists_work_over_http1_and_http2() {
     listener.end().await;
 }
 
-/// Reads the lines of a watch response as they arrive. Holds the body and the bytes that have not been returned yet.
-pub struct Lines(hyper::body::Incoming, Vec<u8>);
+/// Reads the lines of a watch response as they arrive.
+pub struct Lines {
+    body: hyper::body::Incoming,
+    /// The bytes that have been received but not returned yet.
+    buffer: Vec<u8>,
+}
 
 impl Lines {
     pub fn new(body: hyper::body::Incoming) -> Self {
-        Self(body, Vec::new())
+        Self { body, buffer: Vec::new() }
     }
 
     /// Returns the next line as JSON, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<Value> {
         loop {
-            if let Some(newline_index) = self.1.iter().position(|b| *b == b'\n') {
-                let line: Vec<u8> = self.1.drain(..=newline_index).collect();
+            if let Some(newline_index) = self.buffer.iter().position(|b| *b == b'\n') {
+                let line: Vec<u8> = self.buffer.drain(..=newline_index).collect();
                 return serde_json::from_slice(&line).ok();
             }
-            let frame = self.0.frame().await?.ok()?;
-            self.1.extend_from_slice(frame.data_ref()?);
+            let frame = self.body.frame().await?.ok()?;
+            self.buffer.extend_from_slice(frame.data_ref()?);
         }
     }
 }
@@ -122,7 +131,7 @@ async fn watch_streams_events_and_ends_on_shutdown() {
     create_config_maps(&server, &["a"]).await;
     let listener = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
-    let response = client(false).request(get(&listener, &format!("{CONFIG_MAPS}?{query}"))).await.expect("a response");
+    let response = client(HTTP1).request(get(&listener, &format!("{CONFIG_MAPS}?{query}"))).await.expect("a response");
     let mut lines = Lines::new(response.into_body());
     let added = lines.next().await.expect("the existing object");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
@@ -141,7 +150,7 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
     let server = TestServer::start().await;
     expire_changes(&server, &["a", "b", "c"]).await;
     let listener = serve(&server).await;
-    let response = client(true)
+    let response = client(HTTP2)
         .request(get(&listener, &format!("{CONFIG_MAPS}?watch=1&resourceVersion=1")))
         .await
         .expect("a response");
@@ -161,7 +170,7 @@ async fn health_version_and_metrics_endpoints_are_served() {
     create_config_maps(&server, &["a"]).await;
     let listener = serve(&server).await;
     let get_text = async |path: &str| {
-        let response = client(false).request(get(&listener, path)).await.expect("a response");
+        let response = client(HTTP1).request(get(&listener, path)).await.expect("a response");
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         (code, String::from_utf8_lossy(&bytes).into_owned())
@@ -189,8 +198,8 @@ async fn the_remaining_lifetime_of_client_certificates_is_measured() {
     let certificates = ClusterCertificates::create();
     let server = Builder::default().authenticator(Arc::new(ByCertificate)).start().await;
     let listener = serve_with(&server, Some(certificates.api_server())).await;
-    let client = certificates.client();
-    let identity = Some((client.chain.as_bytes(), client.key.as_bytes()));
+    let certificate = certificates.admin_certificate();
+    let identity = Some((certificate.chain.as_bytes(), certificate.key.as_bytes()));
     let client = Fetcher::new(tls_config(certificates.server_ca().as_bytes(), identity).expect("settings"), None);
     let metrics = client.get(&format!("https://localhost:{}/metrics", listener.address.port())).await.expect("metrics");
     let metrics = String::from_utf8(metrics).expect("text");

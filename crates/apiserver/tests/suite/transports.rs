@@ -3,7 +3,7 @@
 
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::CONFIG_MAPS;
-use crate::sockets::{Lines, TestListener, client, get, send_request, serve};
+use crate::sockets::{HTTP1, Lines, TestListener, client, get, send_request, serve};
 use futures::StreamExt;
 use kybern_api::error::Status;
 use kybern_client::http::object_path;
@@ -196,7 +196,7 @@ async fn in_process_watches_match_http_and_grpc() {
         let selection = in_namespace("default");
         let revision = clients.in_process.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
-        let response = client(false).request(get(&clients.listener, &path)).await.expect("a response");
+        let response = client(HTTP1).request(get(&clients.listener, &path)).await.expect("a response");
         let mut lines = Lines::new(response.into_body());
         let mut watch = clients.in_process.watch(&resource, &selection, revision).await.expect("a watch");
         let mut feed = clients.subscribe(&resource, "default", revision).await;

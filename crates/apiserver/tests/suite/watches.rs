@@ -87,10 +87,10 @@ async fn bookmarks_report_the_revision_of_an_idle_watch() {
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");
     let mut watch = client.watch(&config_maps(), &Selection::default(), list.revision).await.expect("a watch");
     // A write to another kind increases the revision.
-    let newer_revision =
+    let namespace =
         server.call("POST", "/api/v1/namespaces", &kybern_testkit::objects::namespace("elsewhere")).await.json();
     let newer_revision: u64 =
-        newer_revision["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
+        namespace["metadata"]["resourceVersion"].as_str().and_then(|r| r.parse().ok()).expect("a revision");
     match watch.next().await {
         Some(Ok(WatchEvent::Bookmark(revision))) => assert_eq!(revision, newer_revision),
         other => panic!("expected a bookmark, got {other:?}"),

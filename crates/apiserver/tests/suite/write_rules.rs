@@ -384,6 +384,7 @@ async fn setting_managed_fields_to_an_empty_list_stops_field_tracking() {
         ("", json!({"metadata": {"name": "a", "managedFields": []}, "data": {"key": "x"}})),
     ];
     let path = format!("{CONFIG_MAPS}/a");
+    // An empty media type stands for a PUT.
     for (media_type, body) in cases {
         create_config_maps(&server, &["a"]).await;
         let response = match media_type {

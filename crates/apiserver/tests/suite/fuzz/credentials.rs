@@ -143,8 +143,8 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
     let test_server = Builder::default().issuer(authentication.issuer.clone()).start().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     test_server.call("POST", accounts, &json!({"metadata": {"name": "web"}})).await;
-    let account_token = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
-    let account_token = account_token["status"]["token"].as_str().expect("a token").to_owned();
+    let token_request = test_server.call("POST", &format!("{accounts}/web/token"), &json!({"spec": {}})).await.json();
+    let account_token = token_request["status"]["token"].as_str().expect("a token").to_owned();
 
     let admin_certificate = keys.admin_certificate(start).expect("issued");
     let admin_der = certificates(&admin_certificate.chain).expect("a chain").remove(0).to_vec();

@@ -35,10 +35,10 @@ async fn every_server_converts_objects_written_through_the_others() {
             expected.push(name);
         }
         for _ in 0..3 {
-            let (v1_form, v2_form) = (cluster.get(V1).await.json, cluster.get(V2).await.json);
-            assert_eq!((names(&v1_form), names(&v2_form)), (expected.clone(), expected.clone()));
+            let (v1_list, v2_list) = (cluster.get(V1).await.json, cluster.get(V2).await.json);
+            assert_eq!((names(&v1_list), names(&v2_list)), (expected.clone(), expected.clone()));
             let items = |list: &Value| list["items"].as_array().expect("items").clone();
-            for (round, (v1_form, v2_form)) in items(&v1_form).iter().zip(items(&v2_form)).enumerate() {
+            for (round, (v1_form, v2_form)) in items(&v1_list).iter().zip(items(&v2_list)).enumerate() {
                 assert_eq!(v1_form["spec"]["hostPort"], format!("h:{round}"));
                 assert_eq!(v2_form["spec"]["port"], round.to_string());
             }

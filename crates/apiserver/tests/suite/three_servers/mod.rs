@@ -72,7 +72,8 @@ impl TestCluster {
     /// Starts three servers on one in-memory store, whose clock can be advanced.
     pub async fn start() -> Self {
         let store = MemoryStore::new();
-        Self::with_stores(vec![store.clone(), store.clone(), store], None, false).await
+        let has_front_proxy = false;
+        Self::with_stores(vec![store.clone(), store.clone(), store], None, has_front_proxy).await
     }
 
     /// Starts two clusters without a front proxy: one on an in-memory store, one on a replicated store.

@@ -86,16 +86,16 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
         let page = cluster.get(&format!("{CONFIG_MAPS}?limit=1")).await;
         let token = page.json["metadata"]["continue"].as_str().expect("a token").to_owned();
         // The servers also write objects of their own, so the newest revision may be higher than the last ConfigMap's.
-        let latest_revisions = new_revision..=new_revision + 100;
+        let latest = new_revision..=new_revision + 100;
         let only_page_revision = page.revision()..=page.revision();
         let ok = |names: &str, revisions: &RangeInclusive<u64>| (200, names.to_owned(), revisions.clone());
         let error = |code: u16| (code, String::new(), 0..=0);
         let only_old_revision = old_revision..=old_revision;
         // Columns: the query, then the expected code, names and range of revisions.
         let table = [
-            (String::new(), ok("a b c", &latest_revisions)),
-            (format!("resourceVersion={new_revision}"), ok("a b c", &latest_revisions)),
-            ("limit=2".into(), ok("a b", &latest_revisions)),
+            (String::new(), ok("a b c", &latest)),
+            (format!("resourceVersion={new_revision}"), ok("a b c", &latest)),
+            ("limit=2".into(), ok("a b", &latest)),
             (format!("limit=2&resourceVersion={old_revision}"), ok("a", &only_old_revision)),
             (format!("limit=2&continue={token}"), ok("b c", &only_page_revision)),
             (format!("limit=2&continue={token}&resourceVersion=0"), ok("b c", &only_page_revision)),
@@ -105,14 +105,8 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             (format!("resourceVersionMatch=Exact&resourceVersion={old_revision}&limit=5"), ok("a", &only_old_revision)),
             ("resourceVersionMatch=Exact".into(), error(422)),
             ("resourceVersionMatch=Exact&resourceVersion=0".into(), error(422)),
-            (
-                format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}"),
-                ok("a b c", &latest_revisions),
-            ),
-            (
-                format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}&limit=9"),
-                ok("a b c", &latest_revisions),
-            ),
+            (format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}"), ok("a b c", &latest)),
+            (format!("resourceVersionMatch=NotOlderThan&resourceVersion={new_revision}&limit=9"), ok("a b c", &latest)),
             ("resourceVersionMatch=NotOlderThan".into(), error(422)),
             (format!("resourceVersionMatch=Newest&resourceVersion={old_revision}"), error(422)),
             ("resourceVersion=x".into(), error(400)),

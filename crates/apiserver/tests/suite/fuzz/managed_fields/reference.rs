@@ -115,8 +115,8 @@ fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
     limit_update_entries(&mut entries);
     entries.sort_by(|a, b| {
-        let b = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
-        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b)
+        let b_key = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
+        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b_key)
     });
     let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if entries.is_empty() {
@@ -425,7 +425,7 @@ fn push_json(out: &mut String, value: &Value) {
 /// without children is in the set anyway.
 fn with_self(mut children: Map<String, Value>) -> Value {
     if !children.is_empty() {
-        children.insert(".".to_owned(), Value::Object(Map::new()));
+        children.insert(SELF_KEY.to_owned(), Value::Object(Map::new()));
     }
     Value::Object(children)
 }
@@ -447,6 +447,7 @@ fn paths_below(node: &SchemaNode, value: &Value) -> Map<String, Value> {
     }
 }
 
+/// The FieldsV1 key which means that a path itself is in the set, and not only its children.
 const SELF_KEY: &str = ".";
 
 /// A set of field paths.
