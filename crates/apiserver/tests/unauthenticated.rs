@@ -43,8 +43,8 @@ async fn idle_unauthenticated_connections_are_closed() {
         stream.write_all(&client_bytes).await.expect("sent");
         let mut received = Vec::new();
         // Only a timeout is a failure: a read error means that the server reset the connection, which also ends it.
-        let end = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut received)).await;
-        assert!(end.is_ok(), "{description}: still open");
+        let read_result = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut received)).await;
+        assert!(read_result.is_ok(), "{description}: still open");
     }
 }
 
@@ -63,11 +63,11 @@ async fn bearer_token_cannot_authenticate_a_server() {
     let (address, _stop) = serve(&server).await;
     for (token, code) in [(Some("Bearer x"), tonic::Code::PermissionDenied), (None, tonic::Code::InvalidArgument)] {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).expect("an endpoint");
-        let mut peer = RelayClient::new(endpoint.connect().await.expect("connected"));
+        let mut client = RelayClient::new(endpoint.connect().await.expect("connected"));
         let mut request = tonic::Request::new(tokio_stream::once(RelayFrame::default()));
         if let Some(token) = token {
             request.metadata_mut().insert("authorization", token.parse().expect("a header"));
         }
-        assert_eq!(peer.open(request).await.expect_err("nothing is opened").code(), code, "{token:?}");
+        assert_eq!(client.open(request).await.expect_err("nothing is opened").code(), code, "{token:?}");
     }
 }

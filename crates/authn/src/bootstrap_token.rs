@@ -76,25 +76,25 @@ fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> R
     if object.metadata.deletion_timestamp.is_some() {
         return Err("it is being deleted");
     }
-    let view: SecretView = object.deserialize().map_err(|_| "its Secret is malformed")?;
-    if view.kind != SECRET_TYPE || view.decoded_value("token-id").as_deref() != Some(id) {
+    let contents: SecretView = object.deserialize().map_err(|_| "its Secret is malformed")?;
+    if contents.kind != SECRET_TYPE || contents.decoded_value("token-id").as_deref() != Some(id) {
         return Err("its Secret has the wrong type or token ID");
     }
-    let stored_secret = view.decoded_value("token-secret").unwrap_or_default();
+    let stored_secret = contents.decoded_value("token-secret").unwrap_or_default();
     // Compares in constant time. Timing may reveal the lengths, but they are not secret.
     aws_lc_rs::constant_time::verify_slices_are_equal(stored_secret.as_bytes(), secret.as_bytes())
         .map_err(|_| "wrong secret")?;
-    if let Some(text) = view.decoded_value("expiration") {
+    if let Some(text) = contents.decoded_value("expiration") {
         let expires: Timestamp = text.parse().map_err(|_| "its expiration is not a valid time")?;
         if now >= expires.as_second() {
             return Err("expired");
         }
     }
-    if view.decoded_value("usage-bootstrap-authentication").as_deref() != Some("true") {
+    if contents.decoded_value("usage-bootstrap-authentication").as_deref() != Some("true") {
         return Err("not for authentication");
     }
     let mut groups = vec![BOOTSTRAP_GROUP.to_owned()];
-    groups.extend(extra_groups(&view.decoded_value("auth-extra-groups").unwrap_or_default())?);
+    groups.extend(extra_groups(&contents.decoded_value("auth-extra-groups").unwrap_or_default())?);
     Ok(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
 }
 

@@ -78,8 +78,8 @@ pub(crate) fn time(timestamp: Timestamp) -> Vec<u8> {
 
 /// Returns an X.509 extension. `value` is the encoded content.
 pub(crate) fn extension(oid: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
-    let flag = if critical { tlv(BOOLEAN, &[&[0xff]]) } else { Vec::new() };
-    sequence(&[&tlv(OID, &[oid]), &flag, &tlv(OCTET_STRING, &[value])])
+    let critical_flag = if critical { tlv(BOOLEAN, &[&[0xff]]) } else { Vec::new() };
+    sequence(&[&tlv(OID, &[oid]), &critical_flag, &tlv(OCTET_STRING, &[value])])
 }
 
 #[cfg(test)]

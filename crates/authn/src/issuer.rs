@@ -128,27 +128,27 @@ impl std::fmt::Debug for IssuedToken {
 struct TokenKey {
     id: String,
     algorithm: Algorithm,
-    signing: EncodingKey,
+    signing_key: EncodingKey,
     public_pem: String,
 }
 
 impl TokenKey {
     /// Loads a private key from PKCS #8 PEM. It must be ECDSA P-256 (ES256) or RSA (RS256).
     fn load(pem: &str) -> Result<Self> {
-        let pair = KeyPair::from_pem(pem).map_err(Error::key("service-account tokens"))?;
-        let (algorithm, signing) = if pair.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
+        let key_pair = KeyPair::from_pem(pem).map_err(Error::key("service-account tokens"))?;
+        let (algorithm, signing_key) = if key_pair.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256 {
             (Algorithm::ES256, EncodingKey::from_ec_pem(pem.as_bytes()))
-        } else if pair.algorithm() == &rcgen::PKCS_RSA_SHA256 {
+        } else if key_pair.algorithm() == &rcgen::PKCS_RSA_SHA256 {
             (Algorithm::RS256, EncodingKey::from_rsa_pem(pem.as_bytes()))
         } else {
             return Err(Error::Crypto("a service-account key must be ECDSA P-256 or RSA"));
         };
-        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &pair.subject_public_key_info());
+        let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &key_pair.subject_public_key_info());
         Ok(Self {
             id: URL_SAFE_NO_PAD.encode(digest),
             algorithm,
-            signing: signing.map_err(Error::Sign)?,
-            public_pem: pair.public_key_pem(),
+            signing_key: signing_key.map_err(Error::Sign)?,
+            public_pem: key_pair.public_key_pem(),
         })
     }
 
@@ -162,7 +162,7 @@ impl TokenKey {
     }
 
     fn jwk(&self) -> Result<serde_json::Value> {
-        let jwk = Jwk::from_encoding_key(&self.signing, self.algorithm).map_err(Error::Sign)?;
+        let jwk = Jwk::from_encoding_key(&self.signing_key, self.algorithm).map_err(Error::Sign)?;
         let mut value = serde_json::to_value(jwk).map_err(|e| Error::malformed("JWK", e))?;
         value["use"] = "sig".into();
         value["kid"] = self.id.clone().into();
@@ -251,7 +251,7 @@ impl Issuer {
         // `Issuer::new` rejects an empty list of keys.
         let key = &self.keys[0];
         let header = Header { kid: Some(key.id.clone()), typ: None, ..Header::new(key.algorithm) };
-        let token = jsonwebtoken::encode(&header, &claims, &key.signing).map_err(Error::Sign)?;
+        let token = jsonwebtoken::encode(&header, &claims, &key.signing_key).map_err(Error::Sign)?;
         let expires = Timestamp::from_second(claims.exp).map_err(|e| Error::malformed("lifetime", e))?;
         Ok(IssuedToken { token, expires, id: claims.jti })
     }

@@ -60,6 +60,6 @@ pub(crate) fn is_in_its_secret(claims: &Claims, token: &str, objects: &dyn Liste
     }
     let claim = &claims.kubernetes;
     let secret = claim.secret.as_ref().and_then(|secret| objects.get("", "secrets", &claim.namespace, &secret.name));
-    let stored = secret.and_then(|secret| secret.deserialize::<Secret>().ok());
-    stored.is_some_and(|secret| secret.data.token == STANDARD.encode(token))
+    let decoded_secret = secret.and_then(|secret| secret.deserialize::<Secret>().ok());
+    decoded_secret.is_some_and(|secret| secret.data.token == STANDARD.encode(token))
 }

@@ -32,13 +32,13 @@ struct ConfigMapView {
 impl RevocationList {
     /// Returns the reason why a certificate was revoked, or `None` if it was not.
     pub(crate) fn reason(&self, fingerprint: &str, objects: &dyn Lister) -> Option<String> {
-        let list = objects.get("", "configmaps", NAMESPACE, CONFIG_MAP)?;
+        let config_map = objects.get("", "configmaps", NAMESPACE, CONFIG_MAP)?;
         let mut parsed = self.0.load_full();
-        if parsed.revision != list.revision {
+        if parsed.revision != config_map.revision {
             // A list that cannot be decoded revokes no further certificates. The previous revocations stay in
             // effect.
-            if let Ok(view) = serde_json::from_slice::<ConfigMapView>(&list.bytes) {
-                parsed = Arc::new(ParsedList { revision: list.revision, reasons: view.data });
+            if let Ok(view) = serde_json::from_slice::<ConfigMapView>(&config_map.bytes) {
+                parsed = Arc::new(ParsedList { revision: config_map.revision, reasons: view.data });
                 self.0.store(parsed.clone());
             }
         }

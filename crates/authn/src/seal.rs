@@ -61,10 +61,10 @@ impl KeyRing {
 
     /// Returns the phase of the key rotation.
     pub fn phase(&self) -> RotationPhase {
-        let newest = self.keys.iter().map(|k| k.id).max();
+        let newest_id = self.keys.iter().map(|k| k.id).max();
         match self.keys.as_slice() {
             [] | [_] => RotationPhase::Idle,
-            [first, ..] if Some(first.id) == newest => RotationPhase::Switched,
+            [first, ..] if Some(first.id) == newest_id => RotationPhase::Switched,
             _ => RotationPhase::Announced,
         }
     }
@@ -76,8 +76,8 @@ impl KeyRing {
     /// If the random number generator fails.
     pub fn announced(&self) -> Result<Self> {
         let id = self.keys.iter().map(|k| k.id).max().unwrap_or(0) + 1;
-        let new = Key { id, secret: random_key()? };
-        Ok(Self { keys: self.keys.iter().cloned().chain([new]).collect() })
+        let new_key = Key { id, secret: random_key()? };
+        Ok(Self { keys: self.keys.iter().cloned().chain([new_key]).collect() })
     }
 
     /// Returns the ring with encryption switched to the newest key. Values that were encrypted with older keys stay

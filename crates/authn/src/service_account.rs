@@ -219,18 +219,20 @@ fn check_claims(
     if audiences.is_empty() {
         return Err(TokenError::Invalid(format!("for another audience: {:?}", claims.aud.as_slice())));
     }
-    let bound = &claims.kubernetes;
-    let namespace = bound.namespace.as_str();
-    if claims.sub != ["system:serviceaccount:", namespace, ":", bound.serviceaccount.name.as_str()].concat() {
+    let bindings = &claims.kubernetes;
+    let namespace = bindings.namespace.as_str();
+    if claims.sub != ["system:serviceaccount:", namespace, ":", bindings.serviceaccount.name.as_str()].concat() {
         return Err(TokenError::Invalid("the subject is not the bound service account".into()));
     }
-    check_bound_object(objects, "serviceaccounts", namespace, &bound.serviceaccount, now)?;
+    check_bound_object(objects, "serviceaccounts", namespace, &bindings.serviceaccount, now)?;
     // The node in a pod's token is informational only. The token stays valid as long as the pod exists, even if the
     // Node object is recreated.
-    let node = bound.node.as_ref().filter(|_| bound.pod.is_none());
-    for (resource, object_namespace, reference) in
-        [("pods", namespace, bound.pod.as_ref()), ("secrets", namespace, bound.secret.as_ref()), ("nodes", "", node)]
-    {
+    let node = bindings.node.as_ref().filter(|_| bindings.pod.is_none());
+    for (resource, object_namespace, reference) in [
+        ("pods", namespace, bindings.pod.as_ref()),
+        ("secrets", namespace, bindings.secret.as_ref()),
+        ("nodes", "", node),
+    ] {
         if let Some(reference) = reference {
             check_bound_object(objects, resource, object_namespace, reference, now)?;
         }
@@ -258,7 +260,7 @@ fn check_bound_object(
 }
 
 fn user(claims: &Claims) -> UserInfo {
-    let bound = &claims.kubernetes;
+    let bindings = &claims.kubernetes;
     let mut extra = BTreeMap::new();
     let mut add = |key: &str, value: &str| {
         if !value.is_empty() {
@@ -268,17 +270,17 @@ fn user(claims: &Claims) -> UserInfo {
     if !claims.jti.is_empty() {
         add("credential-id", &["JTI=", claims.jti.as_str()].concat());
     }
-    if let Some(pod) = &bound.pod {
+    if let Some(pod) = &bindings.pod {
         add("pod-name", &pod.name);
         add("pod-uid", &pod.uid);
     }
-    if let Some(node) = &bound.node {
+    if let Some(node) = &bindings.node {
         add("node-name", &node.name);
         add("node-uid", &node.uid);
     }
     UserInfo {
-        uid: bound.serviceaccount.uid.clone(),
+        uid: bindings.serviceaccount.uid.clone(),
         extra,
-        ..UserInfo::service_account(&bound.namespace, &bound.serviceaccount.name)
+        ..UserInfo::service_account(&bindings.namespace, &bindings.serviceaccount.name)
     }
 }

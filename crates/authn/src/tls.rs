@@ -48,9 +48,9 @@ impl Identity {
 fn certified_key(issued: &IssuedCertificate) -> Result<Arc<CertifiedKey>> {
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).map_err(|e| Error::malformed("key PEM", e))?;
     let signer = provider().key_provider.load_private_key(key).map_err(Error::Tls)?;
-    let pair = CertifiedKey::new(certificates(&issued.chain)?, signer);
-    pair.keys_match().map_err(Error::Tls)?;
-    Ok(Arc::new(pair))
+    let certificate_and_key = CertifiedKey::new(certificates(&issued.chain)?, signer);
+    certificate_and_key.keys_match().map_err(Error::Tls)?;
+    Ok(Arc::new(certificate_and_key))
 }
 
 impl ResolvesServerCert for Identity {
@@ -133,18 +133,18 @@ pub struct TrustStore(ArcSwap<Verifiers>);
 
 #[derive(Debug)]
 struct Verifiers {
-    servers: Arc<WebPkiServerVerifier>,
-    clients: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<WebPkiServerVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Verifiers {
     fn new(authorities: &[CertificateDer<'static>]) -> Result<Arc<Self>> {
         let roots = Arc::new(roots(authorities)?);
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider());
-        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider());
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
         Ok(Arc::new(Self {
-            servers: servers.build().map_err(|e| Error::malformed("CA certificate", e))?,
-            clients: clients.build().map_err(|e| Error::malformed("CA certificate", e))?,
+            server_verifier: server_verifier.build().map_err(|e| Error::malformed("CA certificate", e))?,
+            client_verifier: client_verifier.build().map_err(|e| Error::malformed("CA certificate", e))?,
         }))
     }
 }
@@ -176,7 +176,7 @@ impl ServerCertVerifier for TrustStore {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        self.0.load().servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        self.0.load().server_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
     }
     fn verify_tls12_signature(
         &self,
@@ -184,7 +184,7 @@ impl ServerCertVerifier for TrustStore {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().servers.verify_tls12_signature(message, cert, dss)
+        self.0.load().server_verifier.verify_tls12_signature(message, cert, dss)
     }
     fn verify_tls13_signature(
         &self,
@@ -192,10 +192,10 @@ impl ServerCertVerifier for TrustStore {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().servers.verify_tls13_signature(message, cert, dss)
+        self.0.load().server_verifier.verify_tls13_signature(message, cert, dss)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.load().servers.supported_verify_schemes()
+        self.0.load().server_verifier.supported_verify_schemes()
     }
 }
 
@@ -211,7 +211,7 @@ impl ClientCertVerifier for TrustStore {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> std::result::Result<ClientCertVerified, rustls::Error> {
-        self.0.load().clients.verify_client_cert(end_entity, intermediates, now)
+        self.0.load().client_verifier.verify_client_cert(end_entity, intermediates, now)
     }
     fn verify_tls12_signature(
         &self,
@@ -219,7 +219,7 @@ impl ClientCertVerifier for TrustStore {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().clients.verify_tls12_signature(message, cert, dss)
+        self.0.load().client_verifier.verify_tls12_signature(message, cert, dss)
     }
     fn verify_tls13_signature(
         &self,
@@ -227,10 +227,10 @@ impl ClientCertVerifier for TrustStore {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.load().clients.verify_tls13_signature(message, cert, dss)
+        self.0.load().client_verifier.verify_tls13_signature(message, cert, dss)
     }
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.load().clients.supported_verify_schemes()
+        self.0.load().client_verifier.supported_verify_schemes()
     }
 }
 
@@ -309,11 +309,11 @@ impl ServerCertVerifier for PinnedCaVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        let pinned = intermediates
+        let pinned_ca = intermediates
             .iter()
             .find(|der| has_hash(der, self.0))
             .ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        let store = roots(&[pinned.clone().into_owned()])
+        let store = roots(&[pinned_ca.clone().into_owned()])
             .map_err(|_| rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider())
             .build()

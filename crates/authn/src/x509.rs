@@ -111,8 +111,8 @@ impl X509Authenticator {
     }
 
     fn check_revocation(&self, user: UserInfo, objects: &dyn Lister) -> AuthOutcome {
-        let credential = user.extra.get(CREDENTIAL_ID_KEY).and_then(|ids| ids.first());
-        let fingerprint = credential.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
+        let credential_id = user.extra.get(CREDENTIAL_ID_KEY).and_then(|ids| ids.first());
+        let fingerprint = credential_id.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
         match self.revoked.reason(fingerprint, objects) {
             Some(reason) => AuthOutcome::Rejected(format!("client certificate {fingerprint}: revoked: {reason}")),
             None => AuthOutcome::Authenticated(user),
@@ -234,12 +234,12 @@ fn user_from_subject(certificate: &X509Certificate<'_>, der: &[u8]) -> std::resu
     if name.is_empty() {
         return Err("no common name in the subject".into());
     }
-    let credential = format!("{FINGERPRINT_PREFIX}{}", fingerprint(der));
+    let credential_id = format!("{FINGERPRINT_PREFIX}{}", fingerprint(der));
     Ok(UserInfo {
         name,
         uid: at_most_one(values_of(&UID_OID)?, "uid")?,
         groups: values_of(&OID_X509_ORGANIZATION_NAME)?,
-        extra: BTreeMap::from([(CREDENTIAL_ID_KEY.to_owned(), vec![credential])]),
+        extra: BTreeMap::from([(CREDENTIAL_ID_KEY.to_owned(), vec![credential_id])]),
     })
 }
 

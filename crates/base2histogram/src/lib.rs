@@ -45,17 +45,17 @@ impl<T> Histogram<T> {
     /// Returns the number of values and their percentiles.
     pub fn percentile_stats(&self) -> PercentileStats {
         let samples = self.counts.iter().fold(0u64, |sum, count| sum.saturating_add(*count));
-        let at = |permille| self.value_at(samples, permille);
+        let at_permille = |permille| self.value_at(samples, permille);
         PercentileStats {
             samples,
-            p0_1: at(1),
-            p1: at(10),
-            p5: at(50),
-            p10: at(100),
-            p50: at(500),
-            p90: at(900),
-            p99: at(990),
-            p99_9: at(999),
+            p0_1: at_permille(1),
+            p1: at_permille(10),
+            p5: at_permille(50),
+            p10: at_permille(100),
+            p50: at_permille(500),
+            p90: at_permille(900),
+            p99: at_permille(990),
+            p99_9: at_permille(999),
         }
     }
 
@@ -63,11 +63,11 @@ impl<T> Histogram<T> {
     fn value_at(&self, samples: u64, permille: u64) -> u64 {
         let rank = (u128::from(samples) * u128::from(permille)).div_ceil(1000).max(1);
         let mut cumulative_count = 0u128;
-        let found = self.counts.iter().position(|count| {
+        let bucket_index = self.counts.iter().position(|count| {
             cumulative_count += u128::from(*count);
             cumulative_count >= rank
         });
-        found.and_then(|bits| bits.checked_sub(1)).map_or(0, |shift| 1 << shift)
+        bucket_index.and_then(|bits| bits.checked_sub(1)).map_or(0, |shift| 1 << shift)
     }
 }
 
@@ -132,12 +132,12 @@ mod tests {
 
     #[test]
     fn percentiles_are_rounded_down_to_a_power_of_two() {
-        let mut h = Histogram::<()>::new();
-        assert_eq!((h.percentile_stats().samples, h.percentile_stats().p50), (0, 0));
-        h.record(0);
-        (0..98).for_each(|_| h.record(5));
-        h.record_n(u64::MAX, 1);
-        let stats = h.percentile_stats();
+        let mut histogram = Histogram::<()>::new();
+        assert_eq!((histogram.percentile_stats().samples, histogram.percentile_stats().p50), (0, 0));
+        histogram.record(0);
+        (0..98).for_each(|_| histogram.record(5));
+        histogram.record_n(u64::MAX, 1);
+        let stats = histogram.percentile_stats();
         assert_eq!((stats.samples, stats.p1, stats.p5, stats.p99, stats.p99_9), (100, 0, 4, 4, 1 << 63));
     }
 }

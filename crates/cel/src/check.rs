@@ -265,21 +265,21 @@ impl Checker<'_> {
         }
         let argument_types: Vec<Type> =
             target.into_iter().chain(arguments).map(|argument| self.ty(argument.id)).collect();
-        let mut matching: Vec<&'static Overload> = Vec::new();
+        let mut matching_overloads: Vec<&'static Overload> = Vec::new();
         let mut result: Option<Type> = None;
         for overload in candidates.iter().filter(|candidate| {
             candidate.is_method == target.is_some() && candidate.parameters.len() == argument_types.len()
         }) {
-            let offset = self.next_type_variable;
+            let first_variable = self.next_type_variable;
             self.next_type_variable += FIRST_FRESH_VARIABLE;
             let parameter_types: Vec<Type> =
-                overload.parameters.iter().map(|parameter| parameter.instantiate(offset)).collect();
+                overload.parameters.iter().map(|parameter| parameter.instantiate(first_variable)).collect();
             let pairs: Vec<(&Type, &Type)> = argument_types.iter().zip(&parameter_types).collect();
             if !self.bindings.unify_all(&pairs) {
                 continue;
             }
-            matching.push(overload);
-            let ty = self.bindings.resolve(&overload.result.instantiate(offset), false);
+            matching_overloads.push(overload);
+            let ty = self.bindings.resolve(&overload.result.instantiate(first_variable), false);
             result = Some(match result {
                 Some(first) if first != ty => Type::Dyn,
                 _ => ty,
@@ -289,7 +289,7 @@ impl Checker<'_> {
             self.report_no_overload(id, function, target.is_some(), &argument_types);
             return Type::Error;
         };
-        self.resolved.insert(id, Resolved::Call { overloads: matching, namespaced });
+        self.resolved.insert(id, Resolved::Call { overloads: matching_overloads, namespaced });
         result
     }
 
@@ -317,12 +317,12 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns a type that covers both `ty` and `joined` (the common type of the earlier items), or `dyn` if they are
+    /// Returns a type that covers both `ty` and `type_so_far` (the common type of the earlier items), or `dyn` if they are
     /// incompatible.
-    fn common_type(&mut self, joined: Option<Type>, ty: Type) -> Type {
-        match joined {
+    fn common_type(&mut self, type_so_far: Option<Type>, ty: Type) -> Type {
+        match type_so_far {
             None => ty,
-            Some(joined) if self.bindings.unify(&joined, &ty) => more_general(&joined, &ty).clone(),
+            Some(type_so_far) if self.bindings.unify(&type_so_far, &ty) => more_general(&type_so_far, &ty).clone(),
             Some(_) => Type::Dyn,
         }
     }
@@ -335,33 +335,33 @@ impl Checker<'_> {
     }
 
     fn check_list(&mut self, items: &[Element]) -> Type {
-        let mut joined = None;
+        let mut type_so_far = None;
         for item in items {
             let ty = self.item_type(&item.value, item.optional);
-            joined = Some(self.common_type(joined, ty));
+            type_so_far = Some(self.common_type(type_so_far, ty));
         }
         self.require_same_type(items.iter().filter(|item| !item.optional).map(|item| item.value.id));
-        Type::list(joined.unwrap_or_else(|| self.fresh_type_variable()))
+        Type::list(type_so_far.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
     fn check_map(&mut self, entries: &[Entry]) -> Type {
-        let (mut keys, mut values) = (None, None);
+        let (mut common_key_type, mut common_value_type) = (None, None);
         for entry in entries {
             let key = self.check(&entry.key);
-            keys = Some(self.common_type(keys, key));
+            common_key_type = Some(self.common_type(common_key_type, key));
             let value = self.item_type(&entry.value, entry.optional);
-            values = Some(self.common_type(values, value));
+            common_value_type = Some(self.common_type(common_value_type, value));
         }
         self.require_same_type(entries.iter().map(|entry| entry.key.id));
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
-        let key = keys.unwrap_or_else(|| self.fresh_type_variable());
+        let key = common_key_type.unwrap_or_else(|| self.fresh_type_variable());
         let key = match self.bindings.resolve(&key, false) {
             // These types cannot be map keys, so they are replaced with `dyn`. Keeping them could also double the size
             // of the type with each level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
             scalar => scalar,
         };
-        Type::map(key, values.unwrap_or_else(|| self.fresh_type_variable()))
+        Type::map(key, common_value_type.unwrap_or_else(|| self.fresh_type_variable()))
     }
 
     /// Reports list and map literals whose items differ in type.
@@ -381,14 +381,15 @@ impl Checker<'_> {
             self.report(id, format!("undeclared reference to '{name}' (in container '')"));
         }
         for field in fields {
-            let provided = self.item_type(&field.value, field.optional);
+            let provided_type = self.item_type(&field.value, field.optional);
             let Some(object) = &object else { continue };
             match object.field(&field.name) {
                 None => self.report(field.id, format!("undefined field '{}'", field.name)),
-                Some(declared) if !self.bindings.unify(&provided, &declared.decl_type.ty) => {
+                Some(declared) if !self.bindings.unify(&provided_type, &declared.decl_type.ty) => {
                     let (name, expected) = (&field.name, &declared.decl_type.ty);
-                    let message =
-                        format!("expected type of field '{name}' is '{expected}' but provided type is '{provided}'");
+                    let message = format!(
+                        "expected type of field '{name}' is '{expected}' but provided type is '{provided_type}'"
+                    );
                     self.report(field.id, message);
                 }
                 Some(_) => {}
@@ -399,8 +400,8 @@ impl Checker<'_> {
 
     /// Returns the types of a loop's variables.
     fn loop_variable_types(&mut self, comprehension: &Comprehension) -> (Type, Type) {
-        let range = self.check(&comprehension.range);
-        match self.bindings.resolve(&range, false) {
+        let range_type = self.check(&comprehension.range);
+        match self.bindings.resolve(&range_type, false) {
             Type::List(item) if comprehension.second.is_some() => (Type::Int, (*item).clone()),
             Type::List(item) => ((*item).clone(), Type::Error),
             Type::Map(key, value) => ((*key).clone(), (*value).clone()),
@@ -417,19 +418,20 @@ impl Checker<'_> {
     }
 
     fn check_comprehension(&mut self, id: ExprId, comprehension: &Comprehension) -> Type {
-        let (first, second) = self.loop_variable_types(comprehension);
-        let item = first.clone();
+        let (first_type, second_type) = self.loop_variable_types(comprehension);
+        let item_type = first_type.clone();
         let second_name = comprehension.second.clone().unwrap_or_else(|| "#unused".into());
-        let locals = [(Arc::clone(&comprehension.variable), first.clone()), (second_name, second)];
+        let locals = [(Arc::clone(&comprehension.variable), first_type.clone()), (second_name, second_type)];
         self.with_locals(locals, |checker| {
             if let Some(condition) = &comprehension.condition {
                 checker.check(condition);
             }
-            let transformed_type = comprehension.transform.as_ref().map_or(item, |transform| checker.check(transform));
+            let transformed_type =
+                comprehension.transform.as_ref().map_or(item_type, |transform| checker.check(transform));
             let result = match comprehension.kind {
                 ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => Type::Bool,
                 ComprehensionKind::List => Type::list(transformed_type),
-                ComprehensionKind::MapValues => Type::map(first, transformed_type),
+                ComprehensionKind::MapValues => Type::map(first_type, transformed_type),
                 ComprehensionKind::MapEntries => checker.check_map_entries_type(id, transformed_type),
             };
             if let Some(condition) = &comprehension.condition {
@@ -442,8 +444,8 @@ impl Checker<'_> {
     fn check_map_entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
         let resolved = self.bindings.resolve(&transformed_type, false);
         if !matches!(resolved, Type::Map(..)) && !resolved.is_unchecked() {
-            let any = Type::map(Type::Dyn, Type::Dyn);
-            self.report_no_overload(id, "cel.@mapInsert", false, &[any, resolved]);
+            let any_map = Type::map(Type::Dyn, Type::Dyn);
+            self.report_no_overload(id, "cel.@mapInsert", false, &[any_map, resolved]);
         }
         transformed_type
     }
@@ -454,14 +456,14 @@ impl Checker<'_> {
         }
         let ty = self.ty(condition.id);
         if !self.bindings.unify(&ty, &Type::Bool) {
-            let accumulated = if kind == ComprehensionKind::ExistsOne { Type::Int } else { result.clone() };
-            self.report_no_overload(id, "_?_:_", false, &[ty, accumulated.clone(), accumulated]);
+            let accumulator_type = if kind == ComprehensionKind::ExistsOne { Type::Int } else { result.clone() };
+            self.report_no_overload(id, "_?_:_", false, &[ty, accumulator_type.clone(), accumulator_type]);
         }
     }
 
     fn check_optional_map(&mut self, id: ExprId, optional_map: &OptionalMap) -> Type {
-        let target = self.check(&optional_map.target);
-        let value = match self.bindings.resolve(&target, false) {
+        let target_type = self.check(&optional_map.target);
+        let value = match self.bindings.resolve(&target_type, false) {
             Type::Optional(value) => (*value).clone(),
             ty if ty.is_unchecked() => Type::Dyn,
             other => {
@@ -469,16 +471,16 @@ impl Checker<'_> {
                 Type::Error
             }
         };
-        let body = self
+        let body_type = self
             .with_locals([(Arc::clone(&optional_map.variable), value)], |checker| checker.check(&optional_map.body));
         if !optional_map.flat {
-            return Type::optional(body);
+            return Type::optional(body_type);
         }
-        let body = self.bindings.resolve(&body, false);
-        if !matches!(body, Type::Optional(_)) && !body.is_unchecked() {
-            self.report_no_overload(id, "_?_:_", false, &[Type::Bool, body.clone(), Type::optional(Type::Dyn)]);
+        let body_type = self.bindings.resolve(&body_type, false);
+        if !matches!(body_type, Type::Optional(_)) && !body_type.is_unchecked() {
+            self.report_no_overload(id, "_?_:_", false, &[Type::Bool, body_type.clone(), Type::optional(Type::Dyn)]);
         }
-        body
+        body_type
     }
 }
 

@@ -112,8 +112,9 @@ pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>)
         Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL_FACTOR) + parse_cost(arguments),
         Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL_FACTOR) + scan(0) + 1 + parse_cost(arguments),
         Cost::Validate => {
-            let pattern = if let Some(Value::Format(format)) = arguments.first() { format.pattern_length } else { 0 };
-            scaled(size(1) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(pattern, PATTERN_FACTOR))
+            let pattern_length =
+                if let Some(Value::Format(format)) = arguments.first() { format.pattern_length } else { 0 };
+            scaled(size(1) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(pattern_length, PATTERN_FACTOR))
         }
         Cost::Selector => selector_cost(Bounds::exactly(size(1))).max,
     }
@@ -205,8 +206,8 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::Quote => (scan(0), Some(quote_length(size(0)))),
         Cost::FormatText => (scan(0), None),
         Cost::RegexSearch => {
-            let text = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL_FACTOR);
-            (text * size(1).scaled(PATTERN_FACTOR), Some(Bounds { min: 0, max: size(0).max }))
+            let text_cost = (size(0) + Bounds::exactly(1)).scaled(TRAVERSAL_FACTOR);
+            (text_cost * size(1).scaled(PATTERN_FACTOR), Some(Bounds { min: 0, max: size(0).max }))
         }
         Cost::Traverse => (estimate_traversal(arguments), None),
         Cost::Compare => (estimate_comparison(arguments), None),
@@ -273,10 +274,10 @@ fn slice_length(arguments: &[Argument<'_>]) -> Bounds {
 }
 
 fn estimate_cidr_contains(cost: Cost, arguments: &[Argument<'_>]) -> Bounds {
-    let address = Bounds { min: 4, max: 16 };
-    let mut sum = (address + address).scaled(TRAVERSAL_FACTOR);
+    let address_size = Bounds { min: 4, max: 16 };
+    let mut sum = (address_size + address_size).scaled(TRAVERSAL_FACTOR);
     if cost == Cost::ContainsCidr {
-        sum = sum + address.scaled(TRAVERSAL_FACTOR) + Bounds::exactly(1);
+        sum = sum + address_size.scaled(TRAVERSAL_FACTOR) + Bounds::exactly(1);
     }
     match arguments.get(1) {
         Some(text) if *text.ty() == Type::String => sum + text.size().scaled(TRAVERSAL_FACTOR),
@@ -308,28 +309,28 @@ fn estimate_comparison(arguments: &[Argument<'_>]) -> Bounds {
             _ => {}
         }
     }
-    let smaller = a.size().max.min(b.size().max);
-    Bounds { min: u64::from(smaller > 0), max: smaller }.scaled(TRAVERSAL_FACTOR)
+    let smaller_size = a.size().max.min(b.size().max);
+    Bounds { min: u64::from(smaller_size > 0), max: smaller_size }.scaled(TRAVERSAL_FACTOR)
 }
 
 /// Returns the bounds on the length of the result of `replace`.
 fn replace_length(text: Bounds, old: Bounds, new: Bounds) -> Bounds {
-    let (mut count, mut retained_length) = (Bounds::exactly(0), Bounds::exactly(0));
+    let (mut replacement_count, mut retained_length) = (Bounds::exactly(0), Bounds::exactly(0));
     if old.min == 0 {
-        count.max = text.max.saturating_add(1);
+        replacement_count.max = text.max.saturating_add(1);
         retained_length.max = text.max;
     } else if new.max <= old.min {
         retained_length.max = text.max;
     } else {
-        count.max = text.max.div_ceil(old.min);
+        replacement_count.max = text.max.div_ceil(old.min);
     }
     if old.max == 0 {
-        count.min = text.min.saturating_add(1);
+        replacement_count.min = text.min.saturating_add(1);
         retained_length.min = text.min;
     } else if old.max <= new.min {
         retained_length.min = text.min;
     } else {
-        count.min = text.min.div_ceil(old.max);
+        replacement_count.min = text.min.div_ceil(old.max);
     }
-    count * new + retained_length
+    replacement_count * new + retained_length
 }

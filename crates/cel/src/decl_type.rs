@@ -138,8 +138,8 @@ impl ObjectType {
     /// Finds a field by its escaped name; reserved words are also found without escaping.
     pub fn field(&self, name: &str) -> Option<&DeclField> {
         let find = |name: &str| self.field_index(name).map(|index| &self.fields[index].1);
-        let reserved = || RESERVED_WORDS.contains(&name).then(|| find(&format!("__{name}__")))?;
-        find(name).or_else(reserved).or(self.other_fields.as_ref())
+        let find_reserved = || RESERVED_WORDS.contains(&name).then(|| find(&format!("__{name}__")))?;
+        find(name).or_else(find_reserved).or(self.other_fields.as_ref())
     }
     /// Returns the index of a field. With this index, [`Self::field_at`] can find the field without a search.
     pub(crate) fn field_index(&self, name: &str) -> Option<usize> {

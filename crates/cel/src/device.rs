@@ -144,15 +144,15 @@ fn group_by_domain(
 }
 
 fn read_attribute(value: Json<'_>) -> Result<Value<'static>, String> {
-    let version = |text: &str| {
+    let parse_version = |text: &str| {
         let parsed = Version::parse(text, false).map_err(|error| format!("parse semantic version: {error}"));
-        parsed.map(|version| Value::Semver(Arc::new(version)))
+        parsed.map(|parse_version| Value::Semver(Arc::new(parse_version)))
     };
     match (value.get("bool"), value.get("int"), value.get("string"), value.get("version")) {
         (Some(Json::Bool(flag)), ..) => Ok(Value::Bool(flag)),
         (_, Some(Json::Int(int)), ..) => Ok(Value::Int(int)),
         (_, _, Some(Json::String(text)), _) => Ok(Value::text(text)),
-        (.., Some(Json::String(text))) => version(text),
+        (.., Some(Json::String(text))) => parse_version(text),
         _ => Err("unsupported attribute value".into()),
     }
 }

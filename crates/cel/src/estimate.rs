@@ -75,20 +75,20 @@ impl<'s> Estimator<'s> {
         computed_size: Option<Bounds>,
         position: SchemaPosition<'s>,
     ) -> NodeEstimate<'s> {
-        let declared = match position {
+        let declared_size = match position {
             SchemaPosition::At(decl_type) => Some(Bounds { min: 0, max: decl_type.max_elements }),
             SchemaPosition::Computed | SchemaPosition::Unknown => None,
         };
-        let scalar = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
-        NodeEstimate { cost, size: computed_size.or(declared).or_else(scalar), entries: None, position }
+        let scalar_size = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
+        NodeEstimate { cost, size: computed_size.or(declared_size).or_else(scalar_size), entries: None, position }
     }
 
-    /// Returns the schema position of a list's items or a map's values. If `key` is true, returns that of the map's
+    /// Returns the schema position of a list's items or a map's values. If `is_key` is true, returns that of the map's
     /// keys.
-    fn element_position(&self, position: SchemaPosition<'s>, key: bool) -> SchemaPosition<'s> {
+    fn element_position(&self, position: SchemaPosition<'s>, is_key: bool) -> SchemaPosition<'s> {
         match position {
             SchemaPosition::Computed => SchemaPosition::At(self.root),
-            SchemaPosition::At(decl_type) if !key => {
+            SchemaPosition::At(decl_type) if !is_key => {
                 decl_type.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
             }
             SchemaPosition::At(DeclType { inner: Inner::Values(_), .. }) => SchemaPosition::At(&MAP_KEY_TYPE),
@@ -179,22 +179,25 @@ impl<'s> Estimator<'s> {
         };
         let exprs: Vec<&Expr> = target.filter(|_| !namespaced).into_iter().chain(arguments).collect();
         let estimates: Vec<NodeEstimate<'s>> = exprs.iter().map(|argument| self.estimate_node(argument)).collect();
-        let sum = estimates.iter().fold(Bounds::exactly(0), |sum, argument| sum + argument.cost);
+        let arguments_cost =
+            estimates.iter().fold(Bounds::exactly(0), |arguments_cost, argument| arguments_cost + argument.cost);
         match function {
             "dyn" => {
                 return NodeEstimate {
-                    cost: sum + Bounds::exactly(1),
+                    cost: arguments_cost + Bounds::exactly(1),
                     position: SchemaPosition::Computed,
                     ..estimates[0]
                 };
             }
             "_&&_" | "_||_" => {
-                let cost = Bounds { min: estimates.first().map_or(0, |first| first.cost.min), max: sum.max };
+                let cost = Bounds { min: estimates.first().map_or(0, |first| first.cost.min), max: arguments_cost.max };
                 return self.build_estimate(expr, cost, None, SchemaPosition::Computed);
             }
             "_?_:_" => return self.estimate_conditional(expr, &estimates),
-            "_[_]" => return self.estimate_index(expr, &estimates, sum),
-            "_?._" => return self.build_estimate(expr, sum + Bounds::exactly(1), None, SchemaPosition::Computed),
+            "_[_]" => return self.estimate_index(expr, &estimates, arguments_cost),
+            "_?._" => {
+                return self.build_estimate(expr, arguments_cost + Bounds::exactly(1), None, SchemaPosition::Computed);
+            }
             _ => {}
         }
         let sized_arguments: Vec<Argument<'_>> =
@@ -211,8 +214,12 @@ impl<'s> Estimator<'s> {
             };
             is_concatenation = is_concatenation || matches!(overload.cost, Cost::AddList | Cost::AddText);
         }
-        let mut result =
-            self.build_estimate(expr, sum + cost.unwrap_or(Bounds::exactly(0)), size, SchemaPosition::Computed);
+        let mut result = self.build_estimate(
+            expr,
+            arguments_cost + cost.unwrap_or(Bounds::exactly(0)),
+            size,
+            SchemaPosition::Computed,
+        );
         if is_concatenation {
             result.entries = estimates[0].entries.zip(estimates[1].entries).map(|(a, b)| a.union(b));
         }
@@ -241,12 +248,17 @@ impl<'s> Estimator<'s> {
         NodeEstimate { cost, size: Some(size), entries, position: SchemaPosition::Computed }
     }
 
-    fn estimate_index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], sum: Bounds) -> NodeEstimate<'s> {
+    fn estimate_index(&self, expr: &Expr, estimates: &[NodeEstimate<'s>], arguments_cost: Bounds) -> NodeEstimate<'s> {
         let Some(operand) = estimates.first() else {
-            return self.build_estimate(expr, sum, None, SchemaPosition::Computed);
+            return self.build_estimate(expr, arguments_cost, None, SchemaPosition::Computed);
         };
         let size = operand.entries.map(|entries| entries.value);
-        self.build_estimate(expr, sum + Bounds::exactly(1), size, self.element_position(operand.position, false))
+        self.build_estimate(
+            expr,
+            arguments_cost + Bounds::exactly(1),
+            size,
+            self.element_position(operand.position, false),
+        )
     }
 
     fn estimate_list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
@@ -311,16 +323,16 @@ impl<'s> Estimator<'s> {
             })
         });
         let transformed = transformed.unwrap_or(first);
-        let count = range.size.unwrap_or(Bounds::ANY);
+        let iterations = range.size.unwrap_or(Bounds::ANY);
         let costs = loop_costs(comprehension.kind, condition, transformed.cost);
-        let cost = range.cost + costs.start + count * costs.step + costs.end;
+        let cost = range.cost + costs.start + iterations * costs.step + costs.end;
         let is_quantifier = matches!(
             comprehension.kind,
             ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne
         );
-        let size = if is_quantifier { Bounds::exactly(1) } else { count };
-        let item = Bounds { min: 0, max: transformed.size.unwrap_or(Bounds::ANY).max };
-        let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: item };
+        let size = if is_quantifier { Bounds::exactly(1) } else { iterations };
+        let item_size = Bounds { min: 0, max: transformed.size.unwrap_or(Bounds::ANY).max };
+        let entries = EntrySize { is_list: true, key: Bounds::exactly(1), value: item_size };
         let node_estimate = self.build_estimate(expr, cost, Some(size), SchemaPosition::Computed);
         NodeEstimate { entries: (comprehension.kind == ComprehensionKind::List).then_some(entries), ..node_estimate }
     }

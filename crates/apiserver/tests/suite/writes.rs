@@ -34,8 +34,8 @@ async fn object_is_created_read_updated_and_deleted() {
             .contains("the object has been modified; please apply your changes to the latest version and try again")
     );
 
-    let same = server.call("PUT", &path, &patched).await.json();
-    assert_eq!(same["metadata"]["resourceVersion"], patched["metadata"]["resourceVersion"], "no change, no write");
+    let unchanged = server.call("PUT", &path, &patched).await.json();
+    assert_eq!(unchanged["metadata"]["resourceVersion"], patched["metadata"]["resourceVersion"], "no change, no write");
 
     let deleted = server.call("DELETE", &path, &no_body()).await;
     assert_eq!((deleted.code, deleted.json()["status"].clone()), (200, json!("Success")));
@@ -118,11 +118,13 @@ async fn pending_deletion_returns_202_only_with_orphan_dependents_false() {
     body["metadata"]["finalizers"] = json!(["example.org/hold"]);
     server.call("POST", CONFIG_MAPS, &body).await;
     create_config_maps(&server, &["free"]).await;
-    for (request, code) in [("held", 200), ("held?orphanDependents=false", 202), ("free?orphanDependents=false", 200)] {
+    for (name_and_query, code) in
+        [("held", 200), ("held?orphanDependents=false", 202), ("free?orphanDependents=false", 200)]
+    {
         assert_eq!(
-            server.call("DELETE", &format!("{CONFIG_MAPS}/{request}"), &no_body()).await.code,
+            server.call("DELETE", &format!("{CONFIG_MAPS}/{name_and_query}"), &no_body()).await.code,
             code,
-            "{request}"
+            "{name_and_query}"
         );
     }
 }
@@ -249,8 +251,8 @@ async fn patch_with_a_resource_version_is_conditional() {
     let server = TestServer::start().await;
     create_config_maps(&server, &["a"]).await;
     let path = format!("{CONFIG_MAPS}/a");
-    let first = server.call("GET", &path, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
-    let patch = |value: &str| json!({"metadata": {"resourceVersion": first}, "data": {"key": value}});
+    let first_version = server.call("GET", &path, &no_body()).await.json()["metadata"]["resourceVersion"].clone();
+    let patch = |value: &str| json!({"metadata": {"resourceVersion": first_version}, "data": {"key": value}});
     assert_eq!(server.call("PATCH", &path, &patch("2")).await.code, 200);
     assert_eq!(code_and_reason(&server.call("PATCH", &path, &patch("3")).await), "409 Conflict");
     assert_eq!(server.call("GET", &path, &no_body()).await.json()["data"]["key"], "2");
@@ -336,19 +338,19 @@ async fn apply_conflicts_with_another_manager_unless_forced() {
 #[tokio::test]
 async fn reapplied_volume_keeps_its_claim_ref_uid() {
     let server = TestServer::start().await;
-    let volume = "/api/v1/persistentvolumes/v";
+    let volume_path = "/api/v1/persistentvolumes/v";
     let apply = async || {
         let spec = json!({
             "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"},
             "claimRef": {"namespace": "default", "name": "data"},
         });
         let body = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec});
-        apply_to(&server, format!("{volume}?fieldManager=maker"), body.to_string()).await
+        apply_to(&server, format!("{volume_path}?fieldManager=maker"), body.to_string()).await
     };
     assert_eq!(apply().await.code, 201);
-    let mut bound = server.call("GET", volume, &no_body()).await.json();
+    let mut bound = server.call("GET", volume_path, &no_body()).await.json();
     bound["spec"]["claimRef"]["uid"] = "u".into();
-    assert_eq!(server.call("PUT", &format!("{volume}?fieldManager=binder"), &bound).await.code, 200);
+    assert_eq!(server.call("PUT", &format!("{volume_path}?fieldManager=binder"), &bound).await.code, 200);
     let again = apply().await;
     assert_eq!(again.code, 200, "{}", again.text());
     assert_eq!(again.json()["spec"]["claimRef"], json!({"namespace": "default", "name": "data", "uid": "u"}));
@@ -368,8 +370,8 @@ async fn apply_to_scale_takes_ownership_of_replicas() {
     let forced = apply("fieldManager=one&force=true", 5).await;
     assert_eq!((forced.code, &forced.json()["spec"]["replicas"]), (200, &json!(5)));
     let conflict = apply("fieldManager=two", 6).await;
-    let text = r#"conflict with \"one\" with subresource \"scale\": .spec.replicas"#;
-    assert!(conflict.text().contains(text), "{}", conflict.text());
+    let expected_message = r#"conflict with \"one\" with subresource \"scale\": .spec.replicas"#;
+    assert!(conflict.text().contains(expected_message), "{}", conflict.text());
     assert_eq!(apply("fieldManager=one", 6).await.code, 200);
     assert_eq!(server.call("GET", &format!("{deployments}/web"), &no_body()).await.json()["spec"]["replicas"], 6);
 }
@@ -397,8 +399,8 @@ async fn deleting_a_job_warns_that_its_pods_are_orphaned() {
     spec["restartPolicy"] = "Never".into();
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": spec}}});
     assert_eq!(server.call("POST", jobs, &job).await.code, 201);
-    for (query, warned) in [("&propagationPolicy=Orphan", false), ("", true)] {
+    for (query, expects_warning) in [("&propagationPolicy=Orphan", false), ("", true)] {
         let deleted = server.call("DELETE", &format!("{jobs}/j?dryRun=All{query}"), &no_body()).await;
-        assert_eq!((deleted.code, deleted.headers.contains_key("warning")), (200, warned), "{query}");
+        assert_eq!((deleted.code, deleted.headers.contains_key("warning")), (200, expects_warning), "{query}");
     }
 }

@@ -35,8 +35,8 @@ pub(super) fn user(
     claims: &Map<String, Value>,
 ) -> Result<UserInfo, String> {
     for rule in config.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty()) {
-        let found = claims.get(&rule.claim).and_then(Value::as_str);
-        if found != Some(rule.required_value.as_str()) {
+        let actual_value = claims.get(&rule.claim).and_then(Value::as_str);
+        if actual_value != Some(rule.required_value.as_str()) {
             return Err(format!("claim {} does not have the required value", rule.claim));
         }
     }
@@ -54,14 +54,14 @@ pub(super) fn user(
 }
 
 fn check_times(claims: &Map<String, Value>, now: i64) -> Result<(), String> {
-    let time = |name: &str| match claims.get(name) {
+    let time_claim = |name: &str| match claims.get(name) {
         None => Ok(None),
         Some(value) => value.as_f64().map(|t| Some(t as i64)).ok_or_else(|| format!("claim {name} is not a time")),
     };
-    if time("exp")?.ok_or("claim exp is missing")? <= now {
+    if time_claim("exp")?.ok_or("claim exp is missing")? <= now {
         return Err("expired".into());
     }
-    if time("nbf")?.is_some_and(|not_before| not_before > now.saturating_add(CLOCK_SKEW)) {
+    if time_claim("nbf")?.is_some_and(|not_before| not_before > now.saturating_add(CLOCK_SKEW)) {
         return Err("not valid yet".into());
     }
     Ok(())

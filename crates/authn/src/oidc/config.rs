@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 /// Maximum number of issuers.
 const MAX_ISSUERS: usize = 64;
-const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
+const API_VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
 
 /// The configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -182,8 +182,8 @@ impl AuthenticationConfiguration {
     /// # Errors
     /// If a field is invalid. The message has the field's path and the reason.
     pub fn check(&self, cluster_issuer: &str) -> Result<(), String> {
-        if !VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthenticationConfiguration" {
-            return Err(format!("must be AuthenticationConfiguration of {}", VERSIONS[0]));
+        if !API_VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthenticationConfiguration" {
+            return Err(format!("must be AuthenticationConfiguration of {}", API_VERSIONS[0]));
         }
         if self.anonymous.is_some() {
             return Err("anonymous: can't be set; without credentials, only health checks are allowed".into());
@@ -274,8 +274,9 @@ impl JwtAuthenticator {
         let username = self.claim_mappings.username.expression.as_str();
         let extra = self.claim_mappings.extra.iter().map(|extra| extra.value_expression.as_str());
         let rules = self.claim_validation_rules.iter().map(|rule| rule.expression.as_str());
-        let verifies = |source: &str| selects_field(source, "claims", "email_verified");
-        if !selects_field(username, "claims", "email") || extra.chain(rules).chain([username]).any(verifies) {
+        let uses_email_verified = |source: &str| selects_field(source, "claims", "email_verified");
+        if !selects_field(username, "claims", "email") || extra.chain(rules).chain([username]).any(uses_email_verified)
+        {
             return Ok(());
         }
         Err(format!(
@@ -330,8 +331,8 @@ fn check_extra_key(key: &str) -> Result<(), &'static str> {
     if !is_valid(domain, "-.") || !is_valid(path, "-._/") || !domain.contains('.') {
         return Err("must be a lower-case path such as example.com/key");
     }
-    let reserved = ["k8s.io", "kubernetes.io"];
-    if reserved.iter().any(|r| domain == *r || domain.strip_suffix(r).is_some_and(|rest| rest.ends_with('.'))) {
+    let reserved_domains = ["k8s.io", "kubernetes.io"];
+    if reserved_domains.iter().any(|r| domain == *r || domain.strip_suffix(r).is_some_and(|rest| rest.ends_with('.'))) {
         return Err("k8s.io and kubernetes.io are reserved");
     }
     Ok(())

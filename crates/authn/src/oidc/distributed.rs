@@ -32,11 +32,12 @@ pub(super) struct ClaimSource {
 /// Returns the source from which `claim` must be fetched, or `None` if the token contains the claim itself or names no
 /// source for it.
 pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<Option<ClaimSource>, String> {
-    let name = claims.get("_claim_names").and_then(|names| names.get(claim)).filter(|_| !claims.contains_key(claim));
-    let Some(name) = name else { return Ok(None) };
-    let found = name.as_str().and_then(|name| claims.get("_claim_sources")?.get(name));
-    let found = found.ok_or_else(|| format!("the source of claim {claim} is missing in _claim_sources"))?;
-    let source = ClaimSource::deserialize(found).map_err(|e| format!("the source of claim {claim}: {e}"))?;
+    let source_name =
+        claims.get("_claim_names").and_then(|names| names.get(claim)).filter(|_| !claims.contains_key(claim));
+    let Some(source_name) = source_name else { return Ok(None) };
+    let source_json = source_name.as_str().and_then(|source_name| claims.get("_claim_sources")?.get(source_name));
+    let source_json = source_json.ok_or_else(|| format!("the source of claim {claim} is missing in _claim_sources"))?;
+    let source = ClaimSource::deserialize(source_json).map_err(|e| format!("the source of claim {claim}: {e}"))?;
     // A source without an endpoint embeds the claim (an aggregated claim). Kubernetes does not support aggregated
     // claims.
     Ok(Some(source).filter(|source| !source.endpoint.is_empty()))

@@ -32,15 +32,15 @@ impl Expressions {
     /// Compiles the expressions in a validated configuration.
     pub(super) fn compile(config: &JwtAuthenticator) -> Self {
         let mappings = &config.claim_mappings;
-        let mapping = |source: &str| (!source.is_empty()).then(|| compile_mapping(source));
+        let compile_if_set = |source: &str| (!source.is_empty()).then(|| compile_mapping(source));
         let claim_rules = config.claim_validation_rules.iter().filter(|rule| !rule.expression.is_empty());
         Self {
             claim_rules: claim_rules
                 .map(|rule| Rule { expression: compile_claim_rule(&rule.expression), message: rule.message.clone() })
                 .collect(),
-            username: mapping(&mappings.username.expression),
-            groups: mapping(&mappings.groups.expression),
-            uid: mapping(&mappings.uid.expression),
+            username: compile_if_set(&mappings.username.expression),
+            groups: compile_if_set(&mappings.groups.expression),
+            uid: compile_if_set(&mappings.uid.expression),
             extra: mappings.extra.iter().map(|e| (e.key.clone(), compile_mapping(&e.value_expression))).collect(),
             user_rules: config
                 .user_validation_rules
@@ -119,13 +119,15 @@ pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> R
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
     let mut strings = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::Null => Vec::new(),
-        Value::String(text) => vec![text.to_string()],
+        Value::String(to_string) => vec![to_string.to_string()],
         Value::List(list) => {
-            let text = |item| if let Ok(Value::String(text)) = item { Ok(text.to_string()) } else { Err(type_error()) };
-            list.iter().map(text).collect::<Result<_, _>>()?
+            let to_string = |item| {
+                if let Ok(Value::String(to_string)) = item { Ok(to_string.to_string()) } else { Err(type_error()) }
+            };
+            list.iter().map(to_string).collect::<Result<_, _>>()?
         }
         _ => return Err(type_error()),
     };
-    strings.retain(|text| !text.is_empty());
+    strings.retain(|to_string| !to_string.is_empty());
     Ok(strings)
 }

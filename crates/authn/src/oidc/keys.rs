@@ -47,8 +47,8 @@ pub(super) struct Header {
 impl Header {
     /// Parses the header of a token. Fails if its signature algorithm is not accepted or it requires an extension.
     pub(super) fn from_token(token: &str) -> Result<Self, String> {
-        let text = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
-        let header: Self = serde_json::from_slice(&text).map_err(|e| format!("invalid token header: {e}"))?;
+        let json = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
+        let header: Self = serde_json::from_slice(&json).map_err(|e| format!("invalid token header: {e}"))?;
         let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
         if !is_accepted {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
@@ -82,11 +82,11 @@ impl Key {
                 jsonwebtoken::decode(token, key, &validation).map(|data| data.claims).map_err(|e| e.to_string())
             }
             PublicKey::P521(point) => {
-                let (signed, signature) = token.rsplit_once('.').ok_or("no signature")?;
-                let claims = signed.split('.').nth(1).ok_or("no claims")?;
+                let (signed_part, signature) = token.rsplit_once('.').ok_or("no signature")?;
+                let claims = signed_part.split('.').nth(1).ok_or("no claims")?;
                 let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|e| e.to_string());
                 UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point)
-                    .verify(signed.as_bytes(), &decode(signature)?)
+                    .verify(signed_part.as_bytes(), &decode(signature)?)
                     .map_err(|_| "InvalidSignature")?;
                 serde_json::from_slice(&decode(claims)?).map_err(|e| e.to_string())
             }
@@ -129,7 +129,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
     if jwk.common.public_key_use.as_ref().is_some_and(|u| *u != PublicKeyUse::Signature) {
         return None;
     }
-    let compatible: Vec<&'static str> = match &jwk.algorithm {
+    let compatible_algorithms: Vec<&'static str> = match &jwk.algorithm {
         AlgorithmParameters::RSA(_) => RSA.to_vec(),
         AlgorithmParameters::EllipticCurve(ec) => {
             EC.into_iter().filter(|(curve, _)| *curve == ec.curve).map(|(_, name)| name).collect()
@@ -142,15 +142,16 @@ fn parse_key(mut value: Value) -> Option<Key> {
         }
         _ => PublicKey::Supported(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),
     };
-    let algorithms = compatible.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|s| s == name)).collect();
+    let algorithms =
+        compatible_algorithms.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|s| s == name)).collect();
     Some(Key { id: jwk.common.key_id, algorithms, public })
 }
 
 /// Decodes a P-521 coordinate from base64, and pads it with leading zeros to its full length.
 fn decode_coordinate(text: &str) -> Option<Vec<u8>> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let missing = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;
-    Some([vec![0; missing], bytes].concat())
+    let padding_length = P521_COORDINATE_SIZE.checked_sub(bytes.len())?;
+    Some([vec![0; padding_length], bytes].concat())
 }
 
 #[cfg(test)]

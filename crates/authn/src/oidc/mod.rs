@@ -58,13 +58,13 @@ impl OidcAuthenticator {
         config: AuthenticationConfiguration,
         new_client: impl Fn(&str) -> Result<Arc<dyn HttpClient>, E>,
     ) -> Result<Self, E> {
-        let provider = |config: JwtAuthenticator| -> Result<Provider, E> {
+        let new_provider = |config: JwtAuthenticator| -> Result<Provider, E> {
             let client = new_client(&config.issuer.certificate_authority)?;
             let issuer = Issuer::new(&config.issuer.url, &config.issuer.discovery_url, client.clone());
             let expressions = Expressions::compile(&config);
             Ok(Provider { config, expressions, issuer, distributed: DistributedClaims::new(client) })
         };
-        Ok(Self { providers: config.jwt.into_iter().map(provider).collect::<Result<_, E>>()? })
+        Ok(Self { providers: config.jwt.into_iter().map(new_provider).collect::<Result<_, E>>()? })
     }
 
     fn find_provider<'s, 't>(&'s self, credentials: &Credentials<'t>) -> Option<(&'s Provider, &'t str)> {

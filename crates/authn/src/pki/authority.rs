@@ -98,17 +98,17 @@ impl Authority {
     ///
     /// # Errors
     /// If the PEM is malformed, or the key does not belong to the first certificate.
-    pub fn from_pem(certificate: &str, key: &str) -> Result<Self> {
-        Self::assemble(certificates(certificate)?, KeyPair::from_pem(key).map_err(Error::key("a CA"))?)
+    pub fn from_pem(certificates_pem: &str, key: &str) -> Result<Self> {
+        Self::assemble(certificates(certificates_pem)?, KeyPair::from_pem(key).map_err(Error::key("a CA"))?)
     }
 
     fn assemble(trusted: Vec<CertificateDer<'static>>, key: KeyPair) -> Result<Self> {
-        let issuing = trusted.first().ok_or_else(|| Error::malformed("CA certificate", "empty"))?;
-        let (_, parsed) = X509Certificate::from_der(issuing).map_err(|e| Error::malformed("CA certificate", e))?;
+        let issuing_der = trusted.first().ok_or_else(|| Error::malformed("CA certificate", "empty"))?;
+        let (_, parsed) = X509Certificate::from_der(issuing_der).map_err(|e| Error::malformed("CA certificate", e))?;
         if parsed.public_key().raw != key.subject_public_key_info() {
             return Err(Error::malformed("CA", "the key does not belong to the certificate"));
         }
-        let (not_before, not_after) = super::validity(issuing)?;
+        let (not_before, not_after) = super::validity(issuing_der)?;
         let key_id = parsed.iter_extensions().find_map(|e| match e.parsed_extension() {
             x509_parser::extensions::ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
             _ => None,

@@ -66,30 +66,30 @@ fn serial(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
 }
 
 fn extensions(leaf: &Leaf<'_>, authority: &Authority) -> Vec<u8> {
-    let mut list = Vec::new();
+    let mut encoded_extensions = Vec::new();
     // RFC 5280 §4.2.1.3: at least one bit must be set. OpenSSL rejects certificates with an empty key usage.
     if leaf.usages.key_usage_bits() != 0 {
-        list.push(der::extension(OID_KEY_USAGE, true, &der::named_bits(leaf.usages.key_usage_bits())));
+        encoded_extensions.push(der::extension(OID_KEY_USAGE, true, &der::named_bits(leaf.usages.key_usage_bits())));
     }
-    list.extend([
+    encoded_extensions.extend([
         der::extension(OID_BASIC_CONSTRAINTS, true, &der::sequence(&[])),
         der::extension(OID_SUBJECT_KEY_ID, false, &der::tlv(der::OCTET_STRING, &[&key_id(leaf.public_key)])),
     ]);
     if let Some(id) = authority.key_id() {
         let value = der::sequence(&[&der::tlv(0x80, &[id])]);
-        list.push(der::extension(OID_AUTHORITY_KEY_ID, false, &value));
+        encoded_extensions.push(der::extension(OID_AUTHORITY_KEY_ID, false, &value));
     }
     let purposes: Vec<Vec<u8>> = leaf.usages.purposes().map(|oid| der::tlv(der::OID, &[oid])).collect();
     if !purposes.is_empty() {
-        list.push(der::extension(OID_EXTENDED_KEY_USAGE, false, &der::sequence(&[&purposes.concat()])));
+        encoded_extensions.push(der::extension(OID_EXTENDED_KEY_USAGE, false, &der::sequence(&[&purposes.concat()])));
     }
     if !leaf.sans.is_empty() {
         let names: Vec<Vec<u8>> = leaf.sans.iter().map(San::encode).collect();
         // RFC 5280 §4.2.1.6: critical if the subject is empty.
         let critical = leaf.subject == der::sequence(&[]);
-        list.push(der::extension(OID_SUBJECT_ALT_NAME, critical, &der::sequence(&[&names.concat()])));
+        encoded_extensions.push(der::extension(OID_SUBJECT_ALT_NAME, critical, &der::sequence(&[&names.concat()])));
     }
-    der::sequence(&[&list.concat()])
+    der::sequence(&[&encoded_extensions.concat()])
 }
 
 fn key_id(public_key: &[u8]) -> Vec<u8> {

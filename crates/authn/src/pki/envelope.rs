@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The associated data for AES-GCM: it is not encrypted, but is authenticated together with the ciphertext.
-const CONTEXT: &[u8] = b"keys.json";
+const ASSOCIATED_DATA: &[u8] = b"keys.json";
 
 /// An encrypted data key, and the data that the KMS needs to decrypt it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Envelope {
     }
 
     pub(super) fn encrypt(&self, bundle: &str) -> Result<String> {
-        let keys = STANDARD.encode(self.ring.seal(bundle.as_bytes(), CONTEXT)?);
+        let keys = STANDARD.encode(self.ring.seal(bundle.as_bytes(), ASSOCIATED_DATA)?);
         let encrypted = EncryptedKeys { wrapped_key: self.wrapped.clone(), keys };
         serde_json::to_string(&encrypted).map_err(|e| Error::malformed("encrypted keys", e))
     }
@@ -80,7 +80,7 @@ impl EncryptedKeys {
             <[u8; 32]>::try_from(data_key).map_err(|_| Error::Unseal("the data key is not 32 bytes long"))?;
         let envelope = Envelope::new(data_key, self.wrapped_key);
         let sealed = STANDARD.decode(&self.keys).map_err(|e| Error::malformed("encrypted keys", e))?;
-        let bundle = envelope.ring.open(&sealed, CONTEXT)?;
+        let bundle = envelope.ring.open(&sealed, ASSOCIATED_DATA)?;
         let bundle = std::str::from_utf8(&bundle).map_err(|e| Error::malformed("encrypted keys", e))?;
         Ok((ClusterKeys::from_bundle(bundle)?, envelope))
     }

@@ -52,9 +52,9 @@ fn derive(client_ca: &Authority) -> Result<Authority> {
     let key = key.ok_or(Error::Crypto("creating the key of the front-proxy CA"))?;
     let key = KeyPair::try_from(key.as_ref()).map_err(Error::key("the front-proxy CA"))?;
     let (not_before, not_after) = validity(client_ca.der())?;
-    let created = not_before.saturating_add(BACKDATE).map_err(|e| Error::malformed("lifetime", e))?;
-    let name = format!("kybern-front-proxy-ca@{}", created.as_second());
-    Authority::self_signed(key, &name, created, not_after.duration_since(created))
+    let created_at = not_before.saturating_add(BACKDATE).map_err(|e| Error::malformed("lifetime", e))?;
+    let name = format!("kybern-front-proxy-ca@{}", created_at.as_second());
+    Authority::self_signed(key, &name, created_at, not_after.duration_since(created_at))
 }
 
 #[cfg(test)]

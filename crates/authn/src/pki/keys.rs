@@ -182,7 +182,7 @@ impl ClusterKeys {
     /// If the key cannot be created or used.
     pub fn serving_certificate(
         &self,
-        node: &str,
+        node_name: &str,
         names: &[San],
         domain: &str,
         now: Timestamp,
@@ -196,7 +196,7 @@ impl ClusterKeys {
         sans.extend_from_slice(names);
         sans.sort();
         sans.dedup();
-        let subject = Subject { common_name: node, sans: &sans, server: true, ..Subject::default() };
+        let subject = Subject { common_name: node_name, sans: &sans, server: true, ..Subject::default() };
         self.server_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 
@@ -204,8 +204,8 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// If the key cannot be created or used.
-    pub fn peer_certificate(&self, node: &str, names: &[San], now: Timestamp) -> Result<IssuedCertificate> {
-        let subject = Subject { common_name: node, sans: names, server: true, client: true, ..Subject::default() };
+    pub fn peer_certificate(&self, node_name: &str, names: &[San], now: Timestamp) -> Result<IssuedCertificate> {
+        let subject = Subject { common_name: node_name, sans: names, server: true, client: true, ..Subject::default() };
         self.peer_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 

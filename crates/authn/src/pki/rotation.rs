@@ -108,10 +108,13 @@ impl ClusterKeys {
         if self.sealing.phase() == RotationPhase::Announced {
             return Ok(Self { sealing: self.sealing.switched(), ..self.with_rotation(self.next_rotation(false))? });
         }
-        let next = self.successors.as_ref().ok_or_else(|| Error::Refused("no new CAs were announced".into()))?;
-        let [client, server, peer] =
-            [(&self.client_ca, &next.client), (&self.server_ca, &next.server), (&self.peer_ca, &next.peer)]
-                .map(|(old, new)| Authority::from_pem(&(new.certificate.clone() + &old.issuing_pem()), &new.key));
+        let successors = self.successors.as_ref().ok_or_else(|| Error::Refused("no new CAs were announced".into()))?;
+        let [client, server, peer] = [
+            (&self.client_ca, &successors.client),
+            (&self.server_ca, &successors.server),
+            (&self.peer_ca, &successors.peer),
+        ]
+        .map(|(old, new)| Authority::from_pem(&(new.certificate.clone() + &old.issuing_pem()), &new.key));
         Ok(self.with_authorities([client?, server?, peer?], None, self.next_rotation(true)))
     }
 
@@ -164,14 +167,14 @@ impl ClusterKeys {
     /// If the PEM is malformed, or signing fails.
     pub fn reissue(&self, chain: &str, now: Timestamp) -> Result<Option<IssuedCertificate>> {
         let malformed = |e| Error::malformed("client certificate", e);
-        let list = certificates(chain)?;
-        let Some(der) = list.first() else { return Ok(None) };
+        let chain_der = certificates(chain)?;
+        let Some(der) = chain_der.first() else { return Ok(None) };
         let ((_, leaf), (not_before, not_after)) = (X509Certificate::from_der(der).map_err(malformed)?, validity(der)?);
         let is_trusted = self.client_ca.trusted().iter().any(|ca| {
             X509Certificate::from_der(ca).is_ok_and(|(_, ca)| leaf.verify_signature(Some(ca.public_key())).is_ok())
         });
-        let names = attribute_values(leaf.subject(), &OID_X509_COMMON_NAME)?;
-        let ([user], true) = (names.as_slice(), is_trusted) else { return Ok(None) };
+        let common_names = attribute_values(leaf.subject(), &OID_X509_COMMON_NAME)?;
+        let ([user], true) = (common_names.as_slice(), is_trusted) else { return Ok(None) };
         let groups = attribute_values(leaf.subject(), &OID_X509_ORGANIZATION_NAME)?;
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let lifetime = not_after.duration_since(not_before) - BACKDATE;

@@ -97,9 +97,10 @@ mod tests {
 
     #[test]
     fn names_become_bits_and_purposes() {
-        let u = Usages::parse(&["digital signature", "key encipherment", "client auth", "signing"]).expect("known");
-        assert_eq!(u.key_usage_bits(), 0b1010_0000_0000_0000);
-        assert_eq!(u.purposes().collect::<Vec<_>>(), [&[0x2b, 6, 1, 5, 5, 7, 3, 2]]);
+        let usages =
+            Usages::parse(&["digital signature", "key encipherment", "client auth", "signing"]).expect("known");
+        assert_eq!(usages.key_usage_bits(), 0b1010_0000_0000_0000);
+        assert_eq!(usages.purposes().collect::<Vec<_>>(), [&[0x2b, 6, 1, 5, 5, 7, 3, 2]]);
         assert_eq!(Usages::parse(&["decipher only"]).expect("known").key_usage_bits(), 0x0080);
         assert!(Usages::parse(&["Client Auth"]).is_err());
     }

@@ -41,8 +41,8 @@ fn revoked_certificate_is_rejected_even_if_it_is_cached() {
     let user = expect_user(cluster.authenticate_certificate(&leaked.chain, 1));
     let id = user.extra["authentication.kubernetes.io/credential-id"][0].clone();
     let fingerprint = id.strip_prefix("X509SHA256=").expect("a fingerprint");
-    let list = format!("{{\"data\":{{\"{fingerprint}\":\"lost laptop\"}}}}");
-    cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
+    let revocation_list = format!("{{\"data\":{{\"{fingerprint}\":\"lost laptop\"}}}}");
+    cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &revocation_list);
     assert!(expect_rejection(cluster.authenticate_certificate(&leaked.chain, 2)).contains("revoked: lost laptop"));
     assert!(
         expect_rejection(cluster.authenticate_certificate(&leaked.chain, 3)).contains("revoked"),
@@ -69,12 +69,15 @@ fn certificates_from_other_cas_or_with_an_invalid_usage_or_name_are_rejected() {
     let cluster = Cluster::new();
     let other_cluster = ClusterKeys::create(at(0)).expect("keys");
     let sans = [San::host("10.0.0.1")];
-    let server = Subject { common_name: "system:admin", sans: &sans, server: true, ..Subject::default() };
+    let server_subject = Subject { common_name: "system:admin", sans: &sans, server: true, ..Subject::default() };
     let cases = [
         ("another cluster's client CA", other_cluster.admin_certificate(at(0)).expect("issued").chain),
         ("our server CA", cluster.keys.serving_certificate("s1", &sans, "cluster.local", at(0)).expect("issued").chain),
         ("our peer CA", cluster.keys.peer_certificate("s1", &sans, at(0)).expect("issued").chain),
-        ("serverAuth from the client CA", cluster.keys.client_ca.issue(&server, at(0), HOUR).expect("issued").chain),
+        (
+            "serverAuth from the client CA",
+            cluster.keys.client_ca.issue(&server_subject, at(0), HOUR).expect("issued").chain,
+        ),
         ("the CA's own certificate", cluster.keys.client_ca.certificate_pem()),
         (
             "no common name",
@@ -107,17 +110,17 @@ fn corrupted_certificates_are_rejected() {
 #[test]
 fn replacing_the_cas_takes_effect_for_cached_certificates() {
     let cluster = Cluster::new();
-    let next = ClusterKeys::create(at(0)).expect("keys");
-    let old = cluster.keys.admin_certificate(at(0)).expect("issued").chain;
-    let new = next.admin_certificate(at(0)).expect("issued").chain;
-    expect_user(cluster.authenticate_certificate(&old, 1));
-    let both_cas = [cluster.keys.client_ca.trusted(), next.client_ca.trusted()].concat();
+    let next_keys = ClusterKeys::create(at(0)).expect("keys");
+    let old_chain = cluster.keys.admin_certificate(at(0)).expect("issued").chain;
+    let new_chain = next_keys.admin_certificate(at(0)).expect("issued").chain;
+    expect_user(cluster.authenticate_certificate(&old_chain, 1));
+    let both_cas = [cluster.keys.client_ca.trusted(), next_keys.client_ca.trusted()].concat();
     cluster.authentication.x509.set_authorities(&both_cas).expect("set");
-    expect_user(cluster.authenticate_certificate(&old, 1));
-    expect_user(cluster.authenticate_certificate(&new, 1));
-    cluster.authentication.x509.set_authorities(next.client_ca.trusted()).expect("set");
-    expect_rejection(cluster.authenticate_certificate(&old, 1));
-    expect_user(cluster.authenticate_certificate(&new, 1));
+    expect_user(cluster.authenticate_certificate(&old_chain, 1));
+    expect_user(cluster.authenticate_certificate(&new_chain, 1));
+    cluster.authentication.x509.set_authorities(next_keys.client_ca.trusted()).expect("set");
+    expect_rejection(cluster.authenticate_certificate(&old_chain, 1));
+    expect_user(cluster.authenticate_certificate(&new_chain, 1));
 }
 
 #[test]
@@ -194,11 +197,11 @@ fn certificates_for_openssl_requests_keep_the_subject_public_key_and_sans() {
     std::fs::write(dir.path().join("ca.pem"), keys.client_ca.certificate_pem()).expect("written");
     let usages = [&["client auth"][..], &["digital signature", "key encipherment", "client auth"]];
     cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-    for (case_name, key_options, subject, extra) in REQUEST_CASES {
+    for (case_name, key_options, subject, extra_args) in REQUEST_CASES {
         let mut args =
             vec!["req", "-new", "-nodes", "-keyout", "key.pem", "-out", "csr.pem", "-subj", subject, "-newkey"];
         args.extend_from_slice(key_options);
-        args.extend_from_slice(extra);
+        args.extend_from_slice(extra_args);
         openssl(dir.path(), &args);
         let text = std::fs::read(dir.path().join("csr.pem")).expect("request");
         let request = CertificateRequest::from_pem(&text).unwrap_or_else(|e| panic!("{case_name}: {e}"));
@@ -280,8 +283,8 @@ fn tampered_requests_are_refused() {
     }
     assert!(CertificateRequest::from_der(&[&der[..], &[0]].concat()).is_err(), "trailing byte");
     openssl(dir.path(), &[&args[..], &["/CN=ca", "-out", "ca.pem", "-addext", "basicConstraints=CA:TRUE"]].concat());
-    let ca = std::fs::read(dir.path().join("ca.pem")).expect("request");
-    assert!(CertificateRequest::from_pem(&ca).is_err(), "a request for a CA certificate is rejected");
+    let ca_request = std::fs::read(dir.path().join("ca.pem")).expect("request");
+    assert!(CertificateRequest::from_pem(&ca_request).is_err(), "a request for a CA certificate is rejected");
 }
 
 /// A certificate request (subject, SANs, signer name, usages and requesting user), followed by the expected results:

@@ -14,8 +14,8 @@ async fn connect(client: ClientConfig, server: ServerConfig, name: &str) -> Resu
     let (client_io, server_io) = tokio::io::duplex(64 * 1024);
     let server_task = tokio::spawn(async move {
         let mut stream = tokio_rustls::TlsAcceptor::from(Arc::new(server)).accept(server_io).await?;
-        let certificates = stream.get_ref().1.peer_certificates().map_or(0, <[_]>::len);
-        stream.write_all(&[certificates as u8]).await?;
+        let certificate_count = stream.get_ref().1.peer_certificates().map_or(0, <[_]>::len);
+        stream.write_all(&[certificate_count as u8]).await?;
         stream.shutdown().await?;
         std::io::Result::Ok(())
     });
@@ -47,37 +47,37 @@ fn identity(issued: &kybern_authn::pki::IssuedCertificate) -> Arc<Identity> {
 
 #[tokio::test]
 async fn api_port_accepts_any_client_certificate_whose_key_the_client_holds() {
-    let (cluster, now) = create_keys();
-    let (other_cluster, _) = create_keys();
-    let serving_identity = identity(&cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
+    let (keys, now) = create_keys();
+    let (other_cluster_keys, _) = create_keys();
+    let serving_identity = identity(&keys.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
     let server = || tls::api_server(serving_identity.clone()).expect("server");
     let client = |client_identity: Option<Arc<Identity>>| {
-        tls::client(trust_store(&cluster.server_ca), client_identity).expect("client")
+        tls::client(trust_store(&keys.server_ca), client_identity).expect("client")
     };
     assert_eq!(connect(client(None), server(), "localhost").await, Ok(0));
-    let admin = identity(&cluster.admin_certificate(now).expect("issued"));
+    let admin = identity(&keys.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(admin)), server(), "localhost").await, Ok(2));
     // A certificate from an unknown CA passes the handshake. A request with it would then receive a 401.
-    let untrusted = identity(&other_cluster.admin_certificate(now).expect("issued"));
+    let untrusted = identity(&other_cluster_keys.admin_certificate(now).expect("issued"));
     assert_eq!(connect(client(Some(untrusted)), server(), "localhost").await, Ok(2));
     assert!(connect(client(None), server(), "example.com").await.is_err(), "the server's name is checked");
-    let wrong_ca = tls::client(trust_store(&other_cluster.server_ca), None).expect("client");
+    let wrong_ca = tls::client(trust_store(&other_cluster_keys.server_ca), None).expect("client");
     assert!(connect(wrong_ca, server(), "localhost").await.is_err(), "the server's CA is checked");
 }
 
 #[tokio::test]
 async fn certificate_cannot_be_used_without_its_key() {
-    let (cluster, now) = create_keys();
-    let mut stolen = cluster.admin_certificate(now).expect("issued");
-    stolen.key = cluster.admin_certificate(now).expect("issued").key;
+    let (keys, now) = create_keys();
+    let mut stolen = keys.admin_certificate(now).expect("issued");
+    stolen.key = keys.admin_certificate(now).expect("issued").key;
     assert!(Identity::new(&stolen).is_err());
 }
 
 #[tokio::test]
 async fn a_serving_certificate_is_replaced_without_a_restart() {
-    let (cluster, now) = create_keys();
+    let (old_keys, now) = create_keys();
     let (next_keys, _) = create_keys();
-    let serving_identity = identity(&cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
+    let serving_identity = identity(&old_keys.serving_certificate("s1", &[], "cluster.local", now).expect("issued"));
     let client = |keys: &ClusterKeys| tls::client(trust_store(&keys.server_ca), None).expect("client");
     let server = || tls::api_server(serving_identity.clone()).expect("server");
     assert!(connect(client(&next_keys), server(), "localhost").await.is_err());
@@ -89,25 +89,25 @@ async fn a_serving_certificate_is_replaced_without_a_restart() {
 
 #[tokio::test]
 async fn peer_port_only_accepts_peer_certificates() {
-    let (cluster, now) = create_keys();
-    let names = [San::host("127.0.0.1")];
-    let peer = identity(&cluster.peer_certificate("s1", &names, now).expect("issued"));
-    let server = || tls::peer_server(peer.clone(), trust_store(&cluster.peer_ca)).expect("server");
-    let client = |client_identity| tls::client(trust_store(&cluster.peer_ca), client_identity).expect("client");
+    let (keys, now) = create_keys();
+    let sans = [San::host("127.0.0.1")];
+    let peer = identity(&keys.peer_certificate("s1", &sans, now).expect("issued"));
+    let server = || tls::peer_server(peer.clone(), trust_store(&keys.peer_ca)).expect("server");
+    let client = |client_identity| tls::client(trust_store(&keys.peer_ca), client_identity).expect("client");
     assert_eq!(connect(client(Some(peer.clone())), server(), "127.0.0.1").await, Ok(2));
     assert!(connect(client(None), server(), "127.0.0.1").await.is_err(), "no certificate");
-    let admin = identity(&cluster.admin_certificate(now).expect("issued"));
+    let admin = identity(&keys.admin_certificate(now).expect("issued"));
     assert!(connect(client(Some(admin)), server(), "127.0.0.1").await.is_err(), "an API client's certificate");
     assert!(connect(client(Some(peer.clone())), server(), "10.9.9.9").await.is_err(), "another peer's address");
 }
 
 #[tokio::test]
 async fn peers_can_connect_at_every_step_of_a_rotation() {
-    let (old, now) = create_keys();
-    let names = [San::host("127.0.0.1")];
-    let issue = |keys: &ClusterKeys| keys.peer_certificate("s1", &names, now).expect("issued");
+    let (old_keys, now) = create_keys();
+    let sans = [San::host("127.0.0.1")];
+    let issue = |keys: &ClusterKeys| keys.peer_certificate("s1", &sans, now).expect("issued");
     let new_peer = |keys: &ClusterKeys| (identity(&issue(keys)), trust_store(&keys.peer_ca));
-    let (local, remote) = (new_peer(&old), new_peer(&old));
+    let (local, remote) = (new_peer(&old_keys), new_peer(&old_keys));
     let handshake = || {
         let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
         let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
@@ -117,15 +117,15 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
         trust.replace(keys.peer_ca.trusted()).expect("trust");
         identity.replace(&issue(keys)).expect("identity");
     };
-    let old_leaf = issue(&old);
-    let announced = old.announce("ca:1", now).expect("announced");
+    let old_leaf = issue(&old_keys);
+    let announced = old_keys.announce("ca:1", now).expect("announced");
     let switched = announced.switch().expect("switched");
     let dropped = switched.drop_old().expect("dropped");
     // The peers take each step one after the other, and must be able to connect in between.
-    for step in [&announced, &switched, &dropped] {
-        apply_step(&local, step);
+    for step_keys in [&announced, &switched, &dropped] {
+        apply_step(&local, step_keys);
         assert_eq!(handshake().await, Ok(2));
-        apply_step(&remote, step);
+        apply_step(&remote, step_keys);
         assert_eq!(handshake().await, Ok(2));
     }
     let old_client = tls::client(local.1.clone(), Some(identity(&old_leaf))).expect("client");
@@ -160,8 +160,8 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
     let sans = [San::host("localhost")];
     let subject = Subject { common_name: "system:node:n1", sans: &sans, client: true, ..Subject::default() };
     let client_only = cluster.server_ca.issue(&subject, now, jiff::SignedDuration::from_hours(1)).expect("issued");
-    let misused = tls::api_server(identity(&client_only)).expect("server");
-    assert!(connect(pinned_client(&cluster), misused, "localhost").await.is_err());
+    let misconfigured_server = tls::api_server(identity(&client_only)).expect("server");
+    assert!(connect(pinned_client(&cluster), misconfigured_server, "localhost").await.is_err());
 }
 
 #[test]

@@ -75,14 +75,14 @@ impl Key {
     }
 }
 
-fn publish_keys(web: &FakeHttpClient, keys: &[&Key]) {
+fn publish_keys(http_client: &FakeHttpClient, keys: &[&Key]) {
     let discovery = json!({"issuer": ISSUER, "jwks_uri": format!("{ISSUER}/keys")});
-    web.put(&format!("{ISSUER}/.well-known/openid-configuration"), Ok(discovery));
+    http_client.put(&format!("{ISSUER}/.well-known/openid-configuration"), Ok(discovery));
     let keys: Vec<Value> = keys.iter().map(|k| k.jwk()).collect();
-    web.put(&format!("{ISSUER}/keys"), Ok(json!({"keys": keys})));
+    http_client.put(&format!("{ISSUER}/keys"), Ok(json!({"keys": keys})));
 }
 
-fn config(extra: &str) -> AuthenticationConfiguration {
+fn config(extra_yaml: &str) -> AuthenticationConfiguration {
     let text = format!(
         "apiVersion: apiserver.config.k8s.io/v1
 kind: AuthenticationConfiguration
@@ -93,7 +93,7 @@ jwt:
     audienceMatchPolicy: MatchAny
   claimMappings:
     username: {{ claim: sub, prefix: 'oidc:' }}
-{extra}"
+{extra_yaml}"
     );
     let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).expect("a configuration");
     config.check(CLUSTER_ISSUER).expect("a good configuration");
@@ -102,17 +102,17 @@ jwt:
 
 /// An authenticator, and the fake HTTP client with which it fetches its issuers' discovery documents and keys.
 struct Fixture {
-    web: Arc<FakeHttpClient>,
+    http_client: Arc<FakeHttpClient>,
     union: UnionAuthenticator,
 }
 
 impl Fixture {
     fn new(config: AuthenticationConfiguration) -> Self {
-        let web = Arc::new(FakeHttpClient::default());
-        let client = web.clone();
+        let http_client = Arc::new(FakeHttpClient::default());
+        let client = http_client.clone();
         let oidc = OidcAuthenticator::new(config, move |_| Ok::<_, String>(client.clone() as Arc<dyn HttpClient>))
             .expect("an authenticator");
-        Self { web, union: UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator)) }
+        Self { http_client, union: UnionAuthenticator::new(vec![Box::new(oidc)], Box::new(AnonymousAuthenticator)) }
     }
 
     /// Authenticates a token `seconds` after the start, as the API server does: a pending outcome is resolved once, and
@@ -131,9 +131,9 @@ impl Fixture {
     }
 }
 
-fn claims(extra: Value) -> Value {
+fn claims(overrides: Value) -> Value {
     let mut claims = json!({"iss": ISSUER, "aud": "kybern", "sub": "jane", "exp": START + 3600});
-    claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+    claims.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
     claims
 }
 
@@ -147,22 +147,23 @@ async fn claims_are_mapped_to_a_user() {
   claimValidationRules:
   - { claim: hd, requiredValue: example.com }";
     let (fixture, key) = (Fixture::new(config(mappings)), Key::new("k1"));
-    publish_keys(&fixture.web, &[&key]);
-    let valid = json!({"roles": ["a", "b"], "oid": "u-1", "org": {"team": "red"}, "hd": "example.com", "jti": "t1"});
-    let user = expect_user(fixture.authenticate(&key.sign(&claims(valid.clone())), 0).await);
+    publish_keys(&fixture.http_client, &[&key]);
+    let valid_claims =
+        json!({"roles": ["a", "b"], "oid": "u-1", "org": {"team": "red"}, "hd": "example.com", "jti": "t1"});
+    let user = expect_user(fixture.authenticate(&key.sign(&claims(valid_claims.clone())), 0).await);
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("oidc:jane", "u-1"));
     assert_eq!(user.groups, ["g:a", "g:b", "system:authenticated"]);
     assert_eq!(user.extra["example.com/team"], ["red"]);
     assert_eq!(user.extra["authentication.kubernetes.io/credential-id"], ["JTI=t1"]);
     assert!(!user.extra.contains_key("example.com/none"));
     let claims_with = |name: &str, value: Value| {
-        let mut claims = claims(valid.clone());
+        let mut claims = claims(valid_claims.clone());
         claims[name] = value;
         claims
     };
     let single_group = expect_user(fixture.authenticate(&key.sign(&claims_with("roles", json!("a"))), 0).await);
     assert_eq!(single_group.groups, ["g:a", "system:authenticated"]);
-    let invalid = [
+    let invalid_claims = [
         ("hd", json!("evil.example")),
         ("hd", json!(null)),
         ("sub", json!("")),
@@ -179,7 +180,7 @@ async fn claims_are_mapped_to_a_user() {
         ("exp", json!(null)),
         ("nbf", json!(START + 301)),
     ];
-    for (claim, value) in invalid {
+    for (claim, value) in invalid_claims {
         expect_rejection(fixture.authenticate(&key.sign(&claims_with(claim, value.clone())), 0).await);
     }
     for (claim, value) in [("aud", json!(["x", "other"])), ("nbf", json!(START + 299)), ("exp", json!(START + 1))] {
@@ -198,10 +199,10 @@ async fn unverified_email_address_is_rejected_as_username() {
         let config: AuthenticationConfiguration = serde_json::from_value(text).expect("a configuration");
         config.check(CLUSTER_ISSUER).expect("a good configuration");
         let (fixture, key) = (Fixture::new(config), Key::new("k1"));
-        publish_keys(&fixture.web, &[&key]);
-        let token_with = |extra: Value| {
+        publish_keys(&fixture.http_client, &[&key]);
+        let token_with = |overrides: Value| {
             let mut claims = claims(json!({"email": "j@example.com"}));
-            claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+            claims.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
             key.sign(&claims)
         };
         assert_eq!(expect_user(fixture.authenticate(&token_with(json!({})), 0).await).name, "j@example.com");
@@ -242,22 +243,23 @@ jwt:
 #[tokio::test]
 async fn expressions_map_claims_and_validate_the_claims_and_the_user() {
     let (fixture, key) = (Fixture::new(expression_config()), Key::new("k1"));
-    publish_keys(&fixture.web, &[&key]);
-    let token_with = |extra: Value| {
-        let good = json!({"nbf": START, "roles": "a,,b", "kubernetes.io": {"name": "jane"}, "teams": ["blue", ""]});
-        let mut claims = claims(good);
-        claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+    publish_keys(&fixture.http_client, &[&key]);
+    let token_with = |overrides: Value| {
+        let valid_claims =
+            json!({"nbf": START, "roles": "a,,b", "kubernetes.io": {"name": "jane"}, "teams": ["blue", ""]});
+        let mut claims = claims(valid_claims);
+        claims.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         key.sign(&claims)
     };
     let user = expect_user(fixture.authenticate(&token_with(json!({})), 0).await);
     assert_eq!((user.name.as_str(), user.uid.as_str()), ("jane@example", "jane"));
     assert_eq!(user.groups, ["a", "b", "system:authenticated"]);
     assert_eq!(user.extra["example.com/teams"], ["blue"]);
-    let rejection = async |extra: Value| match fixture.authenticate(&token_with(extra.clone()), 0).await {
+    let rejection = async |overrides: Value| match fixture.authenticate(&token_with(overrides.clone()), 0).await {
         AuthOutcome::Rejected(reason) => reason,
-        other => panic!("{extra}: {other:?}"),
+        other => panic!("{overrides}: {other:?}"),
     };
-    for (extra, expected) in [
+    for (overrides, expected) in [
         (json!({"exp": START + 90_000}), "failed: tokens may live for a day"),
         (json!({"roles": "system:masters"}), "failed: system groups are reserved"),
         (json!({"roles": ["a"]}), "resulted in error: no such overload"),
@@ -267,8 +269,8 @@ async fn expressions_map_claims_and_validate_the_claims_and_the_user() {
         (json!({"teams": [1]}), "must return a string or a list of strings"),
         (json!({"sub": 7}), "must return a string"),
     ] {
-        let reason = rejection(extra.clone()).await;
-        assert!(reason.contains(expected), "{extra}: {reason}");
+        let reason = rejection(overrides.clone()).await;
+        assert!(reason.contains(expected), "{overrides}: {reason}");
     }
 }
 
@@ -289,9 +291,9 @@ fn es512_token_and_jwk(claims: &Value) -> (String, Value) {
 #[tokio::test]
 async fn es512_signatures_are_verified() {
     let fixture = Fixture::new(config(""));
-    publish_keys(&fixture.web, &[]);
+    publish_keys(&fixture.http_client, &[]);
     let (token, jwk) = es512_token_and_jwk(&claims(json!({})));
-    fixture.web.put(&format!("{ISSUER}/keys"), Ok(json!({"keys": [jwk]})));
+    fixture.http_client.put(&format!("{ISSUER}/keys"), Ok(json!({"keys": [jwk]})));
     assert_eq!(expect_user(fixture.authenticate(&token, 0).await).name, "oidc:jane");
     let (untrusted, _) = es512_token_and_jwk(&claims(json!({})));
     expect_rejection(fixture.authenticate(&untrusted, 0).await);
@@ -305,26 +307,26 @@ async fn distributed_groups_claim_is_fetched_from_its_source() {
     const CLAIM_SOURCE: &str = "https://graph.example";
     let (fixture, key, source_key) =
         (Fixture::new(config("    groups: { claim: groups, prefix: 'g:' }")), Key::new("k1"), Key::new("g"));
-    publish_keys(&fixture.web, &[&key]);
+    publish_keys(&fixture.http_client, &[&key]);
     let discovery = json!({"issuer": CLAIM_SOURCE, "jwks_uri": format!("{CLAIM_SOURCE}/keys")});
-    fixture.web.put(&format!("{CLAIM_SOURCE}/.well-known/openid-configuration"), Ok(discovery));
-    fixture.web.put(&format!("{CLAIM_SOURCE}/keys"), Ok(json!({"keys": [source_key.jwk()]})));
+    fixture.http_client.put(&format!("{CLAIM_SOURCE}/.well-known/openid-configuration"), Ok(discovery));
+    fixture.http_client.put(&format!("{CLAIM_SOURCE}/keys"), Ok(json!({"keys": [source_key.jwk()]})));
     let source = json!({"s": {"endpoint": format!("{CLAIM_SOURCE}/jane"), "access_token": "ticket"}});
     let token = key.sign(&claims(json!({"_claim_names": {"groups": "s"}, "_claim_sources": source})));
-    let source_claims = |extra: Value| {
+    let source_claims = |overrides: Value| {
         let mut source_claims = claims(json!({"iss": CLAIM_SOURCE}));
-        source_claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+        source_claims.as_object_mut().expect("an object").extend(overrides.as_object().expect("an object").clone());
         source_claims
     };
-    let serve = |token: String| fixture.web.put(&format!("{CLAIM_SOURCE}/jane"), Ok(token.into()));
+    let serve = |token: String| fixture.http_client.put(&format!("{CLAIM_SOURCE}/jane"), Ok(token.into()));
 
     expect_rejection(fixture.authenticate(&token, 0).await);
     serve(source_key.sign(&source_claims(json!({"groups": ["a", "b"]}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 1).await).groups, ["g:a", "g:b", "system:authenticated"]);
-    assert!(fixture.web.requests.lock().expect("lock").contains(&format!("{CLAIM_SOURCE}/jane as ticket")));
-    fixture.web.take_request_count();
+    assert!(fixture.http_client.requests.lock().expect("lock").contains(&format!("{CLAIM_SOURCE}/jane as ticket")));
+    fixture.http_client.take_request_count();
     expect_user(fixture.authenticate(&token, 10).await);
-    assert_eq!(fixture.web.take_request_count(), 0, "the groups are cached for ten seconds");
+    assert_eq!(fixture.http_client.take_request_count(), 0, "the groups are cached for ten seconds");
     serve(source_key.sign(&source_claims(json!({"groups": "c"}))));
     assert_eq!(expect_user(fixture.authenticate(&token, 11).await).groups, ["g:c", "system:authenticated"]);
     for (index, invalid) in [
@@ -359,11 +361,11 @@ fn with_forged_header(token: &str, header: Value) -> String {
 
 #[tokio::test]
 async fn forged_tokens_and_tokens_from_unknown_issuers_are_rejected() {
-    let (fixture, key, untrusted) = (Fixture::new(config("")), Key::new("k1"), Key::new("k1"));
-    publish_keys(&fixture.web, &[&key]);
-    let good = key.sign(&claims(json!({})));
-    expect_user(fixture.authenticate(&good, 0).await);
-    expect_rejection(fixture.authenticate(&untrusted.sign(&claims(json!({}))), 0).await);
+    let (fixture, key, untrusted_key) = (Fixture::new(config("")), Key::new("k1"), Key::new("k1"));
+    publish_keys(&fixture.http_client, &[&key]);
+    let valid_token = key.sign(&claims(json!({})));
+    expect_user(fixture.authenticate(&valid_token, 0).await);
+    expect_rejection(fixture.authenticate(&untrusted_key.sign(&claims(json!({}))), 0).await);
     // These forgeries use the public key as an HMAC secret, name an algorithm that the key does not support, or have no
     // signature.
     let hmac_token = jsonwebtoken::encode(
@@ -373,40 +375,41 @@ async fn forged_tokens_and_tokens_from_unknown_issuers_are_rejected() {
     );
     expect_rejection(fixture.authenticate(&hmac_token.expect("signed"), 0).await);
     for alg in ["none", "HS256", "RS256", "ES384", "EdDSA", "nonsense"] {
-        let outcome = fixture.authenticate(&with_forged_header(&good, json!({"alg": alg, "kid": "k1"})), 0).await;
+        let outcome =
+            fixture.authenticate(&with_forged_header(&valid_token, json!({"alg": alg, "kid": "k1"})), 0).await;
         assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{alg}: {outcome:?}");
     }
-    let unsigned = format!("{}.", good.rsplit_once('.').expect("three parts").0);
+    let unsigned = format!("{}.", valid_token.rsplit_once('.').expect("three parts").0);
     expect_rejection(fixture.authenticate(&unsigned, 0).await);
-    for length in (0..good.len()).step_by(7) {
-        expect_rejection(fixture.authenticate(&good[..length], 0).await);
+    for length in (0..valid_token.len()).step_by(7) {
+        expect_rejection(fixture.authenticate(&valid_token[..length], 0).await);
     }
-    expect_rejection(fixture.authenticate(&format!("{good}{}", "A".repeat(20_000)), 0).await);
+    expect_rejection(fixture.authenticate(&format!("{valid_token}{}", "A".repeat(20_000)), 0).await);
     // A valid signature does not help if the issuer is not configured.
     expect_rejection(fixture.authenticate(&key.sign(&claims(json!({"iss": "https://other.example"}))), 0).await);
 }
 
 #[tokio::test]
 async fn keys_are_only_fetched_when_needed_and_at_a_limited_rate() {
-    let (fixture, first, second) = (Fixture::new(config("")), Key::new("k1"), Key::new("k2"));
-    publish_keys(&fixture.web, &[&first]);
-    let (old, new) = (first.sign(&claims(json!({}))), second.sign(&claims(json!({}))));
-    assert_eq!(fixture.web.take_request_count(), 0, "nothing is fetched before the first token");
-    expect_user(fixture.authenticate(&old, 0).await);
-    assert_eq!(fixture.web.take_request_count(), 2, "the discovery document and the keys are fetched");
+    let (fixture, old_key, new_key) = (Fixture::new(config("")), Key::new("k1"), Key::new("k2"));
+    publish_keys(&fixture.http_client, &[&old_key]);
+    let (old_token, new_token) = (old_key.sign(&claims(json!({}))), new_key.sign(&claims(json!({}))));
+    assert_eq!(fixture.http_client.take_request_count(), 0, "nothing is fetched before the first token");
+    expect_user(fixture.authenticate(&old_token, 0).await);
+    assert_eq!(fixture.http_client.take_request_count(), 2, "the discovery document and the keys are fetched");
     for seconds in 1..9 {
-        expect_user(fixture.authenticate(&old, seconds).await);
-        expect_rejection(fixture.authenticate(&new, seconds).await);
+        expect_user(fixture.authenticate(&old_token, seconds).await);
+        expect_rejection(fixture.authenticate(&new_token, seconds).await);
     }
-    assert_eq!(fixture.web.take_request_count(), 0, "unknown keys cause at most one fetch every ten seconds");
-    publish_keys(&fixture.web, &[&first, &second]);
-    expect_user(fixture.authenticate(&new, 10).await);
-    assert_eq!(fixture.web.take_request_count(), 2);
+    assert_eq!(fixture.http_client.take_request_count(), 0, "unknown keys cause at most one fetch every ten seconds");
+    publish_keys(&fixture.http_client, &[&old_key, &new_key]);
+    expect_user(fixture.authenticate(&new_token, 10).await);
+    assert_eq!(fixture.http_client.take_request_count(), 2);
     // A key that the issuer has removed is rejected after ten minutes.
-    publish_keys(&fixture.web, &[&second]);
-    expect_user(fixture.authenticate(&old, 30).await);
-    expect_rejection(fixture.authenticate(&old, 620).await);
-    expect_user(fixture.authenticate(&new, 620).await);
+    publish_keys(&fixture.http_client, &[&new_key]);
+    expect_user(fixture.authenticate(&old_token, 30).await);
+    expect_rejection(fixture.authenticate(&old_token, 620).await);
+    expect_user(fixture.authenticate(&new_token, 620).await);
 }
 
 #[tokio::test]
@@ -414,16 +417,16 @@ async fn cached_keys_stay_valid_for_a_day_while_the_issuer_is_down() {
     let (fixture, key) = (Fixture::new(config("")), Key::new("k1"));
     let token = key.sign(&claims(json!({"exp": START + 7 * 86_400})));
     expect_rejection(fixture.authenticate(&token, 0).await);
-    fixture.web.take_request_count();
+    fixture.http_client.take_request_count();
     expect_rejection(fixture.authenticate(&token, 5).await);
-    assert_eq!(fixture.web.take_request_count(), 0, "the request is not repeated immediately");
-    publish_keys(&fixture.web, &[&key]);
+    assert_eq!(fixture.http_client.take_request_count(), 0, "the request is not repeated immediately");
+    publish_keys(&fixture.http_client, &[&key]);
     expect_user(fixture.authenticate(&token, 10).await);
-    fixture.web.put(&format!("{ISSUER}/keys"), Err("connection refused".into()));
+    fixture.http_client.put(&format!("{ISSUER}/keys"), Err("connection refused".into()));
     expect_user(fixture.authenticate(&token, 3600).await);
     expect_user(fixture.authenticate(&token, 86_400).await);
     expect_rejection(fixture.authenticate(&token, 86_400 + 11).await);
-    publish_keys(&fixture.web, &[&key]);
+    publish_keys(&fixture.http_client, &[&key]);
     expect_user(fixture.authenticate(&token, 86_400 + 30).await);
 }
 
@@ -431,17 +434,17 @@ async fn cached_keys_stay_valid_for_a_day_while_the_issuer_is_down() {
 async fn invalid_discovery_documents_and_keys_are_rejected() {
     let key = Key::new("k1");
     let token = key.sign(&claims(json!({})));
-    let well_known = format!("{ISSUER}/.well-known/openid-configuration");
+    let discovery_url = format!("{ISSUER}/.well-known/openid-configuration");
     let keys = format!("{ISSUER}/keys");
     let mut encryption_key = key.jwk();
     encryption_key["use"] = "enc".into();
     let mut other_algorithm = key.jwk();
     other_algorithm["alg"] = "ES384".into();
     let cases = [
-        (&well_known, json!({"issuer": "https://evil.example", "jwks_uri": keys})),
-        (&well_known, json!({"issuer": ISSUER, "jwks_uri": "http://issuer.example/keys"})),
-        (&well_known, json!({"issuer": ISSUER})),
-        (&well_known, json!([])),
+        (&discovery_url, json!({"issuer": "https://evil.example", "jwks_uri": keys})),
+        (&discovery_url, json!({"issuer": ISSUER, "jwks_uri": "http://issuer.example/keys"})),
+        (&discovery_url, json!({"issuer": ISSUER})),
+        (&discovery_url, json!([])),
         (&keys, json!({})),
         (&keys, json!({"keys": [{"kty": "oct", "k": "c2VjcmV0", "kid": "k1"}]})),
         (&keys, json!({"keys": [encryption_key]})),
@@ -450,8 +453,8 @@ async fn invalid_discovery_documents_and_keys_are_rejected() {
     ];
     for (url, document) in cases {
         let fixture = Fixture::new(config(""));
-        publish_keys(&fixture.web, &[&key]);
-        fixture.web.put(url, Ok(document.clone()));
+        publish_keys(&fixture.http_client, &[&key]);
+        fixture.http_client.put(url, Ok(document.clone()));
         let outcome = fixture.authenticate(&token, 0).await;
         assert!(matches!(outcome, AuthOutcome::Rejected(_)), "{document}: {outcome:?}");
     }
@@ -493,7 +496,7 @@ const INVALID_CONFIGS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn invalid_configuration_is_rejected_with_the_field_path() {
-    let good = "apiVersion: apiserver.config.k8s.io/v1
+    let valid_config = "apiVersion: apiserver.config.k8s.io/v1
 kind: AuthenticationConfiguration
 jwt:
 - issuer: { url: https://issuer.example, audiences: [kybern] }
@@ -503,18 +506,18 @@ jwt:
         Ok(config) => config.check(CLUSTER_ISSUER),
         Err(e) => Err(e.to_string()),
     };
-    check(good).expect("good");
+    check(valid_config).expect("good");
     for (from, to, expected) in INVALID_CONFIGS {
-        assert!(good.contains(from), "{from}");
-        let error = check(&good.replace(from, to)).expect_err(to);
+        assert!(valid_config.contains(from), "{from}");
+        let error = check(&valid_config.replace(from, to)).expect_err(to);
         assert!(error.contains(expected), "{to}: {error}");
     }
     for key in ["team", "Example.com/team", "kubernetes.io/x", "x.k8s.io/y", "example.com/"] {
         let extra = format!(
             "claimMappings: {{ username: {{ claim: sub, prefix: '' }}, extra: [{{ key: {key}, valueExpression: claims.a }}] }}"
         );
-        let text = good.replace("claimMappings: { username: { claim: sub, prefix: '' } }", &extra);
+        let text = valid_config.replace("claimMappings: { username: { claim: sub, prefix: '' } }", &extra);
         assert!(check(&text).expect_err(key).contains("extra[0].key"), "{key}");
     }
-    assert!(check(&good.replace("audiences", "audience")).is_err(), "an unknown field");
+    assert!(check(&valid_config.replace("audiences", "audience")).is_err(), "an unknown field");
 }

@@ -33,13 +33,13 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
     );
     assert_eq!(all.map(|k| k.rotation.generation), [0, 1, 2, 3]);
     assert_eq!(all.map(|k| k.rotation.leaves), [0, 0, 2, 2], "the new CA issues new leaf certificates");
-    for purpose in 0..3 {
-        let ca = |keys: &ClusterKeys| keys.authorities()[purpose].1.trusted().to_vec();
-        let (old, new) = (ca(&steps.initial)[0].clone(), ca(&steps.dropped)[0].clone());
+    for ca_index in 0..3 {
+        let trusted_cas = |keys: &ClusterKeys| keys.authorities()[ca_index].1.trusted().to_vec();
+        let (old, new) = (trusted_cas(&steps.initial)[0].clone(), trusted_cas(&steps.dropped)[0].clone());
         assert_ne!(old, new);
-        assert_eq!(ca(&steps.announced), [old.clone(), new.clone()], "the old CA signs, both are trusted");
-        assert_eq!(ca(&steps.switched), [new.clone(), old.clone()], "the new CA signs, both are trusted");
-        assert_eq!(ca(&steps.dropped), [new]);
+        assert_eq!(trusted_cas(&steps.announced), [old.clone(), new.clone()], "the old CA signs, both are trusted");
+        assert_eq!(trusted_cas(&steps.switched), [new.clone(), old.clone()], "the new CA signs, both are trusted");
+        assert_eq!(trusted_cas(&steps.dropped), [new]);
     }
     assert_eq!(steps.dropped.rotation.retired, [steps.initial.server_ca.fingerprint()]);
     assert!(
@@ -202,8 +202,8 @@ fn expired_certificate_is_rejected_if_the_node_or_its_lease_is_missing() {
 fn expired_certificate_is_rejected_if_it_is_revoked_or_its_ca_is_no_longer_trusted() {
     let (cluster, chain) = cluster_with_node(Some(60));
     let hash = fingerprint(&certificates(&chain).expect("PEM")[0]);
-    let list = format!(r#"{{"data":{{"{hash}":"stolen"}}}}"#);
-    cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &list);
+    let revocation_list = format!(r#"{{"data":{{"{hash}":"stolen"}}}}"#);
+    cluster.lister.put("configmaps", "kube-system", "kybern-revoked-certificates", "u", None, &revocation_list);
     assert!(expect_rejection(cluster.authenticate_certificate(&chain, 102 * DAY)).contains("revoked"));
     let (cluster, chain) = cluster_with_node(Some(60));
     let other = ClusterKeys::create(at(0)).expect("keys");

@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
 fn bound_claim() -> KubernetesClaim {
-    let bound = |name: &str| Some(BoundRef { name: name.into(), uid: format!("{name}-uid") });
+    let bound_ref = |name: &str| Some(BoundRef { name: name.into(), uid: format!("{name}-uid") });
     KubernetesClaim {
         namespace: "ns".into(),
         serviceaccount: BoundRef { name: "web".into(), uid: "web-uid".into() },
-        pod: bound("pod"),
-        node: bound("node"),
+        pod: bound_ref("pod"),
+        node: bound_ref("node"),
         secret: None,
     }
 }
@@ -231,8 +231,8 @@ fn changing_any_character_invalidates_a_token() {
 #[test]
 fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let cluster = cluster_with_bound_objects();
-    let old = mint(&cluster.authentication.issuer, &[], HOUR);
-    expect_user(cluster.authenticate_token(&old, 1));
+    let old_token = mint(&cluster.authentication.issuer, &[], HOUR);
+    expect_user(cluster.authenticate_token(&old_token, 1));
     let config = TokenConfig::for_domain("cluster.local");
     let rsa_key = std::process::Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"])
@@ -240,19 +240,19 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
         .expect("openssl runs");
     let rsa_key = String::from_utf8(rsa_key.stdout).expect("PEM");
     let both_keys = [rsa_key.clone(), cluster.keys.service_account.0[0].clone()];
-    let next = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
-    cluster.authentication.tokens.set_issuer(&next).expect("set");
-    let new = mint(&next, &[], HOUR);
-    expect_user(cluster.authenticate_token(&old, 1));
-    expect_user(cluster.authenticate_token(&new, 1));
-    let keys = next.jwks().expect("jwks");
+    let two_key_issuer = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
+    cluster.authentication.tokens.set_issuer(&two_key_issuer).expect("set");
+    let new_token = mint(&two_key_issuer, &[], HOUR);
+    expect_user(cluster.authenticate_token(&old_token, 1));
+    expect_user(cluster.authenticate_token(&new_token, 1));
+    let keys = two_key_issuer.jwks().expect("jwks");
     let key_types: Vec<&str> =
         keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
     assert_eq!(key_types, ["RSA", "EC"]);
-    let last = Issuer::new(&config.issuer, &config.audiences, &[rsa_key]).expect("issuer");
-    cluster.authentication.tokens.set_issuer(&last).expect("set");
-    expect_rejection(cluster.authenticate_token(&old, 1));
-    expect_user(cluster.authenticate_token(&new, 1));
+    let rsa_only_issuer = Issuer::new(&config.issuer, &config.audiences, &[rsa_key]).expect("issuer");
+    cluster.authentication.tokens.set_issuer(&rsa_only_issuer).expect("set");
+    expect_rejection(cluster.authenticate_token(&old_token, 1));
+    expect_user(cluster.authenticate_token(&new_token, 1));
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn put_bootstrap_secret(lister: &FakeLister, secret_type: &str, values: &[(&str,
 fn bootstrap_token_is_validated_against_its_secret() {
     const TOKEN: &str = "abcdef.0123456789abcdef";
     const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-    let valid = [
+    let valid_values = [
         ("token-id", "abcdef"),
         ("token-secret", "0123456789abcdef"),
         ("usage-bootstrap-authentication", "true"),
@@ -294,12 +294,12 @@ fn bootstrap_token_is_validated_against_its_secret() {
         ("expiration", "2027-01-15T09:00:00Z"), // an hour after the start
     ];
     let values_with = |key: &'static str, value: Option<&'static str>| {
-        let mut list: Vec<(&str, &str)> = valid.iter().copied().filter(|(k, _)| *k != key).collect();
+        let mut list: Vec<(&str, &str)> = valid_values.iter().copied().filter(|(k, _)| *k != key).collect();
         list.extend(value.map(|v| (key, v)));
         list
     };
     let cases = [
-        ("valid", SECRET_TYPE, valid.to_vec(), true),
+        ("valid", SECRET_TYPE, valid_values.to_vec(), true),
         ("without expiration", SECRET_TYPE, values_with("expiration", None), true),
         ("without groups", SECRET_TYPE, values_with("auth-extra-groups", None), true),
         ("expired", SECRET_TYPE, values_with("expiration", Some("2027-01-15T08:00:00Z")), false),
@@ -322,7 +322,7 @@ fn bootstrap_token_is_validated_against_its_secret() {
             values_with("auth-extra-groups", Some("system:bootstrappers:a,system:nodes")),
             false,
         ),
-        ("another type of Secret", "Opaque", valid.to_vec(), false),
+        ("another type of Secret", "Opaque", valid_values.to_vec(), false),
     ];
     for (case, secret_type, values, accepted) in cases {
         let cluster = Cluster::new();
@@ -339,7 +339,7 @@ fn bootstrap_token_is_validated_against_its_secret() {
     }
     let cluster = Cluster::new();
     expect_not_found(cluster.authenticate_token(TOKEN, 10));
-    put_bootstrap_secret(&cluster.lister, SECRET_TYPE, &valid);
+    put_bootstrap_secret(&cluster.lister, SECRET_TYPE, &valid_values);
     for malformed in
         ["abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "abcdef0123456789abcdef", "../../.0123456789abcdef"]
     {
@@ -350,7 +350,7 @@ fn bootstrap_token_is_validated_against_its_secret() {
 #[test]
 fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
     let cluster = Cluster::new();
-    for (role, other) in [(Role::Server, Role::Agent), (Role::Agent, Role::Server)] {
+    for (role, other_role) in [(Role::Server, Role::Agent), (Role::Agent, Role::Server)] {
         let token = JoinToken::generate(cluster.keys.server_ca.der()).expect("token");
         let text = token.to_string();
         assert_eq!(text.parse::<JoinToken>().expect("parsed"), token);
@@ -361,7 +361,7 @@ fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
         cluster.lister.put("secrets", "kube-system", &name, "u", None, &secret.to_string());
         let user = expect_user(cluster.authenticate_token(&token.bearer(), 1));
         assert_eq!(Role::of(&user), Some(role));
-        assert!(!user.is_in(other.group()));
+        assert!(!user.is_in(other_role.group()));
         expect_rejection(cluster.authenticate_token(&token.bearer(), 3600));
     }
     let impostor = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
@@ -418,13 +418,13 @@ fn legacy_secret_based_tokens_from_imported_clusters_are_accepted() {
         let body = json!({"data": {"token": STANDARD.encode(token)}}).to_string();
         cluster.lister.put("secrets", "ns", "ci", "ci-uid", None, &body);
     };
-    let valid = token("web-uid");
-    expect_not_found(cluster.authenticate_token(&valid, 1));
-    store_in_secret(&valid);
-    assert_eq!(expect_user(cluster.authenticate_token(&valid, 1)).name, "system:serviceaccount:ns:web");
+    let valid_token = token("web-uid");
+    expect_not_found(cluster.authenticate_token(&valid_token, 1));
+    store_in_secret(&valid_token);
+    assert_eq!(expect_user(cluster.authenticate_token(&valid_token, 1)).name, "system:serviceaccount:ns:web");
     store_in_secret("the token of a new Secret");
-    expect_not_found(cluster.authenticate_token(&valid, 1));
-    let other = token("another-uid");
-    store_in_secret(&other);
-    expect_not_found(cluster.authenticate_token(&other, 1));
+    expect_not_found(cluster.authenticate_token(&valid_token, 1));
+    let token_with_other_uid = token("another-uid");
+    store_in_secret(&token_with_other_uid);
+    expect_not_found(cluster.authenticate_token(&token_with_other_uid, 1));
 }
