@@ -28,7 +28,7 @@ pub struct BootstrapTokenAuthenticator;
 impl Authenticator for BootstrapTokenAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
         let token = credentials.bearer.filter(|_| credentials.audiences.is_empty());
-        let Some((id, secret)) = token.and_then(split) else { return AuthOutcome::NoOpinion };
+        let Some((id, secret)) = token.and_then(split_token) else { return AuthOutcome::NoOpinion };
         let object = objects.get("", "secrets", NAMESPACE, &format!("{SECRET_PREFIX}{id}"));
         let Some(object) = object else { return AuthOutcome::NotFound(format!("bootstrap token {id}: no such token")) };
         match verify_against_secret(&object, id, secret, credentials.now) {
@@ -48,7 +48,7 @@ pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
 }
 
 /// Returns the ID and the secret of a token, or `None` if the token is malformed.
-pub(crate) fn split(token: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_token(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let is_lowercase_alphanumeric = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     (id.len() == ID_LENGTH

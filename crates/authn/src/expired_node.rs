@@ -36,7 +36,7 @@ pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects:
         return AuthOutcome::rejected(format!("the client certificate of {} has expired", user.name));
     };
     let lease = objects.get("coordination.k8s.io", "leases", LEASE_NAMESPACE, name);
-    let (Some(_), Some(lease)) = (objects.get("", "nodes", "", name), lease) else {
+    let (Some(_node), Some(lease)) = (objects.get("", "nodes", "", name), lease) else {
         return AuthOutcome::NotFound(format!(
             "the certificate of node {name} has expired, and the node or its Lease does not exist"
         ));

@@ -4,7 +4,9 @@
 //! group, so that an agent's token cannot be used to fetch the cluster's keys. The joining machine uses the hash to
 //! verify the first server that it connects to (see [`crate::tls::pinned_client`]).
 
-use crate::bootstrap_token::{BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, split};
+use crate::bootstrap_token::{
+    BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, split_token,
+};
 use crate::error::{Error, Result};
 use aws_lc_rs::rand;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -79,7 +81,7 @@ impl JoinToken {
             let reason = "it must be a whole token or ID.SECRET with 6 and 16 lower-case letters or digits";
             Error::malformed("join token", reason)
         };
-        let (id, secret) = split(text).ok_or_else(malformed)?;
+        let (id, secret) = split_token(text).ok_or_else(malformed)?;
         Ok(Self { ca_hash: hash(server_ca), id: id.to_owned(), secret: secret.to_owned() })
     }
 
@@ -129,7 +131,7 @@ impl FromStr for JoinToken {
             .ok()
             .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
             .ok_or_else(|| malformed("the CA's hash must have 64 hexadecimal digits"))?;
-        let (id, secret) = split(bearer).ok_or_else(|| malformed("the part after :: must be ID.SECRET"))?;
+        let (id, secret) = split_token(bearer).ok_or_else(|| malformed("the part after :: must be ID.SECRET"))?;
         Ok(Self { ca_hash, id: id.to_owned(), secret: secret.to_owned() })
     }
 }

@@ -209,8 +209,8 @@ fn verify_chain(
             &intermediates,
             UnixTime::since_unix_epoch(Duration::from_secs(time)),
             KeyUsage::client_auth(),
-            None,
-            None,
+            None, // no certificate revocation lists
+            None, // no additional check of the path
         )
         .map_err(|e| e.to_string())?;
     let anchor_validity =
@@ -255,8 +255,8 @@ mod tests {
             ("2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time"), jiff::SignedDuration::from_hours(1));
         let keys = ClusterKeys::create(start).expect("keys");
         let x509 = X509Authenticator::new(&[keys.client_ca.der().clone()]).expect("an authenticator");
-        for (groups, cache_size) in [(1, 1), (1_000, 1)] {
-            let groups: Vec<String> = (0..groups).map(|i| format!("group-{i}")).collect();
+        for (group_count, cache_size) in [(1, 1), (1_000, 1)] {
+            let groups: Vec<String> = (0..group_count).map(|i| format!("group-{i}")).collect();
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
             let issued = keys.client_certificate("jane", &groups, start, hour).expect("issued");
             let chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();

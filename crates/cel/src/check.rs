@@ -162,12 +162,12 @@ impl Checker<'_> {
         if is_presence_test { Type::Bool } else { ty }
     }
 
-    /// Returns `a.b.c` if the expression is a chain of names and `a` is not a loop variable.
+    /// Returns `a.b.c` if the expression is a chain of names and `a` is not a local variable.
     fn qualified_name(&self, expr: &Expr) -> Option<String> {
         match &expr.kind {
             ExprKind::Ident(name) => {
-                let local = self.locals.iter().any(|(local, _)| local == name);
-                (!local).then(|| name.trim_start_matches('.').to_owned())
+                let is_local = self.locals.iter().any(|(local, _)| local == name);
+                (!is_local).then(|| name.trim_start_matches('.').to_owned())
             }
             ExprKind::Select { operand, field, is_presence_test: false } => {
                 Some(format!("{}.{field}", self.qualified_name(operand)?))
@@ -398,7 +398,7 @@ impl Checker<'_> {
         object.map_or(Type::Error, Type::Object)
     }
 
-    /// Returns the types of a loop's variables.
+    /// Returns the types of a loop's two variables. If the loop has only one variable, the second type is meaningless.
     fn loop_variable_types(&mut self, comprehension: &Comprehension) -> (Type, Type) {
         let range_type = self.check(&comprehension.range);
         match self.bindings.resolve(&range_type, false) {

@@ -301,11 +301,11 @@ impl<'s> Estimator<'s> {
             Some(entries) => entries.is_list,
             None => matches!(self.ty(&comprehension.range), Type::List(_)),
         };
-        let variable = |key: bool| NodeEstimate {
+        let variable = |is_key: bool| NodeEstimate {
             cost: Bounds::exactly(1),
-            size: range.entries.map(|entries| if key { entries.key } else { entries.value }),
+            size: range.entries.map(|entries| if is_key { entries.key } else { entries.value }),
             entries: None,
-            position: self.element_position(range.position, key),
+            position: self.element_position(range.position, is_key),
         };
         [variable(comprehension.second.is_some() || !is_list), variable(false)]
     }

@@ -345,7 +345,7 @@ async fn reapplied_volume_keeps_its_claim_ref_uid() {
             "claimRef": {"namespace": "default", "name": "data"},
         });
         let body = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec});
-        apply_to(&server, format!("{volume_path}?fieldManager=maker"), body.to_string()).await
+        apply_to(&server, format!("{volume_path}?fieldManager=creator"), body.to_string()).await
     };
     assert_eq!(apply().await.code, 201);
     let mut bound = server.call("GET", volume_path, &no_body()).await.json();

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn source_is_only_used_for_a_claim_that_the_token_lacks() {
-        let sources = json!({"s": {"endpoint": "https://g.example", "access_token": "t"}, "own": {"JWT": "a.b.c"}});
+        let sources =
+            json!({"s": {"endpoint": "https://g.example", "access_token": "t"}, "aggregated": {"JWT": "a.b.c"}});
         let source_of = |claims: Value| claim_source(claims.as_object().unwrap(), "groups");
         let found = source_of(json!({"_claim_names": {"groups": "s"}, "_claim_sources": sources.clone()}));
         assert_eq!(
@@ -128,7 +129,7 @@ mod tests {
             json!({}),
             json!({"groups": [], "_claim_names": {"groups": "s"}}),
             json!({"_claim_names": {"other": "s"}}),
-            json!({"_claim_names": {"groups": "own"}, "_claim_sources": sources.clone()}),
+            json!({"_claim_names": {"groups": "aggregated"}, "_claim_sources": sources.clone()}),
         ] {
             assert_eq!(source_of(without_source.clone()), Ok(None), "{without_source}");
         }

@@ -143,7 +143,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
         _ => PublicKey::Supported(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),
     };
     let algorithms =
-        compatible_algorithms.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|s| s == name)).collect();
+        compatible_algorithms.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|alg| alg == name)).collect();
     Some(Key { id: jwk.common.key_id, algorithms, public })
 }
 

@@ -51,7 +51,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
         &der::sequence(&[&der::time(not_before), &der::time(not_after)]),
         leaf.subject,
         leaf.public_key,
-        &der::tlv(0xa3, &[&extensions(leaf, authority)]),
+        &der::tlv(0xa3, &[&extensions(leaf, authority)]), // 0xa3 is the tag of the `extensions` field
     ]);
     let signature = authority.key().sign(&to_be_signed).map_err(Error::key("signing a certificate"))?;
     Ok(der::sequence(&[&to_be_signed, algorithm, &der::bit_string(&signature)]))
@@ -61,7 +61,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
 fn serial(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
     let seed = [leaf.public_key, leaf.subject, &now.as_nanosecond().to_be_bytes()].concat();
     let mut serial = digest(&SHA256, &seed).as_ref()[..20].to_vec();
-    serial[0] &= 0x7f;
+    serial[0] &= 0x7f; // A set top bit would need a 21st byte in DER, and RFC 5280 allows 20.
     serial
 }
 
@@ -76,7 +76,7 @@ fn extensions(leaf: &Leaf<'_>, authority: &Authority) -> Vec<u8> {
         der::extension(OID_SUBJECT_KEY_ID, false, &der::tlv(der::OCTET_STRING, &[&key_id(leaf.public_key)])),
     ]);
     if let Some(id) = authority.key_id() {
-        let value = der::sequence(&[&der::tlv(0x80, &[id])]);
+        let value = der::sequence(&[&der::tlv(0x80, &[id])]); // 0x80 is the tag of the `keyIdentifier` field
         encoded_extensions.push(der::extension(OID_AUTHORITY_KEY_ID, false, &value));
     }
     let purposes: Vec<Vec<u8>> = leaf.usages.purposes().map(|oid| der::tlv(der::OID, &[oid])).collect();

@@ -24,7 +24,7 @@ impl San {
         text.parse().map_or_else(|_| Self::Dns(text.to_owned()), Self::Ip)
     }
 
-    /// Returns the encoded GeneralName element.
+    /// Returns the encoded GeneralName element. Its tag gives the type of the name (RFC 5280 §4.2.1.6).
     pub(crate) fn encode(&self) -> Vec<u8> {
         match self {
             Self::Email(text) => der::tlv(0x81, &[text.as_bytes()]),
