@@ -13,7 +13,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// First byte of an encrypted value. An unencrypted object starts with `{`.
 const FORMAT_BYTE: u8 = 0x01;
-const HEADER_LEN: usize = 1 + 4 + NONCE_LEN;
+/// The nonce follows the format byte and the key ID.
+const NONCE_OFFSET: usize = 1 + 4;
+const HEADER_LEN: usize = NONCE_OFFSET + NONCE_LEN;
 
 /// A ring of keys. The first key encrypts; all keys can decrypt. `Debug` only prints their IDs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +130,8 @@ impl KeyRing {
     pub fn open(&self, sealed: &[u8], context: &[u8]) -> Result<Vec<u8>> {
         let id = key_id(sealed).ok_or(Error::Unseal("not a sealed value"))?;
         let key = self.keys.iter().find(|k| k.id == id).ok_or(Error::Unseal("the key is not in the ring"))?;
-        let nonce = Nonce::try_assume_unique_for_key(&sealed[5..HEADER_LEN]).map_err(|_| Error::Unseal("bad nonce"))?;
+        let nonce = Nonce::try_assume_unique_for_key(&sealed[NONCE_OFFSET..HEADER_LEN])
+            .map_err(|_| Error::Unseal("bad nonce"))?;
         let mut body = sealed[HEADER_LEN..].to_vec();
         let length = cipher(key)?
             .open_in_place(nonce, Aad::from(context), &mut body)

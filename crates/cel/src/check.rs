@@ -271,6 +271,7 @@ impl Checker<'_> {
             candidate.is_method == target.is_some() && candidate.parameters.len() == argument_types.len()
         }) {
             let first_variable = self.next_type_variable;
+            // Reserves as many numbers as a signature can have type variables.
             self.next_type_variable += FIRST_FRESH_VARIABLE;
             let parameter_types: Vec<Type> =
                 overload.parameters.iter().map(|parameter| parameter.instantiate(first_variable)).collect();
@@ -317,8 +318,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Returns a type that covers both `ty` and `type_so_far` (the common type of the earlier items), or `dyn` if they are
-    /// incompatible.
+    /// Returns a type that covers both `ty` and `type_so_far` (the common type of the earlier items), or `dyn` if they
+    /// are incompatible.
     fn common_type(&mut self, type_so_far: Option<Type>, ty: Type) -> Type {
         match type_so_far {
             None => ty,
@@ -420,6 +421,7 @@ impl Checker<'_> {
     fn check_comprehension(&mut self, id: ExprId, comprehension: &Comprehension) -> Type {
         let (first_type, second_type) = self.loop_variable_types(comprehension);
         let item_type = first_type.clone();
+        // No identifier starts with `#`, so an expression cannot refer to this placeholder.
         let second_name = comprehension.second.clone().unwrap_or_else(|| "#unused".into());
         let locals = [(Arc::clone(&comprehension.variable), first_type.clone()), (second_name, second_type)];
         self.with_locals(locals, |checker| {

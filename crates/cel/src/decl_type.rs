@@ -52,12 +52,14 @@ impl DeclType {
     }
     /// Returns the type of a list. `max_items` defaults to the number of items that fit in a request.
     pub fn list(item: Arc<Self>, kind: ListKind, max_items: Option<u64>) -> Self {
+        // The brackets take 2 bytes, and each item needs 1 more for its comma.
         let max_elements = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (item.min_serialized_size + 1));
         Self { ty: Type::list(item.ty.clone()), max_elements, min_serialized_size: 2, inner: Inner::Items(item, kind) }
     }
     /// Returns the type of a map with string keys. `max_properties` defaults to the number of entries that fit in a
     /// request.
     pub fn map(value: Arc<Self>, max_properties: Option<u64>) -> Self {
+        // The braces take 2 bytes, and 6 more are counted for each entry's quoted key, colon and comma.
         let max_elements = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_serialized_size + 6));
         let ty = Type::map(Type::String, value.ty.clone());
         Self { ty, max_elements, min_serialized_size: 2, inner: Inner::Values(value) }

@@ -145,8 +145,9 @@ fn group_by_domain(
 
 fn read_attribute(value: Json<'_>) -> Result<Value<'static>, String> {
     let parse_version = |text: &str| {
-        let parsed = Version::parse(text, false).map_err(|error| format!("parse semantic version: {error}"));
-        parsed.map(|parse_version| Value::Semver(Arc::new(parse_version)))
+        let lenient = false;
+        let parsed = Version::parse(text, lenient).map_err(|error| format!("parse semantic version: {error}"));
+        parsed.map(|version| Value::Semver(Arc::new(version)))
     };
     match (value.get("bool"), value.get("int"), value.get("string"), value.get("version")) {
         (Some(Json::Bool(flag)), ..) => Ok(Value::Bool(flag)),

@@ -179,8 +179,7 @@ impl<'s> Estimator<'s> {
         };
         let exprs: Vec<&Expr> = target.filter(|_| !namespaced).into_iter().chain(arguments).collect();
         let estimates: Vec<NodeEstimate<'s>> = exprs.iter().map(|argument| self.estimate_node(argument)).collect();
-        let arguments_cost =
-            estimates.iter().fold(Bounds::exactly(0), |arguments_cost, argument| arguments_cost + argument.cost);
+        let arguments_cost = estimates.iter().fold(Bounds::exactly(0), |sum, argument| sum + argument.cost);
         match function {
             "dyn" => {
                 return NodeEstimate {
@@ -307,7 +306,8 @@ impl<'s> Estimator<'s> {
             entries: None,
             position: self.element_position(range.position, is_key),
         };
-        [variable(comprehension.second.is_some() || !is_list), variable(false)]
+        let first_is_key = comprehension.second.is_some() || !is_list;
+        [variable(first_is_key), variable(false)]
     }
 
     fn estimate_comprehension(&mut self, expr: &Expr, comprehension: &Comprehension) -> NodeEstimate<'s> {

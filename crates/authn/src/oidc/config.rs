@@ -217,8 +217,9 @@ impl JwtAuthenticator {
         if mappings.username.claim.is_empty() && mappings.username.expression.is_empty() {
             return Err(format!("{field_path}.claimMappings.username: claim or expression is required"));
         }
-        mappings.username.check(&format!("{field_path}.claimMappings.username"), true)?;
-        mappings.groups.check(&format!("{field_path}.claimMappings.groups"), true)?;
+        let requires_prefix = true;
+        mappings.username.check(&format!("{field_path}.claimMappings.username"), requires_prefix)?;
+        mappings.groups.check(&format!("{field_path}.claimMappings.groups"), requires_prefix)?;
         mappings.uid.check(&format!("{field_path}.claimMappings.uid"), false)?;
         if mappings.uid.prefix.is_some() {
             return Err(format!("{field_path}.claimMappings.uid.prefix: can't be set"));

@@ -119,15 +119,15 @@ pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> R
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
     let mut strings = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
         Value::Null => Vec::new(),
-        Value::String(to_string) => vec![to_string.to_string()],
+        Value::String(text) => vec![text.to_string()],
         Value::List(list) => {
-            let to_string = |item| {
-                if let Ok(Value::String(to_string)) = item { Ok(to_string.to_string()) } else { Err(type_error()) }
+            let as_string = |item| {
+                if let Ok(Value::String(text)) = item { Ok(text.to_string()) } else { Err(type_error()) }
             };
-            list.iter().map(to_string).collect::<Result<_, _>>()?
+            list.iter().map(as_string).collect::<Result<_, _>>()?
         }
         _ => return Err(type_error()),
     };
-    strings.retain(|to_string| !to_string.is_empty());
+    strings.retain(|text| !text.is_empty());
     Ok(strings)
 }

@@ -138,6 +138,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
     };
     let public = match &jwk.algorithm {
         AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521 => {
+            // The leading 4 marks an uncompressed point: both coordinates follow.
             PublicKey::P521([vec![4], decode_coordinate(&ec.x)?, decode_coordinate(&ec.y)?].concat())
         }
         _ => PublicKey::Supported(Box::new(DecodingKey::from_jwk(&jwk).ok()?)),

@@ -147,9 +147,10 @@ impl ClusterKeys {
     pub fn save(&self, dir: &Path, envelope: Option<&Envelope>) -> Result<()> {
         let bundle = self.to_bundle()?;
         let text = envelope.map_or(Ok(bundle.clone()), |envelope| envelope.encrypt(&bundle))?;
-        write_private(&dir.join(KEYS_FILE), text.as_bytes(), true)?;
+        let restrict_dir = true;
+        write_private(&dir.join(KEYS_FILE), text.as_bytes(), restrict_dir)?;
         for (name, ca) in self.authorities() {
-            write_private(&dir.join(format!("{name}-ca.crt")), ca.certificate_pem().as_bytes(), true)?;
+            write_private(&dir.join(format!("{name}-ca.crt")), ca.certificate_pem().as_bytes(), restrict_dir)?;
         }
         Ok(())
     }

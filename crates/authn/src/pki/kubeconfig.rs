@@ -45,6 +45,7 @@ impl Kubeconfig<'_> {
     /// # Errors
     /// If the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<()> {
-        write_private(path, self.to_yaml().as_bytes(), false)
+        let restrict_dir = false;
+        write_private(path, self.to_yaml().as_bytes(), restrict_dir)
     }
 }

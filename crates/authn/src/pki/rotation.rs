@@ -174,7 +174,10 @@ impl ClusterKeys {
             X509Certificate::from_der(ca).is_ok_and(|(_, ca)| leaf.verify_signature(Some(ca.public_key())).is_ok())
         });
         let common_names = attribute_values(leaf.subject(), &OID_X509_COMMON_NAME)?;
-        let ([user], true) = (common_names.as_slice(), is_trusted) else { return Ok(None) };
+        if !is_trusted {
+            return Ok(None);
+        }
+        let [user] = common_names.as_slice() else { return Ok(None) };
         let groups = attribute_values(leaf.subject(), &OID_X509_ORGANIZATION_NAME)?;
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let lifetime = not_after.duration_since(not_before) - BACKDATE;
@@ -189,6 +192,8 @@ impl ClusterKeys {
         }
     }
 
+    /// Returns the rotation state for the next generation. `renew_leaves` records that leaf certificates must be
+    /// reissued in it.
     fn next_rotation(&self, renew_leaves: bool) -> Rotation {
         let generation = self.rotation.generation + 1;
         let leaves = if renew_leaves { generation } else { self.rotation.leaves };

@@ -28,7 +28,8 @@ fn cached_result_never_outlives_the_certificate() {
     let issued = cluster.keys.client_certificate("jane", &[], at(0), HOUR).expect("issued");
     expect_user(cluster.authenticate_certificate(&issued.chain, 0));
     expect_user(cluster.authenticate_certificate(&issued.chain, 3600));
-    assert!(expect_rejection(cluster.authenticate_certificate(&issued.chain, 3601)).contains("xpired"));
+    assert!(expect_rejection(cluster.authenticate_certificate(&issued.chain, 3601)).to_lowercase().contains("expired"));
+    // Certificates are backdated by 300 seconds.
     expect_rejection(cluster.authenticate_certificate(&issued.chain, -301));
     expect_user(cluster.authenticate_certificate(&issued.chain, -299));
 }

@@ -107,6 +107,7 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
     let sans = [San::host("127.0.0.1")];
     let issue = |keys: &ClusterKeys| keys.peer_certificate("s1", &sans, now).expect("issued");
     let new_peer = |keys: &ClusterKeys| (identity(&issue(keys)), trust_store(&keys.peer_ca));
+    // Each peer is a pair: its identity (`.0`) and its trust store (`.1`).
     let (local, remote) = (new_peer(&old_keys), new_peer(&old_keys));
     let handshake = || {
         let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
