@@ -68,7 +68,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 self.charge(chain_root_cost(operand))?;
                 self.run_without_root_cost(node)
             }
-            Node::Has { operand, name } => self.run_has(operand, name),
+            Node::Has { operand, name: type_name } => self.run_has(operand, type_name),
             Node::And(terms) => self.run_and_or(terms, false),
             Node::Or(terms) => self.run_and_or(terms, true),
             Node::Conditional(parts) => {
@@ -89,7 +89,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             Node::InConstantList { item, constants } => Ok(Value::Bool(constants.contains(&self.run(item)?))),
             Node::List(items) => self.run_list(items),
             Node::Map(entries) => self.run_map(entries),
-            Node::Object(name, fields) => self.run_object(name, fields),
+            Node::Object(type_name, fields) => self.run_object(type_name, fields),
             Node::Comprehension(comprehension) => self.run_comprehension(comprehension),
             Node::Bind { value, body } => {
                 let value = self.run(value)?;
@@ -189,15 +189,15 @@ impl<'a, 'v> Evaluation<'a, 'v> {
 
     fn run_has(&mut self, operand: &'a Node, name: &'a str) -> Result<Value<'a>> {
         let key = Key::String(Text::Borrowed(name));
-        let find = |map: &Map<'a>| {
+        let has_key = |map: &Map<'a>| {
             let found = map.find(&key)?.or_else(|| map.default_value());
             Ok(Value::Bool(found.is_some()))
         };
         match self.run(operand)? {
-            Value::Map(map) => find(&map),
+            Value::Map(map) => has_key(&map),
             Value::Optional(None) => Ok(Value::Bool(false)),
             Value::Optional(Some(value)) => match &*value {
-                Value::Map(map) => find(map),
+                Value::Map(map) => has_key(map),
                 _ => Err(EvalError::NoSuchOverload),
             },
             _ => Err(EvalError::NoSuchOverload),
@@ -237,10 +237,10 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         values: &mut [Value<'a>],
     ) -> Result<Value<'a>> {
         let mut error = None;
-        for (argument, slot) in arguments.iter().zip(&mut *values) {
+        for (argument, value_slot) in arguments.iter().zip(&mut *values) {
             // All arguments are evaluated even after an error, because they all count towards the cost.
             match self.run(argument) {
-                Ok(value) => *slot = value,
+                Ok(value) => *value_slot = value,
                 Err(e) if e.is_fatal() => return Err(e),
                 Err(e) => error = error.or(Some(e)),
             }
@@ -330,7 +330,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             _ => return Err(EvalError::NoSuchOverload),
         };
         let mut state =
-            ComprehensionState { comprehension, error: None, count: 0, items: Vec::new(), entries: Vec::new() };
+            ComprehensionState { comprehension, error: None, match_count: 0, items: Vec::new(), entries: Vec::new() };
         let mut early_result = None;
         for index in 0..range.len() {
             if early_result.is_some() {
@@ -341,9 +341,9 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             let (first, second) = range.get(index, comprehension.has_two_variables)?;
             self.locals.push(first);
             self.locals.push(second);
-            let step = state.step(self);
+            let step_result = state.step(self);
             self.locals.truncate(self.locals.len() - 2);
-            early_result = step?;
+            early_result = step_result?;
         }
         self.charge(if comprehension.kind == ComprehensionKind::ExistsOne { 2 } else { 1 })?;
         state.finish(early_result)
@@ -452,7 +452,7 @@ fn continuation_check_cost(kind: ComprehensionKind) -> u64 {
 struct ComprehensionState<'a> {
     comprehension: &'a ComprehensionNode,
     error: Option<EvalError>,
-    count: u64,
+    match_count: u64,
     items: Vec<Value<'a>>,
     entries: Vec<Result<(Key<'a>, Value<'a>)>>,
 }
@@ -473,7 +473,7 @@ impl<'a> ComprehensionState<'a> {
             }
         }
         if kind == ComprehensionKind::ExistsOne {
-            self.count += 1;
+            self.match_count += 1;
             evaluation.charge(2)?;
             return Ok(None);
         }
@@ -532,7 +532,7 @@ impl<'a> ComprehensionState<'a> {
                 (None, Some(error)) => Err(error),
                 (None, None) => Ok(Value::Bool(self.comprehension.kind == ComprehensionKind::All)),
             },
-            ComprehensionKind::ExistsOne => Ok(Value::Bool(self.count == 1)),
+            ComprehensionKind::ExistsOne => Ok(Value::Bool(self.match_count == 1)),
             ComprehensionKind::List => Ok(Value::list(self.items)),
             ComprehensionKind::MapValues | ComprehensionKind::MapEntries => Value::map(self.entries),
         }

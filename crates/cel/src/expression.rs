@@ -63,15 +63,15 @@ pub fn selects_field(source: &str, variable: &str, field: &str) -> bool {
 fn selects(expression: &Expr, variable: &str, field: &str) -> bool {
     let is_variable = |operand: &Expr| matches!(&operand.kind, ExprKind::Ident(name) if **name == *variable);
     let is_field = |name: &Expr| matches!(&name.kind, ExprKind::Literal(Literal::String(name)) if **name == *field);
-    let mut found = match &expression.kind {
+    let mut is_selected = match &expression.kind {
         ExprKind::Select { operand, field: selected, .. } => **selected == *field && is_variable(operand),
         ExprKind::Call { function, arguments, .. } if **function == *"_?._" => {
             matches!(&arguments[..], [operand, name] if is_variable(operand) && is_field(name))
         }
         _ => false,
     };
-    expression.kind.for_each_child(|part| found = found || selects(part, variable, field));
-    found
+    expression.kind.for_each_child(|child| is_selected = is_selected || selects(child, variable, field));
+    is_selected
 }
 
 #[cfg(test)]

@@ -41,15 +41,15 @@ impl std::error::Error for CompileError {}
 
 impl fmt::Display for CompileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut shown_count, mut length) = (0, 0);
+        let (mut shown_count, mut shown_bytes) = (0, 0);
         for issue in self.issues.iter().take(MAX_SHOWN_ISSUES) {
-            if length > MAX_SHOWN_BYTES {
+            if shown_bytes > MAX_SHOWN_BYTES {
                 break;
             }
             let text = format_issue(&self.source, issue);
             write!(f, "{}{text}", if shown_count > 0 { "\n" } else { "" })?;
             shown_count += 1;
-            length += text.len();
+            shown_bytes += text.len();
         }
         match self.issues.len() - shown_count {
             0 => Ok(()),
@@ -67,23 +67,23 @@ fn format_issue(source: &str, issue: &Issue) -> String {
     let line = line.replace('\t', " ");
     let is_multibyte = |c: char| c.len_utf8() > 1;
     let dots: String = line.chars().take(column).map(|c| if is_multibyte(c) { '．' } else { '.' }).collect();
-    let mark = if line.chars().nth(column).is_some_and(is_multibyte) { '＾' } else { '^' };
-    format!("{text}\n | {line}\n | {dots}{mark}")
+    let caret = if line.chars().nth(column).is_some_and(is_multibyte) { '＾' } else { '^' };
+    format!("{text}\n | {line}\n | {dots}{caret}")
 }
 
 /// Returns the line number (from 1), the column (from 0) and the text of the line that contains an offset.
 fn locate(source: &str, offset: usize) -> (usize, usize, &str) {
     let mut line_start = 0;
-    let mut number = 0;
+    let mut line_number = 0;
     for line in source.split('\n') {
-        number += 1;
+        line_number += 1;
         let length = line.chars().count() + 1;
         if offset < line_start + length {
-            return (number, offset - line_start, line);
+            return (line_number, offset - line_start, line);
         }
         line_start += length;
     }
-    (number.max(1), 0, "")
+    (line_number.max(1), 0, "")
 }
 
 #[cfg(test)]

@@ -41,12 +41,12 @@ pub(crate) fn tokenize(source: &str) -> Result<Vec<PositionedToken>, Issue> {
     let mut lexer = Lexer { rest: source, offset: 0 };
     let mut tokens = Vec::new();
     loop {
-        lexer.skip_space();
+        lexer.skip_whitespace_and_comments();
         let offset = lexer.offset;
         let token = lexer.read_token()?;
-        let ended = token == Token::End;
+        let is_last = token == Token::End;
         tokens.push(PositionedToken { token, offset });
-        if ended {
+        if is_last {
             return Ok(tokens);
         }
     }
@@ -57,8 +57,8 @@ impl Lexer<'_> {
         Issue { offset: self.offset, message: message.into() }
     }
 
-    fn take(&mut self, bytes: usize) -> &str {
-        let (taken, rest) = self.rest.split_at(bytes);
+    fn take(&mut self, byte_count: usize) -> &str {
+        let (taken, rest) = self.rest.split_at(byte_count);
         self.offset += taken.chars().count();
         self.rest = rest;
         taken
@@ -69,7 +69,7 @@ impl Lexer<'_> {
         self.take(end)
     }
 
-    fn skip_space(&mut self) {
+    fn skip_whitespace_and_comments(&mut self) {
         loop {
             self.take_while(|c| matches!(c, ' ' | '\t' | '\r' | '\n' | '\u{c}'));
             if !self.rest.starts_with("//") {
@@ -102,9 +102,9 @@ impl Lexer<'_> {
 
     fn read_quoted_name(&mut self) -> Result<Token, Issue> {
         let length = self.rest[1..].find('`').map(|end| end + 2);
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "_.-/ ".contains(c);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-/ ".contains(c);
         match length.map(|length| &self.rest[1..length - 1]) {
-            Some(name) if !name.is_empty() && name.chars().all(allowed) => {
+            Some(name) if !name.is_empty() && name.chars().all(is_allowed) => {
                 let name = name.into();
                 self.take(length.unwrap_or_default());
                 Ok(Token::Quoted(name))
@@ -120,17 +120,17 @@ impl Lexer<'_> {
             return self.finish_integer(digits);
         }
         let mut text = self.take_while(|c| c.is_ascii_digit()).to_owned();
-        let digit_at = |rest: &str, position: usize| rest.as_bytes().get(position).is_some_and(u8::is_ascii_digit);
+        let is_digit_at = |rest: &str, position: usize| rest.as_bytes().get(position).is_some_and(u8::is_ascii_digit);
         let mut is_double = false;
-        if self.rest.starts_with('.') && digit_at(self.rest, 1) {
+        if self.rest.starts_with('.') && is_digit_at(self.rest, 1) {
             text.push_str(self.take(1));
             text.push_str(self.take_while(|c| c.is_ascii_digit()));
             is_double = true;
         }
         if self.rest.starts_with(['e', 'E']) {
-            let sign = usize::from(self.rest[1..].starts_with(['+', '-']));
-            if digit_at(self.rest, 1 + sign) {
-                text.push_str(self.take(1 + sign));
+            let sign_length = usize::from(self.rest[1..].starts_with(['+', '-']));
+            if is_digit_at(self.rest, 1 + sign_length) {
+                text.push_str(self.take(1 + sign_length));
                 text.push_str(self.take_while(|c| c.is_ascii_digit()));
                 is_double = true;
             }
@@ -146,7 +146,7 @@ impl Lexer<'_> {
         Token::Int(digits)
     }
 
-    fn read_string(&mut self, prefix: Prefix) -> Result<Token, Issue> {
+    fn read_string(&mut self, prefix: StringPrefix) -> Result<Token, Issue> {
         let start = prefix.length;
         let body = &self.rest[start + prefix.quote.len()..];
         let Some(end) = find_closing_quote(body, prefix) else {
@@ -168,28 +168,28 @@ impl Lexer<'_> {
 /// The start of a string literal: optional letters (`r` for raw, `b` for bytes), then the opening quote. `length`
 /// counts only the letters.
 #[derive(Clone, Copy)]
-struct Prefix {
+struct StringPrefix {
     length: usize,
     quote: &'static str,
     raw: bool,
     bytes: bool,
 }
 
-fn string_prefix(text: &str) -> Option<Prefix> {
-    let letters = text.bytes().take(2).take_while(u8::is_ascii_alphabetic).count();
-    let (raw, bytes) = match text[..letters].to_ascii_lowercase().as_str() {
+fn string_prefix(text: &str) -> Option<StringPrefix> {
+    let letter_count = text.bytes().take(2).take_while(u8::is_ascii_alphabetic).count();
+    let (raw, bytes) = match text[..letter_count].to_ascii_lowercase().as_str() {
         "" => (false, false),
         "r" => (true, false),
         "b" => (false, true),
         "br" => (true, true),
         _ => return None,
     };
-    let quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text[letters..].starts_with(quote))?;
-    Some(Prefix { length: letters, quote, raw, bytes })
+    let quote = ["\"\"\"", "'''", "\"", "'"].into_iter().find(|quote| text[letter_count..].starts_with(quote))?;
+    Some(StringPrefix { length: letter_count, quote, raw, bytes })
 }
 
 /// Finds the end of a string's content.
-fn find_closing_quote(body: &str, prefix: Prefix) -> Option<usize> {
+fn find_closing_quote(body: &str, prefix: StringPrefix) -> Option<usize> {
     let is_triple_quoted = prefix.quote.len() == 3;
     let mut escaped = false;
     for (position, c) in body.char_indices() {
@@ -214,8 +214,8 @@ fn unescape(text: &str, is_bytes_literal: bool) -> Result<Vec<u8>, &'static str>
             out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
             continue;
         }
-        let directive = rest.next().ok_or("unable to unescape string, found '\\' as last character")?;
-        let code = match directive {
+        let escape_char = rest.next().ok_or("unable to unescape string, found '\\' as last character")?;
+        let code_point = match escape_char {
             'a' => 7,
             'b' => 8,
             'f' => 12,
@@ -223,17 +223,17 @@ fn unescape(text: &str, is_bytes_literal: bool) -> Result<Vec<u8>, &'static str>
             'r' => 13,
             't' => 9,
             'v' => 11,
-            '\\' | '\'' | '"' | '`' | '?' => directive as u32,
+            '\\' | '\'' | '"' | '`' | '?' => escape_char as u32,
             'x' | 'X' => read_digits(&mut rest, 2, 16)?,
             'u' if !is_bytes_literal => read_digits(&mut rest, 4, 16)?,
             'U' if !is_bytes_literal => read_digits(&mut rest, 8, 16)?,
-            '0'..='3' => directive.to_digit(8).unwrap_or_default() * 64 + read_digits(&mut rest, 2, 8)?,
+            '0'..='3' => escape_char.to_digit(8).unwrap_or_default() * 64 + read_digits(&mut rest, 2, 8)?,
             _ => return Err("unable to unescape string"),
         };
         if is_bytes_literal {
-            out.push(u8::try_from(code).map_err(|_| "unable to unescape string")?);
+            out.push(u8::try_from(code_point).map_err(|_| "unable to unescape string")?);
         } else {
-            let c = char::from_u32(code).ok_or("invalid unicode code point")?;
+            let c = char::from_u32(code_point).ok_or("invalid unicode code point")?;
             out.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
         }
     }

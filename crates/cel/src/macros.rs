@@ -55,13 +55,14 @@ fn issue(parser: &Parser, expr_id: Option<ExprId>, message: &str) -> Issue {
 #[derive(Clone, Copy)]
 struct LoopForm {
     kind: ComprehensionKind,
-    variables: usize,
+    variable_count: usize,
     condition: bool,
     transform: bool,
 }
 
 fn loop_form(name: &str, argument_count: usize) -> Option<LoopForm> {
-    let form = |kind, variables, condition, transform| Some(LoopForm { kind, variables, condition, transform });
+    let form =
+        |kind, variable_count, condition, transform| Some(LoopForm { kind, variable_count, condition, transform });
     match (name, argument_count) {
         ("all", 2 | 3) => form(ComprehensionKind::All, argument_count - 1, true, false),
         ("exists", 2 | 3) => form(ComprehensionKind::Exists, argument_count - 1, true, false),
@@ -83,11 +84,11 @@ fn make_loop(
     arguments: Vec<Expr>,
 ) -> Result<Expr, Issue> {
     let not_identifier_message = match form.kind {
-        ComprehensionKind::List if form.variables == 1 => "argument is not an identifier",
+        ComprehensionKind::List if form.variable_count == 1 => "argument is not an identifier",
         _ => "argument must be a simple name",
     };
     let mut arguments = arguments.into_iter();
-    let mut variable = || -> Result<(Arc<str>, ExprId), Issue> {
+    let mut next_variable = || -> Result<(Arc<str>, ExprId), Issue> {
         let argument = arguments.next();
         match argument {
             Some(Expr { kind: ExprKind::Ident(name), id }) if ACCUMULATOR_NAMES.contains(&&*name) => {
@@ -97,8 +98,8 @@ fn make_loop(
             other => Err(issue(parser, other.map(|e| e.id), not_identifier_message)),
         }
     };
-    let (first, _) = variable()?;
-    let second = if form.variables == 2 { Some(variable()?) } else { None };
+    let (first, _) = next_variable()?;
+    let second = if form.variable_count == 2 { Some(next_variable()?) } else { None };
     if let Some((second, id)) = &second
         && *second == first
     {
@@ -160,7 +161,7 @@ fn sort_by(parser: &mut Parser, offset: usize, target: Expr, arguments: Vec<Expr
     }
     let variable: Arc<str> = "@__sortBy_input__".into();
     let range = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
-    let form = LoopForm { kind: ComprehensionKind::List, variables: 1, condition: false, transform: true };
+    let form = LoopForm { kind: ComprehensionKind::List, variable_count: 1, condition: false, transform: true };
     let keys = make_loop(parser, offset, form, range, arguments)?;
     let input = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
     let sorted = member_call(parser, offset, "@sortByAssociatedKeys", input, vec![keys]);

@@ -30,7 +30,7 @@ pub(crate) struct Parsed {
 
 pub(crate) struct Parser {
     tokens: Vec<PositionedToken>,
-    next: usize,
+    next_token_index: usize,
     offsets: Vec<usize>,
     /// Height of the subtree of each expression, by ID.
     heights: Vec<u32>,
@@ -60,7 +60,7 @@ pub(crate) fn parse(source: &str, has_bind: bool) -> Result<Parsed, CompileError
     } else {
         tokenize(source).and_then(|tokens| {
             let (offsets, heights) = (Vec::new(), Vec::new());
-            let mut parser = Parser { tokens, next: 0, offsets, heights, depth: [0; 4], has_bind };
+            let mut parser = Parser { tokens, next_token_index: 0, offsets, heights, depth: [0; 4], has_bind };
             let root = parser.parse_expression()?;
             parser.expect_end()?;
             Ok(Parsed { height: parser.height(&root), root, offsets: parser.offsets })
@@ -83,7 +83,7 @@ impl Parser {
     pub fn new_expr(&mut self, offset: usize, kind: ExprKind) -> Expr {
         self.offsets.push(offset);
         let mut height = 0;
-        kind.for_each_child(|part| height = height.max(self.height(part)));
+        kind.for_each_child(|child| height = height.max(self.height(child)));
         self.heights.push(height + 1);
         let id = ExprId::try_from(self.offsets.len() - 1).unwrap_or(ExprId::MAX);
         Expr { id, kind }
@@ -100,18 +100,18 @@ impl Parser {
         check_height(self.height(expr), self.offset(expr.id))
     }
     fn peek(&self) -> &PositionedToken {
-        &self.tokens[self.next.min(self.tokens.len() - 1)]
+        &self.tokens[self.next_token_index.min(self.tokens.len() - 1)]
     }
     fn advance(&mut self) -> PositionedToken {
         let token = self.peek().clone();
-        self.next += 1;
+        self.next_token_index += 1;
         token
     }
     /// Consumes a symbol if it comes next, and returns its offset.
     fn take_symbol(&mut self, expected: &str) -> Option<usize> {
         let PositionedToken { token: Token::Symbol(symbol), offset } = *self.peek() else { return None };
         (symbol == expected).then(|| {
-            self.next += 1;
+            self.next_token_index += 1;
             offset
         })
     }
@@ -165,7 +165,7 @@ impl Parser {
     /// Parses a chain of binary operators whose precedence is at least `min_precedence`, from left to right.
     fn parse_binary(&mut self, min_precedence: usize) -> ParseResult<Expr> {
         let mut left = self.parse_unary()?;
-        let depth = self.depth;
+        let outer_depth = self.depth;
         while let Some((precedence, function)) =
             self.peek_operator().filter(|(precedence, _)| *precedence >= min_precedence)
         {
@@ -191,7 +191,7 @@ impl Parser {
             };
             self.check_height(&left)?;
         }
-        self.depth = depth;
+        self.depth = outer_depth;
         Ok(left)
     }
 
@@ -245,7 +245,7 @@ impl Parser {
 
     /// Parses the field selections, method calls and indexes that follow `operand`.
     fn parse_member_suffixes(&mut self, mut operand: Expr) -> ParseResult<Expr> {
-        let depth = self.depth;
+        let outer_depth = self.depth;
         loop {
             if let Some(offset) = self.take_symbol(".") {
                 self.enter(Rule::Member)?;
@@ -257,7 +257,7 @@ impl Parser {
                 self.expect("]")?;
                 operand = self.new_call(offset, function, vec![operand, index]);
             } else {
-                self.depth = depth;
+                self.depth = outer_depth;
                 return Ok(operand);
             }
             self.check_height(&operand)?;
@@ -284,7 +284,7 @@ impl Parser {
         match &self.peek().token {
             Token::Ident(name) if !matches!(&**name, "in" | "true" | "false" | "null") => {
                 let name = Arc::clone(name);
-                self.next += 1;
+                self.next_token_index += 1;
                 Ok(name)
             }
             Token::Quoted(_) => Err(Issue { offset: self.peek().offset, message: "unsupported syntax: '`'".into() }),
@@ -317,7 +317,7 @@ impl Parser {
             Token::Ident(word) if *word == *"null" => Literal::Null,
             Token::Ident(_) | Token::Symbol(".") => return self.parse_name(offset),
             Token::Symbol("(") => {
-                self.next += 1;
+                self.next_token_index += 1;
                 let inner = self.parse_expression()?;
                 self.expect(")")?;
                 return Ok(inner);
@@ -326,23 +326,23 @@ impl Parser {
             Token::Symbol("{") => return self.parse_map(),
             _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
         };
-        self.next += 1;
+        self.next_token_index += 1;
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
 
     fn parse_number(&mut self, sign: &str, offset: usize) -> ParseResult<Expr> {
         let invalid = |type_name: &str| Issue { offset, message: format!("invalid {type_name} literal") };
-        let digits = |text: &str| match text.strip_prefix("0x") {
+        let digits_and_radix = |text: &str| match text.strip_prefix("0x") {
             Some(hex) => (format!("{sign}{hex}"), 16),
             None => (format!("{sign}{text}"), 10),
         };
         let literal = match self.advance().token {
             Token::Int(text) => {
-                let (text, radix) = digits(&text);
+                let (text, radix) = digits_and_radix(&text);
                 Literal::Int(i64::from_str_radix(&text, radix).map_err(|_| invalid("int"))?)
             }
             Token::Uint(text) => {
-                let (text, radix) = digits(&text);
+                let (text, radix) = digits_and_radix(&text);
                 Literal::Uint(u64::from_str_radix(&text, radix).map_err(|_| invalid("uint"))?)
             }
             Token::Double(text) => {
@@ -361,8 +361,8 @@ impl Parser {
     /// object literal may contain dots.
     fn parse_name(&mut self, offset: usize) -> ParseResult<Expr> {
         let leading_dot = if self.take_symbol(".").is_some() { "." } else { "" };
-        if let Some(end) = self.object_name_end() {
-            return self.parse_object(leading_dot, end);
+        if let Some(brace_index) = self.object_name_end() {
+            return self.parse_object(leading_dot, brace_index);
         }
         let name_offset = self.peek().offset;
         let name = self.parse_field_name()?;
@@ -381,7 +381,7 @@ impl Parser {
 
     /// If an object literal comes next (names joined by dots, then a `{`), returns the index of its `{`.
     fn object_name_end(&self) -> Option<usize> {
-        let mut index = self.next;
+        let mut index = self.next_token_index;
         loop {
             matches!(self.tokens.get(index)?.token, Token::Ident(_)).then_some(())?;
             match self.tokens.get(index + 1)?.token {
@@ -392,21 +392,22 @@ impl Parser {
         }
     }
 
-    fn parse_object(&mut self, leading_dot: &str, end: usize) -> ParseResult<Expr> {
-        let parts = self.tokens[self.next..end].iter().filter_map(|positioned| match &positioned.token {
-            Token::Ident(name) => Some(&**name),
-            _ => None,
-        });
+    fn parse_object(&mut self, leading_dot: &str, brace_index: usize) -> ParseResult<Expr> {
+        let parts =
+            self.tokens[self.next_token_index..brace_index].iter().filter_map(|positioned| match &positioned.token {
+                Token::Ident(name) => Some(&**name),
+                _ => None,
+            });
         let name = format!("{leading_dot}{}", parts.collect::<Vec<_>>().join("."));
-        self.next = end;
+        self.next_token_index = brace_index;
         let offset = self.expect("{")?;
         let mut fields = Vec::new();
         while self.take_symbol("}").is_none() {
             let optional = self.take_symbol("?").is_some();
             let name = self.parse_field_name()?;
-            let colon = self.expect(":")?;
+            let colon_offset = self.expect(":")?;
             let value = self.parse_expression()?;
-            let id = self.new_expr(colon, ExprKind::Literal(Literal::Null)).id;
+            let id = self.new_expr(colon_offset, ExprKind::Literal(Literal::Null)).id;
             fields.push(ObjectField { id, name, value, optional });
             self.parse_separator("}")?;
         }
@@ -471,15 +472,15 @@ mod tests {
 
     #[test]
     fn nesting_and_length_are_limited() {
-        let limit = "expression recursion limit exceeded: 250";
-        assert_eq!(error(&format!("{}1{}", "(".repeat(300), ")".repeat(300))), limit);
-        assert_eq!(error(&format!("1{}", "+1".repeat(300))), limit);
-        assert_eq!(error(&format!("a{}", ".b".repeat(300))), limit);
+        let limit_message = "expression recursion limit exceeded: 250";
+        assert_eq!(error(&format!("{}1{}", "(".repeat(300), ")".repeat(300))), limit_message);
+        assert_eq!(error(&format!("1{}", "+1".repeat(300))), limit_message);
+        assert_eq!(error(&format!("a{}", ".b".repeat(300))), limit_message);
         assert_eq!(error(&format!("true{}", " && true".repeat(3000))), "");
         let chains = format!("{}1{}", "(".repeat(190), format!("{})", "+1".repeat(249)).repeat(190));
-        assert_eq!(error(&chains), limit);
+        assert_eq!(error(&chains), limit_message);
         let selections = format!("{}a{}", "(".repeat(190), format!("{})", ".b".repeat(249)).repeat(190));
-        assert_eq!(error(&selections), limit);
+        assert_eq!(error(&selections), limit_message);
         assert!(error(&" ".repeat(100_001)).starts_with("expression code point size exceeds limit: size: 100001"));
     }
 }

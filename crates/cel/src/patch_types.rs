@@ -26,35 +26,35 @@ impl Value<'_> {
     /// # Errors
     /// If a value read from a JSON document does not have its declared type.
     pub fn misnamed_types(&self) -> Result<Vec<String>> {
-        let mut found = Vec::new();
+        let mut messages = Vec::new();
         if let Value::Map(Map::Object(name, _)) = self {
-            find_misnamed(self, name, &mut found)?;
+            find_misnamed(self, name, &mut messages)?;
         }
-        Ok(found)
+        Ok(messages)
     }
 }
 
-fn find_misnamed(value: &Value<'_>, expected: &str, found: &mut Vec<String>) -> Result<()> {
+fn find_misnamed(value: &Value<'_>, expected_name: &str, messages: &mut Vec<String>) -> Result<()> {
     match value {
         Value::Map(Map::Object(name, fields)) => {
-            if *name != expected {
-                found.push(format!(
-                    "unexpected type name {name:?}, expected {expected:?}, which matches field name path from root Object \
+            if *name != expected_name {
+                messages.push(format!(
+                    "unexpected type name {name:?}, expected {expected_name:?}, which matches field name path from root Object \
                      type"
                 ));
             }
             for (key, value) in fields.iter() {
                 if let Key::String(field) = key {
-                    find_misnamed(value, &format!("{expected}.{}", &**field), found)?;
+                    find_misnamed(value, &format!("{expected_name}.{}", &**field), messages)?;
                 }
             }
         }
         Value::Map(Map::Computed(entries)) => {
-            entries.values().try_for_each(|value| find_misnamed(value, expected, found))?;
+            entries.values().try_for_each(|value| find_misnamed(value, expected_name, messages))?;
         }
         // A list read from a JSON document cannot contain object literals.
         Value::List(list) if !list.is_document() => {
-            list.iter().try_for_each(|item| find_misnamed(&item?, expected, found))?;
+            list.iter().try_for_each(|item| find_misnamed(&item?, expected_name, messages))?;
         }
         _ => {}
     }

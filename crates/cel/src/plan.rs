@@ -93,7 +93,7 @@ type PlanResult<T> = std::result::Result<T, BadLiteral>;
 
 /// Converts an expression to an executable tree.
 pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
-    let boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
+    let plan_boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
     match &expr.kind {
         ExprKind::Literal(literal) => Ok(Node::Constant(constant(literal))),
         ExprKind::Ident(_) | ExprKind::Select { is_presence_test: false, .. }
@@ -105,7 +105,7 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
         ExprKind::Ident(_) => Ok(Node::Constant(Value::Null)),
         ExprKind::Select { operand, field, is_presence_test } => {
             let (field_index, operand, name) =
-                (field_index(checked, operand, field), boxed(operand)?, Arc::clone(field));
+                (field_index(checked, operand, field), plan_boxed(operand)?, Arc::clone(field));
             Ok(if *is_presence_test {
                 Node::Has { operand, name }
             } else {
@@ -119,10 +119,10 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
         ExprKind::Map(entries) => plan_map(checked, entries),
         ExprKind::Object { name, fields } => plan_object(checked, name, fields),
         ExprKind::Comprehension(inner) => plan_comprehension(checked, inner),
-        ExprKind::Bind { value, body, .. } => Ok(Node::Bind { value: boxed(value)?, body: boxed(body)? }),
+        ExprKind::Bind { value, body, .. } => Ok(Node::Bind { value: plan_boxed(value)?, body: plan_boxed(body)? }),
         ExprKind::OptionalMap(inner) => {
             let OptionalMap { target, body, flat, .. } = &**inner;
-            Ok(Node::OptionalMap { target: boxed(target)?, body: boxed(body)?, flat: *flat })
+            Ok(Node::OptionalMap { target: plan_boxed(target)?, body: plan_boxed(body)?, flat: *flat })
         }
     }
 }
@@ -172,12 +172,12 @@ fn plan_call(
         return Ok(Node::Field { operand, name: Arc::clone(name), field_index, optional: true });
     }
     let mut nodes = plan_all(checked, arguments)?;
-    let logical = match function {
+    let and_or_node = match function {
         "_&&_" => Some(Node::And(std::mem::take(&mut nodes))),
         "_||_" => Some(Node::Or(std::mem::take(&mut nodes))),
         _ => None,
     };
-    if let Some(node) = logical {
+    if let Some(node) = and_or_node {
         return Ok(node);
     }
     let (overloads, namespaced) = match checked.resolved.get(&id) {
@@ -240,12 +240,15 @@ fn fold_constants(
     function: &str,
     exprs: &[Expr],
 ) -> PlanResult<Node> {
-    let value = match &arguments[..] {
-        [Node::Constant(value)] if CONVERSION_FUNCTIONS.contains(&function) => std::slice::from_ref(value),
+    let constant_arguments = match &arguments[..] {
+        [Node::Constant(constant_arguments)] if CONVERSION_FUNCTIONS.contains(&function) => {
+            std::slice::from_ref(constant_arguments)
+        }
         _ => return Ok(Node::Call { overloads, arguments }),
     };
-    let overload = overloads.iter().find(|overload| overloads.len() == 1 || accepts_arguments(overload, value));
-    let result = overload.map_or(Err(EvalError::NoSuchOverload), |overload| (overload.run)(value));
+    let overload =
+        overloads.iter().find(|overload| overloads.len() == 1 || accepts_arguments(overload, constant_arguments));
+    let result = overload.map_or(Err(EvalError::NoSuchOverload), |overload| (overload.run)(constant_arguments));
     result.map(Node::Constant).map_err(|_| BadLiteral {
         id: exprs.first().map_or(0, |argument| argument.id),
         message: format!("invalid {function} argument"),

@@ -53,9 +53,9 @@ impl Program {
         // add up.
         let height = parsed.height + environment.max_variable_height(&checked);
         check_height(height, 0).map_err(|issue| CompileError::new(source, vec![issue]))?;
-        let root = plan(&checked, &parsed.root).map_err(|literal| {
-            let offset = parsed.offsets.get(literal.id as usize).copied().unwrap_or_default();
-            CompileError::new(source, vec![Issue { offset, message: literal.message }])
+        let root = plan(&checked, &parsed.root).map_err(|bad_literal| {
+            let offset = parsed.offsets.get(bad_literal.id as usize).copied().unwrap_or_default();
+            CompileError::new(source, vec![Issue { offset, message: bad_literal.message }])
         })?;
         let dyn_type = DeclType::simple(Type::Dyn, u64::MAX, 1);
         let decl_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);

@@ -82,7 +82,7 @@ impl Argument<'_> {
     /// Returns the size of each item, if the argument is a list.
     pub fn element(&self) -> Option<Bounds> {
         let Type::List(_) = self.ty else { return None };
-        let declared = self.decl_type.and_then(DeclType::element);
-        Some(declared.map_or(Bounds::ANY, |item| Bounds { min: 0, max: item.max_elements }))
+        let item_type = self.decl_type.and_then(DeclType::element);
+        Some(item_type.map_or(Bounds::ANY, |item| Bounds { min: 0, max: item.max_elements }))
     }
 }

@@ -142,7 +142,7 @@ pub(crate) struct Bindings {
     bound: HashMap<u32, Type>,
     /// The variables that the current call to `unify_all` has bound, with their previous types, so that the bindings
     /// can be undone if the call fails.
-    changed: Vec<(u32, Option<Type>)>,
+    undo_log: Vec<(u32, Option<Type>)>,
 }
 
 impl Bindings {
@@ -166,10 +166,10 @@ impl Bindings {
 
     /// Like [`Bindings::unify`], for all arguments of a call together.
     pub fn unify_all(&mut self, pairs: &[(&Type, &Type)]) -> bool {
-        self.changed.clear();
+        self.undo_log.clear();
         let is_assignable = pairs.iter().all(|(actual, expected)| self.assignable(actual, expected));
         if !is_assignable {
-            for (variable, previous) in self.changed.drain(..).rev() {
+            for (variable, previous) in self.undo_log.drain(..).rev() {
                 match previous {
                     Some(ty) => self.bound.insert(variable, ty),
                     None => self.bound.remove(&variable),
@@ -181,7 +181,7 @@ impl Bindings {
 
     fn bind(&mut self, variable: u32, ty: Type) {
         let previous = self.bound.insert(variable, ty);
-        self.changed.push((variable, previous));
+        self.undo_log.push((variable, previous));
     }
 
     fn assignable(&mut self, left: &Type, right: &Type) -> bool {
@@ -203,7 +203,9 @@ impl Bindings {
         }
         match (left, right) {
             (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => self.assignable(a, b),
-            (Type::Map(ak, av), Type::Map(bk, bv)) => self.assignable(ak, bk) && self.assignable(av, bv),
+            (Type::Map(a_key, a_value), Type::Map(b_key, b_value)) => {
+                self.assignable(a_key, b_key) && self.assignable(a_value, b_value)
+            }
             (Type::Type(_), Type::Type(_)) => true,
             (a, b) => a == b,
         }
@@ -228,9 +230,9 @@ impl Bindings {
         if !self.assignable(replacement, &bound) {
             return Substitution::Incompatible;
         }
-        let general = more_general(replacement, &bound).clone();
-        if !self.contains_variable(&general, variable) {
-            self.bind(variable, general);
+        let general_type = more_general(replacement, &bound).clone();
+        if !self.contains_variable(&general_type, variable) {
+            self.bind(variable, general_type);
         }
         Substitution::Compatible
     }
@@ -268,7 +270,9 @@ fn equal_or_less_specific(a: &Type, b: &Type) -> bool {
     }
     match (a, b) {
         (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => equal_or_less_specific(a, b),
-        (Type::Map(ak, av), Type::Map(bk, bv)) => equal_or_less_specific(ak, bk) && equal_or_less_specific(av, bv),
+        (Type::Map(a_key, a_value), Type::Map(b_key, b_value)) => {
+            equal_or_less_specific(a_key, b_key) && equal_or_less_specific(a_value, b_value)
+        }
         (Type::Type(_), Type::Type(_)) => true,
         (a, b) => a == b,
     }

@@ -54,8 +54,8 @@ fn any_expression_is_rejected_or_terminates() {
 
 /// Joins the first half of one expression and the second half of another.
 fn splice(first: &str, second: &str) -> String {
-    let half = |text: &str| text.char_indices().nth(text.chars().count() / 2).map_or(0, |(position, _)| position);
-    format!("{}{}", &first[..half(first)], &second[half(second)..])
+    let midpoint = |text: &str| text.char_indices().nth(text.chars().count() / 2).map_or(0, |(position, _)| position);
+    format!("{}{}", &first[..midpoint(first)], &second[midpoint(second)..])
 }
 
 fn describe_outcome(source: &str, environment: &Environment, document: Json<'_>) -> String {

@@ -150,21 +150,21 @@ mod tests {
 
     /// Returns the modules that the browser must load before it can render the first view.
     fn first_view_modules() -> BTreeSet<&'static str> {
-        let (mut found, mut pending) = (BTreeSet::new(), vec!["main.js"]);
+        let (mut modules, mut pending) = (BTreeSet::new(), vec!["main.js"]);
         while let Some(name) = pending.pop() {
-            if found.insert(name) {
+            if modules.insert(name) {
                 pending.extend(text_between(name, " from './", "';"));
             }
         }
-        found
+        modules
     }
 
     #[test]
     fn every_asset_file_is_listed_in_sources() {
-        let listed: BTreeSet<String> = SOURCES.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let listed_files: BTreeSet<String> = SOURCES.iter().map(|(name, _)| (*name).to_owned()).collect();
         let entries = std::fs::read_dir("assets").expect("assets").flatten();
-        let existing: BTreeSet<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
-        assert_eq!(listed, existing);
+        let existing_files: BTreeSet<String> = entries.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
+        assert_eq!(listed_files, existing_files);
     }
 
     #[test]
@@ -173,8 +173,9 @@ mod tests {
         let preloaded = text_between(INDEX, "\"modulepreload\" href=\"/console/", "\">");
         let loaded: BTreeSet<&str> = preloaded.into_iter().chain(["main.js"]).collect();
         assert_eq!(loaded, modules);
-        let others = [INDEX, "style.css", "icon.svg"];
-        let first_view_files = FILES.iter().filter(|file| modules.contains(file.name) || others.contains(&file.name));
+        let other_files = [INDEX, "style.css", "icon.svg"];
+        let first_view_files =
+            FILES.iter().filter(|file| modules.contains(file.name) || other_files.contains(&file.name));
         let size: usize = first_view_files.map(|file| file.gzip.len()).sum();
         assert!(size > 0 && size <= MAX_FIRST_VIEW_BYTES, "{size} bytes");
     }
@@ -194,9 +195,9 @@ mod tests {
         }
     }
 
-    fn get_with_header(name: &'static str, value: &str) -> Response<Bytes> {
+    fn get_with_header(header_name: &'static str, value: &str) -> Response<Bytes> {
         let mut headers = HeaderMap::new();
-        headers.insert(name, value.parse().expect("a value"));
+        headers.insert(header_name, value.parse().expect("a value"));
         respond("main.js", &headers).expect("a file")
     }
 

@@ -19,7 +19,7 @@ use serde_json::json;
 /// The URL path of the page. Its files are served under this path.
 pub const PATH: &str = "/console";
 /// The file with the login settings.
-const SETTINGS: &str = "settings.json";
+const SETTINGS_FILE: &str = "settings.json";
 
 /// Headers that every response carries, in addition to the Content Security Policy.
 const HEADERS: [(&str, &str); 6] = [
@@ -63,13 +63,13 @@ impl Console {
     /// Returns the response to a request for the page or one of its files, and `None` for other paths.
     pub fn respond(&self, request: &Parts) -> Option<Response<Bytes>> {
         let rest = request.uri.path().strip_prefix(PATH)?;
-        let name = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
+        let file_name = if rest.is_empty() { rest } else { rest.strip_prefix('/')? };
         let mut response = if !matches!(request.method, Method::GET | Method::HEAD) {
             text_response(StatusCode::METHOD_NOT_ALLOWED, "the console only supports GET and HEAD\n")
-        } else if name == SETTINGS {
+        } else if file_name == SETTINGS_FILE {
             ok_response("application/json", self.settings.clone())
         } else {
-            files::respond(name, &request.headers)
+            files::respond(file_name, &request.headers)
                 .unwrap_or_else(|| text_response(StatusCode::NOT_FOUND, "no such file\n"))
         };
         self.add_headers(response.headers_mut());
@@ -85,14 +85,14 @@ impl Console {
 }
 
 /// Returns the Content Security Policy. It lets the page connect to this server and to the issuer's origin.
-fn content_security_policy(issuer: Option<&str>) -> String {
-    let issuer = issuer.map(|origin| format!(" {origin}")).unwrap_or_default();
+fn content_security_policy(issuer_origin: Option<&str>) -> String {
+    let issuer_origin = issuer_origin.map(|origin| format!(" {origin}")).unwrap_or_default();
     [
         "default-src 'none'",
         "script-src 'self'",
         "style-src 'self'",
         "img-src 'self'",
-        &format!("connect-src 'self'{issuer}"),
+        &format!("connect-src 'self'{issuer_origin}"),
         "base-uri 'none'",
         "form-action 'none'",
         "frame-ancestors 'none'",

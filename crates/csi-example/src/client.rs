@@ -9,14 +9,14 @@ use std::path::Path;
 use tonic::transport::Endpoint;
 
 /// Creates a volume and returns its ID.
-pub async fn create_volume(socket: &Path, name: &str, size: i64, block: bool) -> Result<String> {
+pub async fn create_volume(socket: &Path, name: &str, size: i64, is_block: bool) -> Result<String> {
     let connection = Endpoint::from_shared(format!("unix://{}", socket.display()))?.connect().await;
     let mut client =
         ControllerClient::new(connection.with_context(|| format!("cannot connect to {}", socket.display()))?);
     let request = pb::CreateVolumeRequest {
         name: name.into(),
         capacity_range: Some(pb::CapacityRange { required_bytes: size, limit_bytes: 0 }),
-        volume_capabilities: vec![driver::capability(block, Mode::SingleNodeWriter)],
+        volume_capabilities: vec![driver::capability(is_block, Mode::SingleNodeWriter)],
         ..Default::default()
     };
     let response = client.create_volume(request).await?.into_inner();

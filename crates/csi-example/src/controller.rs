@@ -82,7 +82,7 @@ impl Controller for ControllerService {
         request: Request<pb::ValidateVolumeCapabilitiesRequest>,
     ) -> RpcResult<pb::ValidateVolumeCapabilitiesResponse> {
         let request = request.into_inner();
-        self.0.handle("ValidateVolumeCapabilities", move |driver| validate(driver, request)).await
+        self.0.handle("ValidateVolumeCapabilities", move |driver| validate_capabilities(driver, request)).await
     }
 
     async fn list_volumes(&self, request: Request<pb::ListVolumesRequest>) -> RpcResult<pb::ListVolumesResponse> {
@@ -106,8 +106,8 @@ impl Controller for ControllerService {
         let measure = |driver: &Driver| {
             let dir = driver.store.dir();
             let disk = statvfs(dir).map_err(|e| io_error("measure", dir)(e.into()))?;
-            let free = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
-            let available_capacity = i64::try_from(free).unwrap_or(i64::MAX);
+            let free_bytes = u128::from(disk.blocks_available()) * u128::from(disk.fragment_size());
+            let available_capacity = i64::try_from(free_bytes).unwrap_or(i64::MAX);
             Ok(pb::GetCapacityResponse { available_capacity, ..Default::default() })
         };
         self.0.handle("GetCapacity", measure).await
@@ -250,8 +250,8 @@ fn attach(
     let is_shared =
         matches!(mode, Mode::MultiNodeReaderOnly | Mode::MultiNodeSingleWriter | Mode::MultiNodeMultiWriter);
     driver.store.update_volume(&request.volume_id, |volume| {
-        if let Some(other) = volume.nodes.keys().find(|node| !is_shared && **node != request.node_id) {
-            return Err(Status::failed_precondition(format!("the volume is attached to the node {other}")));
+        if let Some(other_node) = volume.nodes.keys().find(|node| !is_shared && **node != request.node_id) {
+            return Err(Status::failed_precondition(format!("the volume is attached to the node {other_node}")));
         }
         volume.nodes.insert(request.node_id.clone(), request.readonly);
         Ok(())
@@ -259,7 +259,7 @@ fn attach(
     Ok(pb::ControllerPublishVolumeResponse::default())
 }
 
-fn validate(
+fn validate_capabilities(
     driver: &Driver,
     request: pb::ValidateVolumeCapabilitiesRequest,
 ) -> Result<pb::ValidateVolumeCapabilitiesResponse, Status> {
@@ -283,8 +283,8 @@ fn validate(
 fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result<pb::ListSnapshotsResponse, Status> {
     let mut snapshots = driver.store.snapshots()?;
     let matches_filter = |filter: &str, actual: &str| filter.is_empty() || filter == actual;
-    snapshots.retain(|id, s| {
-        matches_filter(&request.snapshot_id, id) && matches_filter(&request.source_volume_id, &s.volume)
+    snapshots.retain(|id, snapshot| {
+        matches_filter(&request.snapshot_id, id) && matches_filter(&request.source_volume_id, &snapshot.volume)
     });
     let (snapshots, next_token) = paginate(snapshots, &request.starting_token, request.max_entries);
     let entry = |(id, snapshot): (String, Snapshot)| {
@@ -296,13 +296,13 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
 }
 
 /// Returns up to `max` entries that follow `token`, and the token for the next page. A `max` of 0 means no limit.
-pub fn paginate<T>(all: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
+pub fn paginate<T>(entries_by_id: BTreeMap<String, T>, token: &str, max: i32) -> (Vec<(String, T)>, String) {
     let limit = usize::try_from(max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
     // The token is the last ID of the previous page.
-    let mut remaining = all.into_iter().filter(|(id, _)| id.as_str() > token);
+    let mut remaining = entries_by_id.into_iter().filter(|(id, _)| id.as_str() > token);
     let page: Vec<(String, T)> = remaining.by_ref().take(limit).collect();
-    let next = remaining.next().and_then(|_| page.last()).map(|(id, _)| id.clone());
-    (page, next.unwrap_or_default())
+    let next_token = remaining.next().and_then(|_| page.last()).map(|(id, _)| id.clone());
+    (page, next_token.unwrap_or_default())
 }
 
 fn describe_volume(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {

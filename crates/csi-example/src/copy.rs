@@ -11,14 +11,14 @@ use std::path::Path;
 /// # Errors
 /// When something cannot be read or written. The copy is then incomplete.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let mut todo = vec![(from.to_owned(), to.to_owned())];
-    while let Some((from, to)) = todo.pop() {
+    let mut pending_copies = vec![(from.to_owned(), to.to_owned())];
+    while let Some((from, to)) = pending_copies.pop() {
         let metadata = from.symlink_metadata()?;
         if metadata.is_dir() {
             create_dir(&to)?;
             for entry in read_dir(&from)? {
                 let entry = entry?;
-                todo.push((entry.path(), to.join(entry.file_name())));
+                pending_copies.push((entry.path(), to.join(entry.file_name())));
             }
         } else if metadata.is_symlink() {
             symlink(read_link(&from)?, &to)?;

@@ -28,15 +28,15 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates a driver that keeps its volumes in the directory `data`. `is_local` is true if only this node can use
+    /// Creates a driver that keeps its volumes in the directory `data_dir`. `is_local` is true if only this node can use
     /// them.
-    pub fn new(name: &str, node: &str, is_local: bool, data: &Path) -> io::Result<Self> {
+    pub fn new(name: &str, node: &str, is_local: bool, data_dir: &Path) -> io::Result<Self> {
         Ok(Self {
             name: name.into(),
             node: node.into(),
-            store: Store::open(data)?,
+            store: Store::open(data_dir)?,
             is_local,
-            faults: Faults::new(data),
+            faults: Faults::new(data_dir),
         })
     }
 
@@ -76,8 +76,8 @@ impl Driver {
 }
 
 /// Returns the volume capability for a raw block device or for a file system.
-pub fn capability(block: bool, mode: Mode) -> pb::VolumeCapability {
-    let access_type = match block {
+pub fn capability(is_block: bool, mode: Mode) -> pb::VolumeCapability {
+    let access_type = match is_block {
         true => AccessType::Block(BlockVolume {}),
         false => AccessType::Mount(MountVolume::default()),
     };

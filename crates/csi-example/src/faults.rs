@@ -33,8 +33,8 @@ pub struct Faults {
 
 impl Faults {
     /// Creates a reader for the fault files in a driver's directory.
-    pub fn new(data: &Path) -> Self {
-        Self { dir: data.join("faults") }
+    pub fn new(data_dir: &Path) -> Self {
+        Self { dir: data_dir.join("faults") }
     }
 
     /// Returns the fault to inject into a call, if there is one. For a fault that happens only once, removes its file.

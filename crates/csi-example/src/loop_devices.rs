@@ -44,8 +44,8 @@ pub fn attach(file: &Path) -> Result<PathBuf, Status> {
         let free_device = losetup(&[Path::new("-f")])?;
         result = losetup(&[Path::new(&free_device), file]);
     }
-    let missing = || Status::internal(format!("{} has no device", file.display()));
-    result.and_then(|_| device_of(file).ok_or_else(missing))
+    let no_device_error = || Status::internal(format!("{} has no device", file.display()));
+    result.and_then(|_| device_of(file).ok_or_else(no_device_error))
 }
 
 /// Updates the size of a volume's loop device to match its file.

@@ -42,9 +42,9 @@ impl Node for NodeService {
     ) -> RpcResult<pb::NodeUnstageVolumeResponse> {
         let request = request.into_inner();
         let unstage = move |driver: &Driver| {
-            let staging = Path::new(&request.staging_target_path);
+            let staging_path = Path::new(&request.staging_target_path);
             require("staging_target_path", &request.staging_target_path)?;
-            mounts::unmount(staging).map_err(io_error("unmount", staging))?;
+            mounts::unmount(staging_path).map_err(io_error("unmount", staging_path))?;
             if let Ok(content) = driver.store.content_path(&request.volume_id) {
                 loop_devices::detach(&content)?;
             }
@@ -127,8 +127,8 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
     if is_block(request.volume_capability.as_ref())? {
         loop_devices::attach(&content)?;
     } else {
-        let staging = Path::new(&request.staging_target_path);
-        mounts::bind(&content, staging, false).map_err(io_error("mount", staging))?;
+        let staging_path = Path::new(&request.staging_target_path);
+        mounts::bind(&content, staging_path, false).map_err(io_error("mount", staging_path))?;
     }
     Ok(pb::NodeStageVolumeResponse {})
 }
@@ -155,11 +155,11 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
     } else {
         require("staging_target_path", &request.staging_target_path)?;
         content_path(driver, &request.volume_id, capability)?; // Only validates the request.
-        let staging = PathBuf::from(&request.staging_target_path);
-        if !mounts::is_mounted(&staging).map_err(io_error("find the mount on", &staging))? {
+        let staging_path = PathBuf::from(&request.staging_target_path);
+        if !mounts::is_mounted(&staging_path).map_err(io_error("find the mount on", &staging_path))? {
             return Err(Status::failed_precondition("the volume is not staged"));
         }
-        staging
+        staging_path
     };
     let result = if source.is_dir() {
         create_dir_all(target)

@@ -176,8 +176,8 @@ impl Store {
     pub fn create_volume(&self, name: &str, desired: Volume) -> Result<(String, Volume), Status> {
         let (id, _guard) = (id_of(name), self.change_lock.lock());
         if let Ok(existing) = self.volume(&id) {
-            let is_same = existing.block == desired.block && existing.source == desired.source;
-            if is_same && existing.capacity >= desired.capacity {
+            let has_same_mode_and_source = existing.block == desired.block && existing.source == desired.source;
+            if has_same_mode_and_source && existing.capacity >= desired.capacity {
                 return Ok((id, existing));
             }
             return Err(Status::already_exists(format!(
@@ -272,15 +272,16 @@ impl Store {
     ///
     /// # Errors
     /// When the existing snapshot belongs to another volume.
-    pub fn create_snapshot(&self, name: &str, volume: &str) -> Result<(String, Snapshot), Status> {
+    pub fn create_snapshot(&self, name: &str, volume_id: &str) -> Result<(String, Snapshot), Status> {
         let (id, _guard) = (id_of(name), self.change_lock.lock());
         match self.snapshot(&id) {
-            Ok(existing) if existing.volume == volume => return Ok((id, existing)),
+            Ok(existing) if existing.volume == volume_id => return Ok((id, existing)),
             Ok(_) => return Err(Status::already_exists(format!("the snapshot {name:?} belongs to another volume"))),
             Err(_) => {}
         }
-        let (original, content) = (self.volume(volume)?, self.content_path(volume)?);
-        let snapshot = Snapshot { volume: volume.into(), capacity: original.capacity, block: original.block };
+        let (source_volume, content) = (self.volume(volume_id)?, self.content_path(volume_id)?);
+        let snapshot =
+            Snapshot { volume: volume_id.into(), capacity: source_volume.capacity, block: source_volume.block };
         self.create("snapshots", &id, &snapshot, |to| copy(&content, to))?;
         Ok((id, snapshot))
     }

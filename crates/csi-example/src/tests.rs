@@ -24,8 +24,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let driver = Arc::new(Driver::new("d", "n1", false, &dir.path().join("data")).unwrap());
-        Self { controller: ControllerService(driver.clone()), node: NodeService(driver), dir }
+        let fixture = Arc::new(Driver::new("d", "n1", false, &dir.path().join("data")).unwrap());
+        Self { controller: ControllerService(fixture.clone()), node: NodeService(fixture), dir }
     }
 
     fn path(&self, name: &str) -> String {
@@ -76,57 +76,57 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_volume_keeps_its_files_until_it_is_deleted() {
-    let driver = Fixture::new();
-    let (id, target) = (driver.create("v", None).await.unwrap(), driver.path("target"));
-    assert_eq!(driver.create("v", None).await.unwrap(), id);
-    for text in ["", "kept"] {
+    let fixture = Fixture::new();
+    let (id, target) = (fixture.create("v", None).await.unwrap(), fixture.path("target"));
+    assert_eq!(fixture.create("v", None).await.unwrap(), id);
+    for expected_content in ["", "kept"] {
         // Both calls are idempotent.
-        driver.publish(&id, &target).await.unwrap();
-        driver.publish(&id, &target).await.unwrap();
+        fixture.publish(&id, &target).await.unwrap();
+        fixture.publish(&id, &target).await.unwrap();
         let file = Path::new(&target).join("file");
-        assert_eq!(std::fs::read_to_string(&file).unwrap_or_default(), text);
+        assert_eq!(std::fs::read_to_string(&file).unwrap_or_default(), expected_content);
         std::fs::write(&file, "kept").unwrap();
         let request =
             pb::NodeGetVolumeStatsRequest { volume_id: id.clone(), volume_path: target.clone(), ..Default::default() };
-        let stats = driver.node.node_get_volume_stats(Request::new(request)).await.unwrap().into_inner();
+        let stats = fixture.node.node_get_volume_stats(Request::new(request)).await.unwrap().into_inner();
         assert!(stats.usage[0].total > 0 && !stats.volume_condition.unwrap().abnormal);
-        driver.unpublish(&id, &target).await;
-        driver.unpublish(&id, &target).await;
-        assert!(!Path::new(&target).exists() && !is_mounted(Path::new(&driver.path("staging"))).unwrap());
+        fixture.unpublish(&id, &target).await;
+        fixture.unpublish(&id, &target).await;
+        assert!(!Path::new(&target).exists() && !is_mounted(Path::new(&fixture.path("staging"))).unwrap());
     }
     let request = pb::DeleteVolumeRequest { volume_id: id.clone(), ..Default::default() };
-    driver.controller.delete_volume(Request::new(request)).await.unwrap();
-    assert_eq!(driver.publish(&id, &target).await.unwrap_err().code(), Code::NotFound);
-    assert_eq!(driver.publish("../..", &target).await.unwrap_err().code(), Code::NotFound);
+    fixture.controller.delete_volume(Request::new(request)).await.unwrap();
+    assert_eq!(fixture.publish(&id, &target).await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(fixture.publish("../..", &target).await.unwrap_err().code(), Code::NotFound);
 }
 
 #[tokio::test]
 async fn snapshots_and_clones_keep_the_content_from_when_they_were_created() {
-    let driver = Fixture::new();
-    let (id, target) = (driver.create("v", None).await.unwrap(), driver.path("target"));
-    driver.publish(&id, &target).await.unwrap();
+    let fixture = Fixture::new();
+    let (id, target) = (fixture.create("v", None).await.unwrap(), fixture.path("target"));
+    fixture.publish(&id, &target).await.unwrap();
     let file = Path::new(&target).join("file");
     std::fs::write(&file, "old").unwrap();
     let request = pb::CreateSnapshotRequest { name: "s".into(), source_volume_id: id.clone(), ..Default::default() };
-    let snapshot = driver.controller.create_snapshot(Request::new(request)).await.unwrap().into_inner().snapshot;
+    let snapshot = fixture.controller.create_snapshot(Request::new(request)).await.unwrap().into_inner().snapshot;
     let snapshot_id = snapshot.unwrap().snapshot_id;
     std::fs::write(&file, "new").unwrap();
-    let clone = driver.create("clone", Some(ContentSource::Volume(VolumeSource { volume_id: id.clone() }))).await;
-    driver.unpublish(&id, &target).await;
+    let clone = fixture.create("clone", Some(ContentSource::Volume(VolumeSource { volume_id: id.clone() }))).await;
+    fixture.unpublish(&id, &target).await;
 
-    let restored = driver.create("restored", Some(ContentSource::Snapshot(SnapshotSource { snapshot_id }))).await;
+    let restored = fixture.create("restored", Some(ContentSource::Snapshot(SnapshotSource { snapshot_id }))).await;
     for (id, expected) in [(clone.unwrap(), "new"), (restored.unwrap(), "old")] {
-        driver.publish(&id, &target).await.unwrap();
+        fixture.publish(&id, &target).await.unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
-        driver.unpublish(&id, &target).await;
+        fixture.unpublish(&id, &target).await;
     }
-    assert_eq!(driver.create("clone", None).await.unwrap_err().code(), Code::AlreadyExists);
+    assert_eq!(fixture.create("clone", None).await.unwrap_err().code(), Code::AlreadyExists);
 }
 
 #[tokio::test]
 async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
-    let driver = Fixture::new();
-    let id = driver.create("v", None).await.unwrap();
+    let fixture = Fixture::new();
+    let id = fixture.create("v", None).await.unwrap();
     let attach = async |node: &str, mode: Mode| {
         let request = pb::ControllerPublishVolumeRequest {
             volume_id: id.clone(),
@@ -134,7 +134,7 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
             volume_capability: Some(capability(false, mode)),
             ..Default::default()
         };
-        driver.controller.controller_publish_volume(Request::new(request)).await.map(drop).map_err(|e| e.code())
+        fixture.controller.controller_publish_volume(Request::new(request)).await.map(drop).map_err(|e| e.code())
     };
     assert_eq!(attach("n1", Mode::SingleNodeWriter).await, Ok(()));
     assert_eq!(attach("n2", Mode::SingleNodeWriter).await, Err(Code::FailedPrecondition));
@@ -142,8 +142,8 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
     for (node, remaining_nodes) in [("n1", vec!["n2"]), ("", vec![])] {
         let request =
             pb::ControllerUnpublishVolumeRequest { volume_id: id.clone(), node_id: node.into(), ..Default::default() };
-        driver.controller.controller_unpublish_volume(Request::new(request)).await.unwrap();
-        let list = driver.controller.list_volumes(Request::new(pb::ListVolumesRequest::default())).await.unwrap();
+        fixture.controller.controller_unpublish_volume(Request::new(request)).await.unwrap();
+        let list = fixture.controller.list_volumes(Request::new(pb::ListVolumesRequest::default())).await.unwrap();
         assert_eq!(list.into_inner().entries[0].status.as_ref().unwrap().published_node_ids, remaining_nodes);
     }
 }
@@ -152,8 +152,8 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
 fn long_lists_are_paginated() {
     let all = || BTreeMap::from(["a", "b", "c"].map(|id| (id.to_owned(), ())));
     let ids = |token: &str, max: i32| {
-        let (page, next) = paginate(all(), token, max);
-        (page.into_iter().map(|(id, ())| id).collect::<String>(), next)
+        let (page, next_token) = paginate(all(), token, max);
+        (page.into_iter().map(|(id, ())| id).collect::<String>(), next_token)
     };
     assert_eq!(ids("", 0), ("abc".into(), String::new()));
     assert_eq!(ids("", 2), ("ab".into(), "b".into()));

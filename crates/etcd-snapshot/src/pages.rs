@@ -35,7 +35,7 @@ pub(crate) struct Pages<F> {
 impl<F: Read + Seek> Pages<F> {
     /// Opens a database of `size` bytes.
     pub(crate) fn open(mut file: F, size: u64) -> Result<Self, ReadError> {
-        let mut found: Option<Meta> = None;
+        let mut newest_meta: Option<Meta> = None;
         // The second meta page starts one page into the file. The first one, which would tell us the page size, may be
         // damaged, so try every page size.
         for offset in std::iter::once(0).chain(PAGE_SIZES.map(u64::from)) {
@@ -47,9 +47,9 @@ impl<F: Read + Seek> Pages<F> {
             file.read_exact(&mut page)?;
             let meta = Meta::decode(&page[HEADER_SIZE..]);
             let meta = meta.filter(|meta| offset == 0 || offset == u64::from(meta.page_size));
-            found = found.into_iter().chain(meta).max_by_key(|meta| meta.transaction);
+            newest_meta = newest_meta.into_iter().chain(meta).max_by_key(|meta| meta.transaction);
         }
-        let meta = found.filter(|meta| PAGE_SIZES.contains(&meta.page_size)).ok_or(ReadError::NotDatabase)?;
+        let meta = newest_meta.filter(|meta| PAGE_SIZES.contains(&meta.page_size)).ok_or(ReadError::NotDatabase)?;
         let page_size = u64::from(meta.page_size);
         if meta.pages > size / page_size {
             return Err(ReadError::Incomplete);
@@ -70,11 +70,11 @@ impl<F: Read + Seek> Pages<F> {
         }
         // A small bucket is stored inline: its value contains its only page.
         let page = Page::new(value.slice(BUCKET_HEADER_SIZE..))?;
-        Ok(Walk { levels: vec![Level::new(page)], remaining: 0 })
+        Ok(Walk { levels: vec![Level::new(page)], remaining_pages: 0 })
     }
 
     fn walk(&mut self, root: u64) -> Result<Walk, ReadError> {
-        let mut walk = Walk { levels: Vec::new(), remaining: self.count };
+        let mut walk = Walk { levels: Vec::new(), remaining_pages: self.count };
         walk.enter(self, root)?;
         Ok(walk)
     }
@@ -87,13 +87,13 @@ impl<F: Read + Seek> Pages<F> {
         let mut bytes = vec![0; self.page_size as usize];
         self.file.read_exact(&mut bytes)?;
         let header = PageHeader::decode(&bytes).filter(|header| header.id == id).ok_or(ReadError::Damaged)?;
-        let pages = 1 + u64::from(header.overflow);
+        let page_count = 1 + u64::from(header.overflow);
         let limit = if header.page_type == page_type::BRANCH { MAX_BRANCH_SIZE } else { MAX_LEAF_SIZE };
-        if pages > self.count - id || pages * self.page_size > limit {
+        if page_count > self.count - id || page_count * self.page_size > limit {
             return Err(ReadError::Damaged);
         }
         let first_page_size = bytes.len();
-        bytes.resize((pages * self.page_size) as usize, 0);
+        bytes.resize((page_count * self.page_size) as usize, 0);
         self.file.read_exact(&mut bytes[first_page_size..])?;
         Page::new(bytes.into())
     }
@@ -149,7 +149,7 @@ impl Page {
 pub(crate) struct Walk {
     levels: Vec<Level>,
     /// The number of pages that may still be read. This detects cycles: a valid tree contains each page once.
-    remaining: u64,
+    remaining_pages: u64,
 }
 
 struct Level {
@@ -183,7 +183,7 @@ impl Walk {
     fn enter<F: Read + Seek>(&mut self, pages: &mut Pages<F>, id: u64) -> Result<(), ReadError> {
         let page = pages.read(id)?;
         let page_count = 1 + u64::from(page.header.overflow);
-        self.remaining = self.remaining.checked_sub(page_count).ok_or(ReadError::Damaged)?;
+        self.remaining_pages = self.remaining_pages.checked_sub(page_count).ok_or(ReadError::Damaged)?;
         if self.levels.len() == MAX_DEPTH {
             return Err(ReadError::Damaged);
         }

@@ -79,7 +79,7 @@ impl<F: Read + Seek> Snapshot<F> {
     /// `Damaged`, `Incomplete` or `Io`. The iterator can yield the same errors, and ends after the first one.
     pub fn latest_keys(&mut self) -> Result<LatestKeys<'_, F>, ReadError> {
         let walk = bucket(&mut self.pages, KEY_BUCKET)?;
-        Ok(LatestKeys { pages: &mut self.pages, walk, seen: HashSet::new(), last: None })
+        Ok(LatestKeys { pages: &mut self.pages, walk, seen_key_hashes: HashSet::new(), previous_version: None })
     }
 }
 
@@ -89,20 +89,20 @@ pub struct LatestKeys<'a, F> {
     walk: Walk,
     /// The first half of the SHA-256 of each key seen so far. These 16 bytes usually take less memory than the key
     /// itself.
-    seen: HashSet<[u8; 16]>,
-    last: Option<VersionKey>,
+    seen_key_hashes: HashSet<[u8; 16]>,
+    previous_version: Option<VersionKey>,
 }
 
 impl<F: Read + Seek> LatestKeys<'_, F> {
     fn read(&mut self) -> Result<Option<KeyValue>, ReadError> {
         while let Some(element) = self.walk.next(self.pages)? {
             let version = VersionKey::decode(&element.key).ok_or(ReadError::Damaged)?;
-            let is_earlier = self.last.is_none_or(|last| version.revision < last.revision);
+            let is_earlier = self.previous_version.is_none_or(|previous| version.revision < previous.revision);
             let kv = KeyValue::decode(element.value).ok().filter(|_| is_earlier).ok_or(ReadError::Damaged)?;
-            self.last = Some(version);
-            let mut id = [0; 16];
-            id.copy_from_slice(&Sha256::digest(&kv.key)[..16]);
-            if self.seen.insert(id) && !version.is_deleted {
+            self.previous_version = Some(version);
+            let mut key_hash = [0; 16];
+            key_hash.copy_from_slice(&Sha256::digest(&kv.key)[..16]);
+            if self.seen_key_hashes.insert(key_hash) && !version.is_deleted {
                 return Ok(Some(kv));
             }
         }
@@ -133,8 +133,8 @@ fn verify_checksum<F: Read + Seek>(file: &mut F, size: u64) -> Result<(), ReadEr
 
 /// Returns a walk through the bucket called `name`.
 fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, ReadError> {
-    let mut root = pages.root()?;
-    while let Some(element) = root.next(pages)? {
+    let mut root_walk = pages.root()?;
+    while let Some(element) = root_walk.next(pages)? {
         if element.is_bucket && element.key == name.as_bytes() {
             return pages.bucket(&element.value);
         }
@@ -144,13 +144,15 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
 
 /// Returns the store's revision. It can be higher than every key's revision if the latest changes were compacted away.
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
-    let version = |bytes: &[u8]| VersionKey::decode(bytes).ok_or(ReadError::Damaged);
-    let last = bucket(pages, KEY_BUCKET)?.next(pages)?;
-    let mut revision = last.map_or(Ok(0), |last| version(&last.key).map(|version| version.revision.0))?;
-    let mut meta = bucket(pages, META_BUCKET)?;
-    while let Some(element) = meta.next(pages)? {
+    let decode_version = |bytes: &[u8]| VersionKey::decode(bytes).ok_or(ReadError::Damaged);
+    let last_element = bucket(pages, KEY_BUCKET)?.next(pages)?;
+    let mut revision = last_element.map_or(Ok(0), |last_element| {
+        decode_version(&last_element.key).map(|decode_version| decode_version.revision.0)
+    })?;
+    let mut meta_walk = bucket(pages, META_BUCKET)?;
+    while let Some(element) = meta_walk.next(pages)? {
         if COMPACTION_KEYS.iter().any(|name| element.key == name.as_bytes()) {
-            revision = revision.max(version(&element.value)?.revision.0);
+            revision = revision.max(decode_version(&element.value)?.revision.0);
         }
     }
     Ok(revision)

@@ -139,10 +139,10 @@ fn a_corrupted_byte_in_a_database_causes_no_panic_or_extra_keys() {
     let mut file = snapshot(&many_keys(), 40);
     file.truncate(file.len() - CHECKSUM_SIZE);
     for at in 0..file.len() {
-        let change = [1, 0x80, 0xff][at % 3];
-        file[at] ^= change;
+        let flipped_bits = [1, 0x80, 0xff][at % 3];
+        file[at] ^= flipped_bits;
         assert!(read(&file).map_or(0, |keys| keys.len()) <= 40, "{at}");
-        file[at] ^= change;
+        file[at] ^= flipped_bits;
     }
     assert_eq!(read(&file).unwrap().len(), 40);
 }

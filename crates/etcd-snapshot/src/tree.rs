@@ -13,7 +13,7 @@ const MAX_INLINE_SIZE: usize = PAGE_SIZE / 4;
 /// Appends pages to a file.
 pub(crate) struct PageWriter<F: Write> {
     out: BufWriter<F>,
-    next: u64,
+    next_page_id: u64,
 }
 
 impl<F: Read + Write + Seek> PageWriter<F> {
@@ -21,7 +21,7 @@ impl<F: Read + Write + Seek> PageWriter<F> {
     pub(crate) fn new(file: F) -> io::Result<Self> {
         let mut out = BufWriter::with_capacity(1 << 20, file);
         out.write_all(&[0; FIRST_TREE_PAGE as usize * PAGE_SIZE])?;
-        Ok(Self { out, next: FIRST_TREE_PAGE })
+        Ok(Self { out, next_page_id: FIRST_TREE_PAGE })
     }
 
     /// Writes the meta pages and the freelist. Returns the file, positioned at its end.
@@ -29,24 +29,24 @@ impl<F: Read + Write + Seek> PageWriter<F> {
         self.out.seek(SeekFrom::Start(0))?;
         for id in 0..FREELIST {
             let page_size = PAGE_SIZE as u32;
-            let meta = Meta { page_size, root, freelist: FREELIST, pages: self.next, transaction: id };
+            let meta = Meta { page_size, root, freelist: FREELIST, pages: self.next_page_id, transaction: id };
             let header = PageHeader { id, page_type: page_type::META, count: 0, overflow: 0 };
             self.write_page(&header, &meta.encode())?;
         }
         let header = PageHeader { id: FREELIST, page_type: page_type::FREELIST, count: 0, overflow: 0 };
         self.write_page(&header, &[])?;
-        self.out.seek(SeekFrom::Start(self.next * PAGE_SIZE as u64))?;
+        self.out.seek(SeekFrom::Start(self.next_page_id * PAGE_SIZE as u64))?;
         self.out.into_inner().map_err(io::IntoInnerError::into_error)
     }
 }
 
 impl<F: Write> PageWriter<F> {
     fn append(&mut self, node: &Node) -> io::Result<u64> {
-        let id = self.next;
-        let pages = node.size().div_ceil(PAGE_SIZE);
-        let header = PageHeader { overflow: (pages - 1) as u32, ..node.header(id) };
+        let id = self.next_page_id;
+        let page_count = node.size().div_ceil(PAGE_SIZE);
+        let header = PageHeader { overflow: (page_count - 1) as u32, ..node.header(id) };
         self.write_page(&header, &node.body())?;
-        self.next += pages as u64;
+        self.next_page_id += page_count as u64;
         Ok(id)
     }
 
@@ -181,13 +181,13 @@ impl Tree {
 
     /// Writes the rest of the tree, and returns the value that represents the bucket in its parent.
     pub(crate) fn finish_bucket<F: Write>(self, pages: &mut PageWriter<F>) -> io::Result<Vec<u8>> {
-        let inline = match &self.levels[..] {
+        let inline_page = match &self.levels[..] {
             [leaf] if leaf.size() <= MAX_INLINE_SIZE => Some([leaf.header(0).encode(), leaf.body()].concat()),
             _ => None,
         };
-        let root = if inline.is_some() { 0 } else { self.finish(pages)? };
+        let root = if inline_page.is_some() { 0 } else { self.finish(pages)? };
         // The zero is the bucket's sequence number.
         let header = [root, 0].map(u64::to_le_bytes).concat();
-        Ok([header, inline.unwrap_or_default()].concat())
+        Ok([header, inline_page.unwrap_or_default()].concat())
     }
 }

@@ -59,7 +59,7 @@ pub struct SnapshotWriter<F: Write> {
     /// The TTL of each lease in seconds, by lease ID.
     leases: BTreeMap<i64, i64>,
     /// The revision of the last key that was added, and that key's position among the changes in the revision.
-    last: (i64, i64),
+    last_revision: (i64, i64),
 }
 
 impl<F: Read + Write + Seek> SnapshotWriter<F> {
@@ -68,7 +68,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// # Errors
     /// `Io`.
     pub fn new(file: F) -> Result<Self, WriteError> {
-        Ok(Self { pages: PageWriter::new(file)?, keys: Tree::new(), leases: BTreeMap::new(), last: (0, 0) })
+        Ok(Self { pages: PageWriter::new(file)?, keys: Tree::new(), leases: BTreeMap::new(), last_revision: (0, 0) })
     }
 
     /// Adds the latest version of a key. Keys must be sorted by `mod_revision`; several keys can share a revision.
@@ -76,8 +76,8 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// # Errors
     /// `Order`, `TooLarge` or `Io`.
     pub fn put(&mut self, kv: &KeyValue) -> Result<(), WriteError> {
-        let (revision, position) = self.last;
-        self.last = match kv.mod_revision.cmp(&revision) {
+        let (revision, position) = self.last_revision;
+        self.last_revision = match kv.mod_revision.cmp(&revision) {
             Ordering::Greater => (kv.mod_revision, 0),
             Ordering::Equal if revision > 0 => (revision, position + 1),
             _ => return Err(WriteError::Order),
@@ -85,7 +85,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         if kv.key.len().saturating_add(kv.value.len()) > MAX_KEY_VALUE_SIZE {
             return Err(WriteError::TooLarge);
         }
-        let key = VersionKey { revision: self.last, is_deleted: false }.encode();
+        let key = VersionKey { revision: self.last_revision, is_deleted: false }.encode();
         Ok(self.keys.insert(&mut self.pages, &key, &kv.encode_to_vec(), 0)?)
     }
 
@@ -100,7 +100,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// # Errors
     /// `Order` if a key has a higher revision, or `Io`.
     pub fn finish(self, revision: i64) -> Result<F, WriteError> {
-        if revision < self.last.0 {
+        if revision < self.last_revision.0 {
             return Err(WriteError::Order);
         }
         let Self { mut pages, keys, leases, .. } = self;
@@ -127,12 +127,12 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
 /// configuration.
 fn meta_tree<F: Write>(pages: &mut PageWriter<F>, revision: i64) -> io::Result<Tree> {
     let position = RAFT_POSITION.to_be_bytes();
-    let compacted = VersionKey { revision: (revision.max(FIRST_REVISION), 0), is_deleted: false }.encode();
+    let compacted_revision = VersionKey { revision: (revision.max(FIRST_REVISION), 0), is_deleted: false }.encode();
     let entries: [(&str, &[u8]); 5] = [
         ("confState", br#"{"voters":[1],"auto_leave":false}"#),
         ("consistent_index", &position),
-        (COMPACTION_KEYS[0], &compacted),
-        (COMPACTION_KEYS[1], &compacted),
+        (COMPACTION_KEYS[0], &compacted_revision),
+        (COMPACTION_KEYS[1], &compacted_revision),
         ("term", &position),
     ];
     let mut tree = Tree::new();

@@ -163,12 +163,12 @@ impl Keyspace {
     /// # Errors
     /// `PermissionDenied` if the transaction writes Kubernetes objects.
     pub(crate) fn permissions_to_run(&self, txn: &TxnRequest) -> Result<Permissions, Status> {
-        let read = |key: &Bytes, end: &Bytes| self.permissions_to_read(&KeyRange::new(key, end));
-        let compare_permissions = |compare: &Compare| read(&compare.key, &compare.range_end);
+        let read_permissions = |key: &Bytes, end: &Bytes| self.permissions_to_read(&KeyRange::new(key, end));
+        let compare_permissions = |compare: &Compare| read_permissions(&compare.key, &compare.range_end);
         let mut needed: Permissions = txn.compare.iter().flat_map(compare_permissions).collect();
         for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
             needed.extend(match operation {
-                Operation::Range(range) => read(&range.key, &range.range_end),
+                Operation::Range(range) => read_permissions(&range.key, &range.range_end),
                 Operation::Put(put) => permissions_to_write(&KeyRange::new(&put.key, &Bytes::new()), put.prev_kv)?,
                 Operation::DeleteRange(delete) => {
                     permissions_to_write(&KeyRange::new(&delete.key, &delete.range_end), delete.prev_kv)?
@@ -186,6 +186,6 @@ fn permissions_to_write(range: &KeyRange, prev_kv: bool) -> Result<Permissions, 
         let reason = "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API";
         return Err(error::PERMISSION_DENIED.because(reason));
     }
-    let read = prev_kv.then_some(Permission::ReadKeys);
-    Ok(std::iter::once(Permission::WriteKeys).chain(read).collect())
+    let read_permission = prev_kv.then_some(Permission::ReadKeys);
+    Ok(std::iter::once(Permission::WriteKeys).chain(read_permission).collect())
 }

@@ -79,7 +79,7 @@ pub(crate) struct Api {
     pub(crate) stop: CancellationToken,
     objects: Arc<dyn Objects>,
     /// Limits how many blocking threads long requests use, because the Kubernetes API shares the thread pool.
-    long_requests: Arc<Semaphore>,
+    long_request_permits: Arc<Semaphore>,
 }
 
 impl Api {
@@ -96,7 +96,7 @@ impl Api {
             watch_permits: Arc::new(Semaphore::new(MAX_WATCHES)),
             stop,
             objects: dependencies.objects,
-            long_requests: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),
+            long_request_permits: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),
         }
     }
 
@@ -147,7 +147,7 @@ impl Api {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        let permit = self.long_requests.clone().acquire_owned().await;
+        let permit = self.long_request_permits.clone().acquire_owned().await;
         let work = move |api: &Self| {
             let _permit = permit;
             work(api)

@@ -27,7 +27,7 @@ const MAX_HANDSHAKES: usize = 1_024;
 const MAX_CONNECTIONS: usize = 1_024;
 
 /// Delay after a failed attempt to accept a connection. The usual cause is a lack of file descriptors.
-const ACCEPT_DELAY: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A TLS connection with the client's certificates.
 #[derive(Debug)]
@@ -62,16 +62,18 @@ async fn accept_loop(
             accepted = listener.accept() => accepted,
             () = sender.closed() => return,
         };
-        let Ok((stream, from)) = accepted else {
-            tokio::time::sleep(ACCEPT_DELAY).await;
+        let Ok((stream, client_address)) = accepted else {
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
         let (acceptor, sender, permits) = (acceptor.clone(), sender.clone(), permits.clone());
         handshakes.spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
                 Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept a connection from an etcd client"),
-                Err(_) => tracing::debug!(%from, "the TLS handshake with an etcd client timed out"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%client_address, %error, "cannot accept a connection from an etcd client")
+                }
+                Err(_) => tracing::debug!(%client_address, "the TLS handshake with an etcd client timed out"),
             }
         });
     }

@@ -111,8 +111,8 @@ impl KeyRange {
     /// Returns true if the range can contain keys outside `/registry/`.
     pub(crate) fn has_non_object_keys(&self) -> bool {
         let objects = Self::objects();
-        let is_inside = self.start >= objects.start && !self.end.is_empty() && self.end <= objects.end;
-        !self.is_empty() && !is_inside
+        let is_within_objects = self.start >= objects.start && !self.end.is_empty() && self.end <= objects.end;
+        !self.is_empty() && !is_within_objects
     }
 
     /// Returns the intersection of two ranges, or `None` if it is empty.
@@ -198,19 +198,19 @@ pub(crate) struct Keyspace {
     /// The sections that cover all keys visible to clients, in client key order.
     sections: Vec<Section>,
     /// The store prefix and client prefix of each resource for which they differ, sorted by store prefix.
-    renamed: Vec<(Bytes, Bytes)>,
-    confidential: Vec<KeyRange>,
+    renamed_prefixes: Vec<(Bytes, Bytes)>,
+    confidential_ranges: Vec<KeyRange>,
 }
 
 impl Keyspace {
     /// Creates the keyspace of a store with these built-in resources.
     pub(crate) fn new(resources: &[ResourceKeys]) -> Self {
-        let mut renamed: Vec<_> = resources.iter().map(|r| (r.store.clone(), r.etcd.clone())).collect();
-        renamed.retain(|(stored, etcd)| stored != etcd);
-        renamed.sort();
-        let confidential = resources.iter().filter(|r| r.is_confidential);
-        let confidential = confidential.map(|r| KeyRange::with_prefix(&r.etcd)).collect();
-        Self { sections: sections(&renamed), renamed, confidential }
+        let mut renamed_prefixes: Vec<_> = resources.iter().map(|r| (r.store.clone(), r.etcd.clone())).collect();
+        renamed_prefixes.retain(|(stored, client)| stored != client);
+        renamed_prefixes.sort();
+        let confidential_ranges = resources.iter().filter(|r| r.is_confidential);
+        let confidential_ranges = confidential_ranges.map(|r| KeyRange::with_prefix(&r.etcd)).collect();
+        Self { sections: sections(&renamed_prefixes), renamed_prefixes, confidential_ranges }
     }
 
     /// Returns the store key for a client key outside `/registry/`.
@@ -223,10 +223,10 @@ impl Keyspace {
         if stored.starts_with(NON_OBJECT_PREFIX) {
             return Some(stored.slice(NON_OBJECT_PREFIX.len()..));
         }
-        let next_index = self.renamed.partition_point(|(prefix, _)| prefix <= stored);
-        let nearest = next_index.checked_sub(1).and_then(|index| self.renamed.get(index));
+        let next_index = self.renamed_prefixes.partition_point(|(prefix, _)| prefix <= stored);
+        let nearest = next_index.checked_sub(1).and_then(|index| self.renamed_prefixes.get(index));
         match nearest.filter(|(prefix, _)| stored.starts_with(prefix)) {
-            Some((prefix, etcd)) => Some(join(etcd, &stored[prefix.len()..])),
+            Some((prefix, client_prefix)) => Some(join(client_prefix, &stored[prefix.len()..])),
             None => stored.starts_with(OBJECT_PREFIX).then(|| stored.clone()),
         }
     }
@@ -248,38 +248,39 @@ impl Keyspace {
         let mut prefix: Option<Bytes> = None;
         for bound in self.parts(range).flat_map(|(_, start, end)| [start, end]) {
             let candidate = prefix.get_or_insert_with(|| bound.clone());
-            let common = candidate.iter().zip(&bound).take_while(|(a, b)| a == b).count();
-            candidate.truncate(common);
+            let common_length = candidate.iter().zip(&bound).take_while(|(a, b)| a == b).count();
+            candidate.truncate(common_length);
         }
         prefix.unwrap_or_else(|| Bytes::from_static(NON_OBJECT_PREFIX))
     }
 
     /// Returns up to `limit` entries in a range, read from `view`. A `limit` of 0 means no limit.
     pub(crate) fn select(&self, view: &dyn View, range: &KeyRange, limit: usize) -> Selection {
-        let mut found = Selection::default();
+        let mut selection = Selection::default();
         for (section, start, end) in self.parts(range) {
-            if limit > 0 && found.entries.len() >= limit {
-                found.count += view.count(&start, &end);
+            if limit > 0 && selection.entries.len() >= limit {
+                selection.count += view.count(&start, &end);
                 continue;
             }
-            let (page, more) = view.range(&start, &end, limit.saturating_sub(found.entries.len()));
-            found.count += if more { view.count(&start, &end) } else { page.len() };
-            found.entries.extend(page.into_iter().map(|kv| Entry { key: section.to_client(&kv.key), kv }));
+            let (page, has_more) = view.range(&start, &end, limit.saturating_sub(selection.entries.len()));
+            selection.count += if has_more { view.count(&start, &end) } else { page.len() };
+            selection.entries.extend(page.into_iter().map(|kv| Entry { key: section.to_client(&kv.key), kv }));
         }
-        found
+        selection
     }
 
     /// Returns the entries in a range, with `changes` applied.
     pub(crate) fn select_with_changes(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
-        let before = self.select(view, range, 0).entries;
-        let mut found: BTreeMap<Bytes, Entry> = before.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
+        let stored_entries = self.select(view, range, 0).entries;
+        let mut entries_by_key: BTreeMap<Bytes, Entry> =
+            stored_entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         for (key, change) in changes.iter().filter(|(key, _)| range.contains(key)) {
             match change {
-                Some(entry) => drop(found.insert(key.clone(), entry.clone())),
-                None => drop(found.remove(key)),
+                Some(entry) => drop(entries_by_key.insert(key.clone(), entry.clone())),
+                None => drop(entries_by_key.remove(key)),
             }
         }
-        let entries: Vec<Entry> = found.into_values().collect();
+        let entries: Vec<Entry> = entries_by_key.into_values().collect();
         Selection { count: entries.len(), entries }
     }
 
@@ -296,12 +297,12 @@ impl Keyspace {
 
     /// Returns true if the range can contain objects that are encrypted at rest.
     pub(crate) fn has_confidential_objects(&self, range: &KeyRange) -> bool {
-        self.confidential.iter().any(|keys| range.intersect(keys).is_some())
+        self.confidential_ranges.iter().any(|keys| range.intersect(keys).is_some())
     }
 }
 
-/// Divides the client keys into sections. `renamed` contains pairs of store prefix and client prefix.
-fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
+/// Divides the client keys into sections. `renamed_prefixes` contains pairs of store prefix and client prefix.
+fn sections(renamed_prefixes: &[(Bytes, Bytes)]) -> Vec<Section> {
     let unrenamed_section = |start: Bytes, end: Bytes, stored_prefix: &'static [u8]| Section {
         keys: KeyRange { start, end },
         prefix: Bytes::new(),
@@ -309,7 +310,7 @@ fn sections(renamed: &[(Bytes, Bytes)]) -> Vec<Section> {
     };
     // Each client prefix maps to its store prefix. The store prefixes map to `None`, which hides them from clients.
     let mut prefixes: Vec<(&Bytes, Option<&Bytes>)> =
-        renamed.iter().flat_map(|(stored, etcd)| [(etcd, Some(stored)), (stored, None)]).collect();
+        renamed_prefixes.iter().flat_map(|(stored, client)| [(client, Some(stored)), (stored, None)]).collect();
     prefixes.sort();
     let KeyRange { start, end } = KeyRange::objects();
     let mut sections = vec![unrenamed_section(Bytes::new(), start.clone(), NON_OBJECT_PREFIX)];

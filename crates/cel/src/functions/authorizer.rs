@@ -1,6 +1,6 @@
 //! The `authorizer` variable in admission policies: `authorizer.group('apps').resource('deployments').check('create')`.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -86,7 +86,7 @@ pub const AUTHORIZER: crate::Type = crate::Type::Opaque("kubernetes.authorizatio
 /// The type of the variable `authorizer.requestResource`.
 pub const RESOURCE_CHECK: crate::Type = crate::Type::Opaque("kubernetes.authorization.ResourceCheck");
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     (".path(Authorizer, string) -> PathCheck", Cost::Fixed(1), path),
     (".group(Authorizer, string) -> GroupCheck", Cost::Fixed(1), group),
     (".serviceAccount(Authorizer, string, string) -> Authorizer", Cost::Fixed(1), service_account),
@@ -121,8 +121,8 @@ pub(super) const TABLE: &[Row] = &[
 /// The cost of an access check. It is so high that at most two checks fit within an expression's cost limit.
 const CHECK_COST: u64 = 350_000;
 
-fn to_cel_value<'a>(check: AuthorizerValue<'a>) -> Result<Value<'a>> {
-    Ok(Value::Check(Arc::new(check)))
+fn to_cel_value<'a>(value: AuthorizerValue<'a>) -> Result<Value<'a>> {
+    Ok(Value::Check(Arc::new(value)))
 }
 
 fn as_authorizer_value<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
@@ -130,7 +130,7 @@ fn as_authorizer_value<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerVal
 }
 
 fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(path) => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver, Value::String(path) => match as_authorizer_value(receiver)? {
         AuthorizerValue::Start(authorizer, attributes) if !path.is_empty() => {
             let attributes = AccessAttributes { path: Some(path.to_string()), ..attributes.clone() };
             to_cel_value(AuthorizerValue::Path(*authorizer, attributes))
@@ -141,7 +141,7 @@ fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(group) => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver, Value::String(group) => match as_authorizer_value(receiver)? {
         AuthorizerValue::Start(authorizer, attributes) => {
             let attributes = AccessAttributes { group: group.to_string(), ..attributes.clone() };
             to_cel_value(AuthorizerValue::Group(*authorizer, attributes))
@@ -151,10 +151,10 @@ fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let [check, Value::String(namespace), Value::String(name)] = arguments else {
+    let [receiver, Value::String(namespace), Value::String(name)] = arguments else {
         return Err(EvalError::NoSuchOverload);
     };
-    let AuthorizerValue::Start(authorizer, attributes) = as_authorizer_value(check)? else {
+    let AuthorizerValue::Start(authorizer, attributes) = as_authorizer_value(receiver)? else {
         return Err(EvalError::NoSuchOverload);
     };
     for (field, text) in [("namespace", namespace), ("name", name)] {
@@ -167,7 +167,7 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(resource) => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver, Value::String(resource) => match as_authorizer_value(receiver)? {
         AuthorizerValue::Group(authorizer, attributes) => {
             let attributes = AccessAttributes { resource: resource.to_string(), ..attributes.clone() };
             to_cel_value(AuthorizerValue::Resource(*authorizer, attributes))
@@ -177,7 +177,7 @@ fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn set_attribute<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, String)) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(text) => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver, Value::String(text) => match as_authorizer_value(receiver)? {
         AuthorizerValue::Resource(authorizer, attributes) => {
             let mut attributes = attributes.clone();
             set(&mut attributes, text.to_string());
@@ -188,7 +188,7 @@ fn set_attribute<'a>(arguments: &[Value<'a>], set: fn(&mut AccessAttributes, Str
 }
 
 fn check<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    arguments!(arguments, check, Value::String(verb) => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver, Value::String(verb) => match as_authorizer_value(receiver)? {
         AuthorizerValue::Path(authorizer, attributes) | AuthorizerValue::Resource(authorizer, attributes) => {
             to_cel_value(AuthorizerValue::Decision(authorizer.check(attributes, verb)))
         }
@@ -197,7 +197,7 @@ fn check<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn decision<'v>(arguments: &'v [Value<'_>]) -> Result<&'v Decision> {
-    arguments!(arguments, check => match as_authorizer_value(check)? {
+    arguments!(arguments, receiver => match as_authorizer_value(receiver)? {
         AuthorizerValue::Decision(decision) => Ok(decision),
         _ => Err(EvalError::NoSuchOverload),
     })

@@ -1,13 +1,13 @@
 //! `size` and conversions between types.
 
-use super::{Row, time};
+use super::{OverloadSpec, time};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("size(string) -> int", Cost::Fixed(1), size),
     (".size(string) -> int", Cost::Fixed(1), size),
     ("size(bytes) -> int", Cost::Fixed(1), size),
@@ -99,8 +99,8 @@ pub(crate) fn from_base64<'a>(text: &str) -> Result<Value<'a>> {
     Ok(Value::Bytes(bytes?.into()))
 }
 
-fn parse_number<T: std::str::FromStr>(text: &str, function: &str) -> Result<T> {
-    text.parse().map_err(|_| EvalError::new(format!("strconv.{function}: parsing {text:?}: invalid syntax")))
+fn parse_number<T: std::str::FromStr>(text: &str, go_function: &str) -> Result<T> {
+    text.parse().map_err(|_| EvalError::new(format!("strconv.{go_function}: parsing {text:?}: invalid syntax")))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a double holds the nearest value, as in Kubernetes")]
@@ -177,6 +177,6 @@ pub(super) fn double_text(double: f64) -> String {
     if (-4..6).contains(&exponent) {
         return double.to_string();
     }
-    let digits = scientific.split('e').next().unwrap_or_default();
-    format!("{digits}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs())
+    let mantissa = scientific.split('e').next().unwrap_or_default();
+    format!("{mantissa}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.abs())
 }

@@ -2,7 +2,7 @@
 //! `optional.none()` if the string is valid.
 
 use super::url::Url;
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::Result;
 use crate::value::Value;
@@ -21,8 +21,8 @@ pub struct Format {
 }
 
 /// Validates a name prefix, such as a `generateName`. Unlike a complete name, it may end with a dash.
-fn validate_prefix(text: &str, check: fn(&str) -> Vec<String>) -> Vec<String> {
-    check(text.strip_suffix('-').filter(|rest| !rest.is_empty()).unwrap_or(text))
+fn validate_prefix(text: &str, validate_name: fn(&str) -> Vec<String>) -> Vec<String> {
+    validate_name(text.strip_suffix('-').filter(|rest| !rest.is_empty()).unwrap_or(text))
 }
 
 fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
@@ -30,8 +30,8 @@ fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
 }
 
 fn is_uuid(text: &str) -> bool {
-    let lengths = text.split('-').map(str::len).collect::<Vec<_>>();
-    let has_valid_lengths = matches!(lengths[..], [8, 4, 4, 4, 12] | [32]);
+    let group_lengths = text.split('-').map(str::len).collect::<Vec<_>>();
+    let has_valid_lengths = matches!(group_lengths[..], [8, 4, 4, 4, 12] | [32]);
     has_valid_lengths && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
 }
 
@@ -83,7 +83,7 @@ fn builtin_format<'a>(name: &str) -> Result<Value<'a>> {
     find_format(name).ok_or(crate::error::EvalError::NoSuchOverload)
 }
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     (".validate(NamedFormat, string) -> optional(list(string))", Cost::Validate, |a| {
         arguments!(a, Value::Format(format), Value::String(text) => {
             let problems: Vec<_> = (format.validate)(text).into_iter().map(Value::text).collect();

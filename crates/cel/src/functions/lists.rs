@@ -1,7 +1,7 @@
 //! List and set functions.
 
 use super::operators::add;
-use super::{Row, arguments, check_list_length};
+use super::{OverloadSpec, arguments, check_list_length};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::{List, Value};
@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 /// Generates a table entry for each type whose values are ordered. Each entry's signature is the concatenation of
 /// `$before`, the type's name and `$after`.
-macro_rules! rows_for_ordered_types {
+macro_rules! overloads_for_ordered_types {
     ($before:literal, $after:literal, $cost:expr, $run:expr) => {
         &[
             (concat!($before, "int", $after), $cost, $run),
@@ -24,9 +24,9 @@ macro_rules! rows_for_ordered_types {
     };
 }
 
-pub(super) const IS_SORTED: &[Row] =
-    rows_for_ordered_types!(".isSorted(list(", ")) -> bool", Cost::Traverse, is_sorted);
-pub(super) const SORT: &[Row] = &[
+pub(super) const IS_SORTED: &[OverloadSpec] =
+    overloads_for_ordered_types!(".isSorted(list(", ")) -> bool", Cost::Traverse, is_sorted);
+pub(super) const SORT: &[OverloadSpec] = &[
     (".sort(list(int)) -> list(int)", Cost::SelfCompare, sort),
     (".sort(list(uint)) -> list(uint)", Cost::SelfCompare, sort),
     (".sort(list(double)) -> list(double)", Cost::SelfCompare, sort),
@@ -36,10 +36,10 @@ pub(super) const SORT: &[Row] = &[
     (".sort(list(string)) -> list(string)", Cost::SelfCompare, sort),
     (".sort(list(bytes)) -> list(bytes)", Cost::SelfCompare, sort),
 ];
-pub(super) const SORT_BY: &[Row] =
-    rows_for_ordered_types!(".@sortByAssociatedKeys(list(T), list(", ")) -> list(T)", Cost::SelfCompare, sort_by);
+pub(super) const SORT_BY: &[OverloadSpec] =
+    overloads_for_ordered_types!(".@sortByAssociatedKeys(list(T), list(", ")) -> list(T)", Cost::SelfCompare, sort_by);
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     (".sum(list(int)) -> int", Cost::Traverse, |a| sum(a, Value::Int(0))),
     (".sum(list(uint)) -> uint", Cost::Traverse, |a| sum(a, Value::Uint(0))),
     (".sum(list(double)) -> double", Cost::Traverse, |a| sum(a, Value::Double(0.0))),
@@ -115,9 +115,9 @@ fn min<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     min_or_max(arguments, "min", Ordering::Greater)
 }
 
-fn min_or_max<'a>(arguments: &[Value<'a>], name: &str, replace_best_if: Ordering) -> Result<Value<'a>> {
+fn min_or_max<'a>(arguments: &[Value<'a>], function: &str, replace_best_if: Ordering) -> Result<Value<'a>> {
     let mut items = items(arguments)?.into_iter();
-    let mut best = items.next().ok_or_else(|| EvalError::new(format!("{name} called on empty list")))?;
+    let mut best = items.next().ok_or_else(|| EvalError::new(format!("{function} called on empty list")))?;
     for item in items {
         if best.compare(&item)? == Some(replace_best_if) {
             best = item;
@@ -130,18 +130,18 @@ fn index_value<'a>(index: usize) -> Value<'a> {
     Value::Int(i64::try_from(index).unwrap_or(i64::MAX))
 }
 
-fn index_of<'a>(arguments: &[Value<'a>], last: bool) -> Result<Value<'a>> {
+fn index_of<'a>(arguments: &[Value<'a>], find_last: bool) -> Result<Value<'a>> {
     let [Value::List(list), target] = arguments else { return Err(EvalError::NoSuchOverload) };
-    let mut found = Value::Int(-1);
+    let mut found_index = Value::Int(-1);
     for (index, item) in list.iter().enumerate() {
         if item?.equals(target)? {
-            found = index_value(index);
-            if !last {
+            found_index = index_value(index);
+            if !find_last {
                 break;
             }
         }
     }
-    Ok(found)
+    Ok(found_index)
 }
 
 fn slice<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -168,9 +168,9 @@ fn flatten<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         _ => return Err(EvalError::NoSuchOverload),
     };
     let Ok(depth) = u64::try_from(depth) else { return Err(EvalError::new("level must be non-negative")) };
-    let mut flat = Vec::new();
-    flatten_into(list, depth, &mut flat)?;
-    Ok(Value::list(flat))
+    let mut flat_items = Vec::new();
+    flatten_into(list, depth, &mut flat_items)?;
+    Ok(Value::list(flat_items))
 }
 
 fn flatten_into<'a>(list: &List<'a>, depth: u64, out: &mut Vec<Value<'a>>) -> Result<()> {
@@ -212,17 +212,17 @@ fn sorted_by_keys<'a>(items: Vec<Value<'a>>, keys: Vec<Value<'a>>) -> Result<Val
 }
 
 fn distinct<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let mut unique: Vec<Value<'a>> = Vec::new();
+    let mut unique_items: Vec<Value<'a>> = Vec::new();
     for item in items(arguments)? {
-        let mut seen = false;
-        for other in &unique {
-            seen = seen || item.equals(other)?;
+        let mut is_duplicate = false;
+        for other in &unique_items {
+            is_duplicate = is_duplicate || item.equals(other)?;
         }
-        if !seen {
-            unique.push(item);
+        if !is_duplicate {
+            unique_items.push(item);
         }
     }
-    Ok(Value::list(unique))
+    Ok(Value::list(unique_items))
 }
 
 fn reverse<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

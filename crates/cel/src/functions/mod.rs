@@ -28,9 +28,9 @@ pub(crate) type Implementation = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
 
 /// The signature, cost and implementation of an overload. A signature that begins with a dot declares a method, whose
 /// receiver is the first parameter. A single capital letter is a type variable.
-pub(crate) type Row = (&'static str, Cost, Implementation);
+pub(crate) type OverloadSpec = (&'static str, Cost, Implementation);
 
-/// A `Row` with its signature parsed.
+/// A `OverloadSpec` with its signature parsed.
 #[derive(Debug)]
 pub(crate) struct Overload {
     pub function: &'static str,
@@ -43,7 +43,7 @@ pub(crate) struct Overload {
 
 static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
     let mut table: HashMap<_, Vec<_>> = HashMap::new();
-    let row_lists = [
+    let spec_lists = [
         operators::TABLE,
         operators::LESS,
         operators::LESS_OR_EQUAL,
@@ -65,8 +65,8 @@ static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| 
         semver::TABLE,
         authorizer::TABLE,
     ];
-    for row in row_lists.into_iter().flatten() {
-        let overload = parse_row(row);
+    for spec in spec_lists.into_iter().flatten() {
+        let overload = parse_spec(spec);
         table.entry(overload.function).or_default().push(overload);
     }
     table
@@ -77,8 +77,8 @@ pub(crate) fn overloads(name: &str) -> &'static [Overload] {
     TABLE.get(name).map_or(&[], Vec::as_slice)
 }
 
-fn parse_row(row: &'static Row) -> Overload {
-    let (signature, cost, run) = *row;
+fn parse_spec(spec: &'static OverloadSpec) -> Overload {
+    let (signature, cost, run) = *spec;
     let mut parts = signature.splitn(2, " -> ");
     let (call, result) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (name, parameters) = call.split_once('(').unwrap_or((call, ")"));
@@ -111,15 +111,15 @@ fn parse_types(text: &'static str) -> Vec<Type> {
 fn parse_type(text: &'static str) -> Type {
     if let Some((name, inner)) = text.strip_suffix(')').and_then(|text| text.split_once('(')) {
         let mut inner = parse_types(inner).into_iter();
-        let mut next = || inner.next().unwrap_or(Type::Dyn);
+        let mut next_parameter = || inner.next().unwrap_or(Type::Dyn);
         return match name {
-            "list" => Type::list(next()),
+            "list" => Type::list(next_parameter()),
             "map" => {
-                let key = next();
-                Type::map(key, next())
+                let key = next_parameter();
+                Type::map(key, next_parameter())
             }
-            "optional" => Type::optional(next()),
-            _ => Type::Type(std::sync::Arc::new(next())),
+            "optional" => Type::optional(next_parameter()),
+            _ => Type::Type(std::sync::Arc::new(next_parameter())),
         };
     }
     match text {
@@ -217,10 +217,10 @@ mod tests {
 
     #[test]
     fn no_function_has_duplicate_overloads() {
-        for rows in TABLE.values() {
-            for (i, a) in rows.iter().enumerate() {
-                let same = |b: &&Overload| a.is_method == b.is_method && a.parameters == b.parameters;
-                assert!(!rows[i + 1..].iter().any(|b| same(&b)), "{}: {:?}", a.function, a.parameters);
+        for overloads in TABLE.values() {
+            for (i, a) in overloads.iter().enumerate() {
+                let is_duplicate = |b: &&Overload| a.is_method == b.is_method && a.parameters == b.parameters;
+                assert!(!overloads[i + 1..].iter().any(|b| is_duplicate(&b)), "{}: {:?}", a.function, a.parameters);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! IP addresses and CIDRs. IPv4-mapped IPv6 addresses, zones and leading zeros are rejected.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("ip(string) -> IP", Cost::Scan, |a| arguments!(a, Value::String(text) => parse_address(text).map(Value::Ip))),
     (
         "isIP(string) -> bool",
@@ -89,8 +89,8 @@ fn is_link_local_unicast(ip: &IpAddr) -> bool {
 }
 
 fn is_global_unicast(ip: &IpAddr) -> bool {
-    let broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
-    !(broadcast || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local_unicast(ip))
+    let is_broadcast = matches!(ip, IpAddr::V4(ip) if ip.is_broadcast());
+    !(is_broadcast || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local_unicast(ip))
 }
 
 fn parse_address(text: &str) -> Result<IpAddr> {

@@ -1,7 +1,7 @@
 //! Operators. `&&`, `||`, `?:` and indexing are evaluated directly in `eval`; their table entries exist only for the
 //! type checker.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -9,7 +9,7 @@ use jiff::SignedDuration;
 use jiff::tz::Offset;
 use std::cmp::Ordering;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("_?_:_(bool, A, A) -> A", Cost::Conditional, handled_in_eval),
     ("_&&_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
     ("_||_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
@@ -75,10 +75,10 @@ macro_rules! comparison {
     };
 }
 
-pub(super) const LESS: &[Row] = comparison!("_<_", Ordering::is_lt);
-pub(super) const LESS_OR_EQUAL: &[Row] = comparison!("_<=_", Ordering::is_le);
-pub(super) const GREATER: &[Row] = comparison!("_>_", Ordering::is_gt);
-pub(super) const GREATER_OR_EQUAL: &[Row] = comparison!("_>=_", Ordering::is_ge);
+pub(super) const LESS: &[OverloadSpec] = comparison!("_<_", Ordering::is_lt);
+pub(super) const LESS_OR_EQUAL: &[OverloadSpec] = comparison!("_<=_", Ordering::is_le);
+pub(super) const GREATER: &[OverloadSpec] = comparison!("_>_", Ordering::is_gt);
+pub(super) const GREATER_OR_EQUAL: &[OverloadSpec] = comparison!("_>=_", Ordering::is_ge);
 
 /// A placeholder implementation for the operators that `eval` evaluates itself.
 fn handled_in_eval<'a>(_: &[Value<'a>]) -> Result<Value<'a>> {

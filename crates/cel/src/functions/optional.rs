@@ -1,12 +1,12 @@
 //! Optional values. `or` and `orValue` are evaluated directly in `eval`, which skips the fallback if it is not needed;
 //! their table entries exist only for the type checker.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("optional.of(A) -> optional(A)", Cost::Fixed(1), |a| arguments!(a, a => Ok(Value::some(a.clone())))),
     ("optional.none() -> optional(A)", Cost::Fixed(1), |_| Ok(Value::Optional(None))),
     (

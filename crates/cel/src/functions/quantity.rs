@@ -1,6 +1,6 @@
 //! Resource quantities, such as `100m` or `2Gi`.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -8,7 +8,7 @@ use kybern_api::meta::quantity::Quantity;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("quantity(string) -> Quantity", Cost::Scan, quantity),
     (
         "isQuantity(string) -> bool",
@@ -57,11 +57,11 @@ fn compare(arguments: &[Value<'_>]) -> Result<Ordering> {
     arguments!(arguments, Value::Quantity(a), Value::Quantity(b) => Ok(a.cmp(b)))
 }
 
-fn combine<'a>(arguments: &[Value<'a>], run: fn(Quantity, Quantity) -> Quantity) -> Result<Value<'a>> {
+fn combine<'a>(arguments: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Result<Value<'a>> {
     let (a, b) = match arguments {
         [Value::Quantity(a), Value::Quantity(b)] => (**a, **b),
         [Value::Quantity(a), Value::Int(b)] => (**a, Quantity::from_int(*b)),
         _ => return Err(EvalError::NoSuchOverload),
     };
-    Ok(Value::Quantity(Arc::new(run(a, b))))
+    Ok(Value::Quantity(Arc::new(operation(a, b))))
 }

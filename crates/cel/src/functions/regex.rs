@@ -1,6 +1,6 @@
 //! Regular expressions with RE2's syntax, run by the `regex` crate.
 
-use super::Row;
+use super::OverloadSpec;
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Maximum size of a compiled regular expression, in bytes.
 const MAX_COMPILED_SIZE: usize = 10 << 20;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     // Kubernetes charges by string length only for `text.matches(pattern)`, not for `matches(text, pattern)`.
     ("matches(string, string) -> bool", Cost::Fixed(1), matches),
     (".matches(string, string) -> bool", Cost::RegexSearch, matches),
@@ -127,8 +127,8 @@ fn copy_class_start<'s>(mut rest: &'s str, out: &mut String) -> &'s str {
 fn is_repetition(after: &str) -> bool {
     let Some((inside, _)) = after.split_once('}') else { return false };
     let (min, max) = inside.split_once(',').unwrap_or((inside, ""));
-    let digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    !min.is_empty() && digits(min) && digits(max)
+    let is_all_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
+    !min.is_empty() && is_all_digits(min) && is_all_digits(max)
 }
 
 fn translate_escape<'s>(rest: &'s str, in_class: bool, out: &mut String) -> &'s str {

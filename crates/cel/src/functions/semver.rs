@@ -1,13 +1,13 @@
 //! Semantic versions.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("semver(string) -> Semver", Cost::Scan, semver),
     ("semver(string, bool) -> Semver", Cost::Scan, semver),
     ("isSemver(string) -> bool", Cost::Scan, is_semver),
@@ -37,8 +37,8 @@ enum Identifier {
 impl Ord for Version {
     fn cmp(&self, other: &Self) -> Ordering {
         let is_release = |version: &Self| version.prerelease.is_empty();
-        let numbers = self.numbers.cmp(&other.numbers);
-        numbers
+        let order_of_numbers = self.numbers.cmp(&other.numbers);
+        order_of_numbers
             .then_with(|| is_release(self).cmp(&is_release(other)))
             .then_with(|| self.prerelease.cmp(&other.prerelease))
     }

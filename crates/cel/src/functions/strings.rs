@@ -1,12 +1,12 @@
 //! String functions. Indexes count characters, not bytes.
 
 use super::text_format::format;
-use super::{Row, check_string_length};
+use super::{OverloadSpec, check_string_length};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     (".contains(string, string) -> bool", Cost::Contains, |a| binary_predicate(a, |text, part| text.contains(part))),
     (".startsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.starts_with(part))),
     (".endsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.ends_with(part))),
@@ -53,8 +53,8 @@ fn byte_offset(text: &str, index: i64) -> Result<usize> {
     offset.ok_or_else(|| out_of_range(index))
 }
 
-fn index_value<'a>(characters: usize) -> Value<'a> {
-    Value::Int(i64::try_from(characters).unwrap_or(i64::MAX))
+fn index_value<'a>(index: usize) -> Value<'a> {
+    Value::Int(i64::try_from(index).unwrap_or(i64::MAX))
 }
 
 fn char_at<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -76,8 +76,8 @@ fn index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let Ok(start) = byte_offset(text, from) else {
         return Ok(if part.is_empty() { index_value(text.chars().count()) } else { Value::Int(-1) });
     };
-    let found = text[start..].find(&**part).map(|position| text[..start + position].chars().count());
-    Ok(found.map_or(Value::Int(-1), index_value))
+    let char_index = text[start..].find(&**part).map(|position| text[..start + position].chars().count());
+    Ok(char_index.map_or(Value::Int(-1), index_value))
 }
 
 fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -101,8 +101,8 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     while !text.is_char_boundary(end) {
         end += 1;
     }
-    let found = text[..end].rfind(&**part).map(|position| text[..position].chars().count());
-    Ok(found.map_or(Value::Int(-1), index_value))
+    let char_index = text[..end].rfind(&**part).map(|position| text[..position].chars().count());
+    Ok(char_index.map_or(Value::Int(-1), index_value))
 }
 
 fn substring<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

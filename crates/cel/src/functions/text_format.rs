@@ -16,9 +16,9 @@ pub(super) fn format<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let mut out = String::with_capacity(text.len());
     let mut next_index = 0;
     let mut rest = &**text;
-    while let Some(percent) = rest.find('%') {
-        out.push_str(&rest[..percent]);
-        rest = &rest[percent + 1..];
+    while let Some(percent_offset) = rest.find('%') {
+        out.push_str(&rest[..percent_offset]);
+        rest = &rest[percent_offset + 1..];
         let (precision, after) = parse_precision(rest)?;
         let clause = after.chars().next().ok_or_else(|| EvalError::new("unexpected end of string"))?;
         rest = &after[clause.len_utf8()..];
@@ -112,13 +112,13 @@ fn group_thousands(number: &str) -> String {
 /// Formats a number in scientific notation with a superscript exponent, such as `3.14×10⁰⁰`.
 fn format_scientific(double: f64, precision: usize) -> String {
     let text = format!("{double:.precision$e}");
-    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let (sign, exponent) = exponent.strip_prefix('-').map_or(("", exponent), |exponent| ("⁻", exponent));
     let superscript = format!("{exponent:0>2}")
         .chars()
         .filter_map(|c| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(c.to_digit(10)? as usize))
         .collect::<String>();
-    format!("{digits}×10{sign}{superscript}")
+    format!("{mantissa}×10{sign}{superscript}")
 }
 
 /// Formats a value for the `%s` clause.
@@ -145,12 +145,12 @@ fn format_as_string(value: &Value<'_>) -> Result<String> {
 /// Collects strings, and fails once their total length exceeds the maximum size of a string.
 fn collect_within_limit(texts: impl Iterator<Item = Result<String>>) -> Result<Vec<String>> {
     let mut length = 0;
-    let counted = texts.map(|text| {
+    let checked_texts = texts.map(|text| {
         let text = text?;
         length += text.len();
         check_string_length(length).map(|()| text)
     });
-    counted.collect()
+    checked_texts.collect()
 }
 
 fn format_scalar(value: &Value<'_>) -> Result<String> {

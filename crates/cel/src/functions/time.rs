@@ -1,6 +1,6 @@
 //! Durations and timestamps.
 
-use super::Row;
+use super::OverloadSpec;
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
@@ -8,7 +8,7 @@ use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 use kybern_api::meta::time;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     (".getFullYear(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
     (".getFullYear(timestamp, string) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
     (".getMonth(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| i64::from(t.month()) - 1)),
@@ -57,13 +57,14 @@ fn time_zone(name: &str) -> Result<TimeZone> {
 /// Parses `-08:00` or `08:00`.
 fn fixed_offset(text: &str) -> Option<Offset> {
     let (hours, minutes) = text.split_once(':')?;
-    let number = |text: &str| text.parse::<i32>().ok().filter(|number| (0..60).contains(number));
-    let seconds = (number(hours.trim_start_matches(['+', '-']))? * 60 + number(minutes)?) * 60;
+    let parse_below_60 =
+        |text: &str| text.parse::<i32>().ok().filter(|parse_below_60| (0..60).contains(parse_below_60));
+    let seconds = (parse_below_60(hours.trim_start_matches(['+', '-']))? * 60 + parse_below_60(minutes)?) * 60;
     Offset::from_seconds(if hours.starts_with('-') { -seconds } else { seconds }).ok()
 }
 
-fn whole_units<'a>(arguments: &[Value<'a>], unit: i64) -> Result<Value<'a>> {
-    super::arguments!(arguments, Value::Duration(nanoseconds) => Ok(Value::Int(nanoseconds / unit)))
+fn whole_units<'a>(arguments: &[Value<'a>], nanoseconds_per_unit: i64) -> Result<Value<'a>> {
+    super::arguments!(arguments, Value::Duration(nanoseconds) => Ok(Value::Int(nanoseconds / nanoseconds_per_unit)))
 }
 
 pub(super) fn to_duration<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -149,11 +150,11 @@ pub(super) fn seconds_text(nanoseconds: i64) -> String {
     let duration = SignedDuration::from_nanos(nanoseconds);
     let fraction = duration.subsec_nanos().unsigned_abs();
     let sign = if nanoseconds < 0 { "-" } else { "" };
-    let whole = duration.as_secs().unsigned_abs();
+    let whole_seconds = duration.as_secs().unsigned_abs();
     if fraction == 0 {
-        return format!("{sign}{whole}s");
+        return format!("{sign}{whole_seconds}s");
     }
-    format!("{sign}{whole}.{}s", format!("{fraction:09}").trim_end_matches('0'))
+    format!("{sign}{whole_seconds}.{}s", format!("{fraction:09}").trim_end_matches('0'))
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! URLs, parsed like Go's `net/url`.
 
-use super::{Row, arguments};
+use super::{OverloadSpec, arguments};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::{Key, Text, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(super) const TABLE: &[Row] = &[
+pub(super) const TABLE: &[OverloadSpec] = &[
     ("url(string) -> URL", Cost::Transform, |a| {
         arguments!(a, Value::String(text) => match Url::parse(text) {
             Ok(url) => Ok(Value::Url(Arc::new(url))),
@@ -110,18 +110,24 @@ fn split_scheme(text: &str) -> std::result::Result<(String, &str), &'static str>
             _ => break,
         }
     }
-    let first = text.split('/').next().unwrap_or_default();
-    if first.contains(':') { Err("first path segment in URL cannot contain colon") } else { Ok((String::new(), text)) }
+    let first_segment = text.split('/').next().unwrap_or_default();
+    if first_segment.contains(':') {
+        Err("first path segment in URL cannot contain colon")
+    } else {
+        Ok((String::new(), text))
+    }
 }
 
 fn validate_host(host: &str) -> std::result::Result<String, String> {
-    let port = if host.starts_with('[') {
+    let port_suffix = if host.starts_with('[') {
         host.split_once(']').ok_or("missing ']' in host")?.1
     } else {
         host.find(':').map_or("", |colon| &host[colon..])
     };
-    if !port.is_empty() && !port.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit())) {
-        return Err(format!("invalid port {port:?} after host"));
+    if !port_suffix.is_empty()
+        && !port_suffix.strip_prefix(':').is_some_and(|port_suffix| port_suffix.bytes().all(|b| b.is_ascii_digit()))
+    {
+        return Err(format!("invalid port {port_suffix:?} after host"));
     }
     if let Some(invalid_char) =
         host.chars().find(|c| matches!(c, ' ' | '"' | '<' | '>' | '\\' | '^' | '`' | '{' | '}' | '|'))
@@ -135,7 +141,7 @@ fn validate_host(host: &str) -> std::result::Result<String, String> {
 fn find_invalid_escape(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let lacks_hex_digits = |position: usize| {
-        bytes.get(position + 1..position + 3).is_none_or(|two| !two.iter().all(u8::is_ascii_hexdigit))
+        bytes.get(position + 1..position + 3).is_none_or(|digits| !digits.iter().all(u8::is_ascii_hexdigit))
     };
     let position = (0..bytes.len()).find(|&position| bytes[position] == b'%' && lacks_hex_digits(position))?;
     Some(text[position..].chars().take(3).collect())
@@ -199,8 +205,8 @@ mod tests {
         let ipv6 = Url::parse("http://[::1]:80/").expect("URL");
         assert_eq!((ipv6.hostname(), ipv6.port()), ("::1", "80"));
         assert!(Url::parse("/only/a/path").is_ok() && Url::parse("mailto:a@b").is_ok());
-        for bad in ["", "example.com", "../up", "http://a:b/", ":x", "/%zz", "a b", "https://a b/"] {
-            assert!(Url::parse(bad).is_err(), "{bad}");
+        for invalid_url in ["", "example.com", "../up", "http://a:b/", ":x", "/%zz", "a b", "https://a b/"] {
+            assert!(Url::parse(invalid_url).is_err(), "{invalid_url}");
         }
     }
 }

@@ -53,13 +53,13 @@ impl<'a> List<'a> {
     /// # Errors
     /// If the index is out of bounds, or if the item does not have its declared type.
     pub fn get(&self, index: usize) -> Result<Value<'a>> {
-        let missing = || EvalError::new(format!("index out of bounds: {index}"));
+        let out_of_bounds = || EvalError::new(format!("index out of bounds: {index}"));
         match self {
             Self::Json(list, decl_type) => {
-                let item = list.item(index).ok_or_else(missing)?;
+                let item = list.item(index).ok_or_else(out_of_bounds)?;
                 Value::read(item, decl_type.and_then(DeclType::element).map(|item| &**item))
             }
-            Self::Computed(items, _) => items.get(index).cloned().ok_or_else(missing),
+            Self::Computed(items, _) => items.get(index).cloned().ok_or_else(out_of_bounds),
             Self::Joined(lists, _) => {
                 let [first, second] = &**lists;
                 if index < first.len() { first.get(index) } else { second.get(index - first.len()) }
@@ -103,7 +103,7 @@ impl<'a> List<'a> {
         if self.len() != other.len() {
             return Ok(false);
         }
-        let Some(keys) = self.key_fields() else {
+        let Some(key_fields) = self.key_fields() else {
             for (a, b) in self.iter().zip(other.iter()) {
                 if !a?.equals(&b?)? {
                     return Ok(false);
@@ -111,7 +111,7 @@ impl<'a> List<'a> {
             }
             return Ok(true);
         };
-        let (own_items, other_items) = (self.by_identity(keys)?, other.by_identity(keys)?);
+        let (own_items, other_items) = (self.by_identity(key_fields)?, other.by_identity(key_fields)?);
         for (identity, item) in &own_items {
             match other_items.get(identity) {
                 Some(other) if item.equals(other)? => {}
@@ -120,27 +120,27 @@ impl<'a> List<'a> {
         }
         Ok(own_items.len() == other_items.len())
     }
-    fn by_identity(&self, keys: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
-        self.iter().map(|item| item.and_then(|item| Ok((identity_of(&item, keys)?, item)))).collect()
+    fn by_identity(&self, key_fields: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
+        self.iter().map(|item| item.and_then(|item| Ok((identity_of(&item, key_fields)?, item)))).collect()
     }
     /// Joins two lists: sets form a union, lists of type `map` are merged by key, and other lists are concatenated.
     ///
     /// # Errors
     /// When an item does not have its declared type.
     pub fn join(&self, other: &Self) -> Result<Value<'a>> {
-        let Some(keys) = self.key_fields() else {
+        let Some(key_fields) = self.key_fields() else {
             let count = self.len() + other.len();
             crate::functions::check_list_length(count)?;
             return Ok(Value::List(Self::Joined(Arc::new([self.clone(), other.clone()]), count)));
         };
         let mut joined = self.iter().collect::<Result<Vec<_>>>()?;
-        let mut indexes = BTreeMap::new();
+        let mut index_by_identity = BTreeMap::new();
         for (index, item) in joined.iter().enumerate() {
-            indexes.insert(identity_of(item, keys)?, index);
+            index_by_identity.insert(identity_of(item, key_fields)?, index);
         }
         for item in other.iter() {
             let item = item?;
-            match indexes.entry(identity_of(&item, keys)?) {
+            match index_by_identity.entry(identity_of(&item, key_fields)?) {
                 std::collections::btree_map::Entry::Occupied(entry) => joined[*entry.get()] = item,
                 std::collections::btree_map::Entry::Vacant(entry) => {
                     entry.insert(joined.len());
@@ -157,15 +157,15 @@ impl<'a> List<'a> {
 }
 
 /// Returns bytes that identify a list item: the encoding of its key fields, or of the whole item if the list is a set.
-fn identity_of(item: &Value<'_>, keys: &[String]) -> Result<Vec<u8>> {
+fn identity_of(item: &Value<'_>, key_fields: &[String]) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if keys.is_empty() {
+    if key_fields.is_empty() {
         item.write_canonical(&mut bytes)?;
         return Ok(bytes);
     }
     let Value::Map(object) = item else { return Err(EvalError::NoSuchOverload) };
-    for key in keys {
-        let name = crate::decl_type::escape(key).unwrap_or_else(|| key.clone());
+    for key_field in key_fields {
+        let name = crate::decl_type::escape(key_field).unwrap_or_else(|| key_field.clone());
         object.find(&Key::String(Text::Shared(name.into())))?.unwrap_or(Value::Null).write_canonical(&mut bytes)?;
     }
     Ok(bytes)
@@ -283,8 +283,8 @@ impl<'a> Map<'a> {
     pub(crate) fn declared_field(&self, index: usize, name: &str) -> Result<Option<Value<'a>>> {
         let Self::Json(object, Some(decl_type)) = self else { return Ok(None) };
         let (object, decl_type): (&'a dyn JsonObject, &'a DeclType) = (*object, *decl_type);
-        let Type::Object(declared) = &decl_type.ty else { return Ok(None) };
-        declared.field_at(index, name).map_or(Ok(None), |field| read_field(object, field))
+        let Type::Object(object_type) = &decl_type.ty else { return Ok(None) };
+        object_type.field_at(index, name).map_or(Ok(None), |field| read_field(object, field))
     }
     /// Finds the value of a field or a string key.
     ///
@@ -307,9 +307,9 @@ impl<'a> Map<'a> {
         let mut entries = Vec::with_capacity(object.len());
         for (name, json) in object.fields() {
             let entry = match decl_type {
-                Some(DeclType { ty: Type::Object(declared), .. }) => {
+                Some(DeclType { ty: Type::Object(object_type), .. }) => {
                     let escaped = crate::decl_type::escape(name);
-                    let field = escaped.as_deref().and_then(|escaped| declared.field(escaped));
+                    let field = escaped.as_deref().and_then(|escaped| object_type.field(escaped));
                     match (escaped, field) {
                         (Some(escaped), Some(field)) if !matches!(json, Json::Null) => {
                             (Text::Shared(escaped.into()), Value::read(json, Some(&field.decl_type))?)
@@ -318,8 +318,8 @@ impl<'a> Map<'a> {
                     }
                 }
                 decl_type => {
-                    let element = decl_type.and_then(DeclType::element).map(|value| &**value);
-                    (Text::Borrowed(name), Value::read(json, element)?)
+                    let value_type = decl_type.and_then(DeclType::element).map(|value| &**value);
+                    (Text::Borrowed(name), Value::read(json, value_type)?)
                 }
             };
             entries.push((Key::String(entry.0), entry.1));
@@ -352,11 +352,11 @@ fn find_field<'a>(
     decl_type: Option<&'a DeclType>,
     name: &str,
 ) -> Result<Option<Value<'a>>> {
-    let Some(DeclType { ty: Type::Object(declared), .. }) = decl_type else {
-        let element = decl_type.and_then(DeclType::element).map(|value| &**value);
-        return object.field(name).map(|json| Value::read(json, element)).transpose();
+    let Some(DeclType { ty: Type::Object(object_type), .. }) = decl_type else {
+        let value_type = decl_type.and_then(DeclType::element).map(|value| &**value);
+        return object.field(name).map(|json| Value::read(json, value_type)).transpose();
     };
-    declared.field(name).map_or(Ok(None), |field| read_field(object, field))
+    object_type.field(name).map_or(Ok(None), |field| read_field(object, field))
 }
 
 fn read_field<'a>(object: &'a dyn JsonObject, field: &'a DeclField) -> Result<Option<Value<'a>>> {
