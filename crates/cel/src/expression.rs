@@ -13,7 +13,7 @@ pub const MAX_COST: u64 = 1_000_000;
 /// The names of the allowed result types, and their description for error messages. An empty list allows any type.
 pub type ResultTypes = (&'static [&'static str], &'static str);
 
-/// Any result.
+/// A result of any type.
 pub const ANYTHING: ResultTypes = (&[], "");
 /// `bool`
 pub const BOOL: ResultTypes = (&["bool"], "bool");

@@ -216,13 +216,13 @@ fn unescape(text: &str, is_bytes_literal: bool) -> Result<Vec<u8>, &'static str>
         }
         let escape_char = rest.next().ok_or("unable to unescape string, found '\\' as last character")?;
         let code_point = match escape_char {
-            'a' => 7,
-            'b' => 8,
-            'f' => 12,
-            'n' => 10,
-            'r' => 13,
-            't' => 9,
-            'v' => 11,
+            'a' => 7,  // Bell.
+            'b' => 8,  // Backspace.
+            'f' => 12, // Form feed.
+            'n' => 10, // Line feed.
+            'r' => 13, // Carriage return.
+            't' => 9,  // Tab.
+            'v' => 11, // Vertical tab.
             '\\' | '\'' | '"' | '`' | '?' => escape_char as u32,
             'x' | 'X' => read_digits(&mut rest, 2, 16)?,
             'u' if !is_bytes_literal => read_digits(&mut rest, 4, 16)?,

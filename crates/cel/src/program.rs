@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub struct Program {
     root: Node,
     output: Type,
-    uses: Vec<Arc<str>>,
+    used_variables: Vec<Arc<str>>,
     height: u32,
     max_cost: u64,
 }
@@ -62,7 +62,7 @@ impl Program {
         Ok(Self {
             root,
             output: checked.types[parsed.root.id as usize].clone(),
-            uses: environment.used_names(&checked),
+            used_variables: environment.used_names(&checked),
             height,
             max_cost: estimate(&checked, &parsed.root, decl_type),
         })
@@ -73,7 +73,7 @@ impl Program {
     }
     /// Returns true if the expression uses the variable called `variable`.
     pub fn uses(&self, variable: &str) -> bool {
-        self.uses.iter().any(|used| **used == *variable)
+        self.used_variables.iter().any(|used| **used == *variable)
     }
     /// Returns the maximum recursion depth of an evaluation, including the programs that compute the variables it uses.
     pub(crate) fn height(&self) -> u32 {

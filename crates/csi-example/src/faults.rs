@@ -84,7 +84,7 @@ mod tests {
             ("crash", [Some(Fault::Crash), None]),
             ("hang", [Some(Fault::Hang), Some(Fault::Hang)]),
             ("late", [Some(Fault::Late), Some(Fault::Late)]),
-            ("burn", [None, None]),
+            ("unknown", [None, None]),
         ] {
             std::fs::write(dir.path().join("faults/CreateVolume"), content).unwrap();
             assert_eq!([faults.take("CreateVolume"), faults.take("CreateVolume")], expected, "{content}");

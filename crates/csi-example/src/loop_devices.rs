@@ -41,7 +41,7 @@ pub fn attach(file: &Path) -> Result<PathBuf, Status> {
         if let Some(device) = device_of(file) {
             return Ok(device);
         }
-        let free_device = losetup(&[Path::new("-f")])?;
+        let free_device = losetup(&[Path::new("-f")])?; // `-f` prints the first unused device.
         result = losetup(&[Path::new(&free_device), file]);
     }
     let no_device_error = || Status::internal(format!("{} has no device", file.display()));

@@ -24,7 +24,8 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let fixture = Arc::new(Driver::new("d", "n1", false, &dir.path().join("data")).unwrap());
+        let is_local = false;
+        let fixture = Arc::new(Driver::new("driver", "n1", is_local, &dir.path().join("data")).unwrap());
         Self { controller: ControllerService(fixture.clone()), node: NodeService(fixture), dir }
     }
 

@@ -135,11 +135,11 @@ impl Page {
         }
         let read_u32 = |at| read_array(&self.bytes, start + at).map(u32::from_le_bytes);
         let (flags, position, key_size, value_size) = (read_u32(0)?, read_u32(4)?, read_u32(8)?, read_u32(12)?);
-        let key = start.checked_add(position as usize)?;
-        let value = key.checked_add(key_size as usize)?;
-        let end = value.checked_add(value_size as usize)?;
+        let key_start = start.checked_add(position as usize)?;
+        let value_start = key_start.checked_add(key_size as usize)?;
+        let end = value_start.checked_add(value_size as usize)?;
         (end <= self.bytes.len()).then(|| {
-            let (key, value) = (self.bytes.slice(key..value), self.bytes.slice(value..end));
+            let (key, value) = (self.bytes.slice(key_start..value_start), self.bytes.slice(value_start..end));
             Entry::Element(Element { is_bucket: flags & BUCKET_FLAG != 0, key, value })
         })
     }
@@ -192,7 +192,7 @@ impl Walk {
     }
 
     /// Skips the remaining elements.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn skip_to_end(&mut self) {
         self.levels.clear();
     }
 }

@@ -116,7 +116,7 @@ impl<F: Read + Seek> Iterator for LatestKeys<'_, F> {
     fn next(&mut self) -> Option<Self::Item> {
         let result = self.read();
         if result.is_err() {
-            self.walk.end();
+            self.walk.skip_to_end();
         }
         result.transpose()
     }

@@ -4,7 +4,7 @@ use crate::format::{HEADER_SIZE, Meta, PAGE_SIZE, PageHeader, page_type};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 
 /// The page that holds the (empty) list of free pages. It follows the two meta pages.
-const FREELIST: u64 = 2;
+const FREELIST_PAGE: u64 = 2;
 /// The first page that is available for trees.
 const FIRST_TREE_PAGE: u64 = 3;
 /// Buckets up to this size are stored inline in their parent, as in bbolt.
@@ -27,13 +27,13 @@ impl<F: Read + Write + Seek> PageWriter<F> {
     /// Writes the meta pages and the freelist. Returns the file, positioned at its end.
     pub(crate) fn finish(mut self, root: u64) -> io::Result<F> {
         self.out.seek(SeekFrom::Start(0))?;
-        for id in 0..FREELIST {
+        for id in [0, 1] {
             let page_size = PAGE_SIZE as u32;
-            let meta = Meta { page_size, root, freelist: FREELIST, pages: self.next_page_id, transaction: id };
+            let meta = Meta { page_size, root, freelist: FREELIST_PAGE, pages: self.next_page_id, transaction: id };
             let header = PageHeader { id, page_type: page_type::META, count: 0, overflow: 0 };
             self.write_page(&header, &meta.encode())?;
         }
-        let header = PageHeader { id: FREELIST, page_type: page_type::FREELIST, count: 0, overflow: 0 };
+        let header = PageHeader { id: FREELIST_PAGE, page_type: page_type::FREELIST, count: 0, overflow: 0 };
         self.write_page(&header, &[])?;
         self.out.seek(SeekFrom::Start(self.next_page_id * PAGE_SIZE as u64))?;
         self.out.into_inner().map_err(io::IntoInnerError::into_error)

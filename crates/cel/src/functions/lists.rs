@@ -77,12 +77,12 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     (
         "sets.contains(list(T), list(T)) -> bool",
         Cost::Sets(1.0),
-        |a| arguments!(a, Value::List(a), Value::List(b) => contains_all(a, b).map(Value::Bool)),
+        |a| arguments!(a, Value::List(list), Value::List(sublist) => contains_all(list, sublist).map(Value::Bool)),
     ),
     (
         "sets.equivalent(list(T), list(T)) -> bool",
         Cost::Sets(2.0),
-        |a| arguments!(a, Value::List(a), Value::List(b) => Ok(Value::Bool(contains_all(a, b)? && contains_all(b, a)?))),
+        |a| arguments!(a, Value::List(x), Value::List(y) => Ok(Value::Bool(contains_all(x, y)? && contains_all(y, x)?))),
     ),
     ("sets.intersects(list(T), list(T)) -> bool", Cost::Sets(1.0), intersects),
 ];

@@ -30,7 +30,7 @@ pub(crate) type Implementation = for<'a> fn(&[Value<'a>]) -> Result<Value<'a>>;
 /// receiver is the first parameter. A single capital letter is a type variable.
 pub(crate) type OverloadSpec = (&'static str, Cost, Implementation);
 
-/// A `OverloadSpec` with its signature parsed.
+/// An `OverloadSpec` with its signature parsed.
 #[derive(Debug)]
 pub(crate) struct Overload {
     pub function: &'static str,

@@ -7,12 +7,12 @@ use crate::error::{EvalError, Result};
 use crate::value::Value;
 
 pub(super) const TABLE: &[OverloadSpec] = &[
-    ("optional.of(A) -> optional(A)", Cost::Fixed(1), |a| arguments!(a, a => Ok(Value::some(a.clone())))),
+    ("optional.of(A) -> optional(A)", Cost::Fixed(1), |a| arguments!(a, value => Ok(Value::some(value.clone())))),
     ("optional.none() -> optional(A)", Cost::Fixed(1), |_| Ok(Value::Optional(None))),
     (
         "optional.ofNonZeroValue(A) -> optional(A)",
         Cost::Fixed(1),
-        |a| arguments!(a, a => Ok(if is_zero(a) { Value::Optional(None) } else { Value::some(a.clone()) })),
+        |a| arguments!(a, value => Ok(if is_zero(value) { Value::Optional(None) } else { Value::some(value.clone()) })),
     ),
     ("optional.unwrap(list(optional(A))) -> list(A)", Cost::Fixed(1), unwrap),
     (".unwrapOpt(list(optional(A))) -> list(A)", Cost::Fixed(1), unwrap),

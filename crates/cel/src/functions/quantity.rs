@@ -41,10 +41,10 @@ pub(super) const TABLE: &[OverloadSpec] = &[
         Cost::Fixed(1),
         |a| arguments!(a, Value::Quantity(q) => Ok(Value::Bool(q.is_integer()))),
     ),
-    (".add(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |a, b| a + b)),
-    (".add(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |a, b| a + b)),
-    (".sub(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |a, b| a - b)),
-    (".sub(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |a, b| a - b)),
+    (".add(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left + right)),
+    (".add(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left + right)),
+    (".sub(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left - right)),
+    (".sub(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left - right)),
 ];
 
 fn quantity<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

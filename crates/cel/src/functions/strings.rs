@@ -137,22 +137,22 @@ fn replace<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn split<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let (text, separator, count) = match arguments {
+    let (text, separator, max_parts) = match arguments {
         [Value::String(text), Value::String(separator)] => (text, separator, usize::MAX),
         [Value::String(text), Value::String(separator), Value::Int(count)] => (text, separator, limit(*count)),
         _ => return Err(EvalError::NoSuchOverload),
     };
-    if count == 0 {
+    if max_parts == 0 {
         return Ok(Value::list(Vec::new()));
     }
     if !separator.is_empty() {
-        return Ok(Value::list(text.splitn(count, &**separator).map(Value::text).collect()));
+        return Ok(Value::list(text.splitn(max_parts, &**separator).map(Value::text).collect()));
     }
     // An empty separator splits into characters.
     let mut parts = Vec::new();
     let mut rest = &**text;
     while let Some(first) = rest.chars().next() {
-        if parts.len() + 1 == count {
+        if parts.len() + 1 == max_parts {
             parts.push(Value::text(rest));
             break;
         }
