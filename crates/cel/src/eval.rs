@@ -127,6 +127,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
+    /// Calls `run` while `value` is the innermost local variable.
     fn with_local<T>(&mut self, value: Value<'a>, run: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         self.locals.push(value);
         let result = run(self);
@@ -310,7 +311,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         };
         let target_cost = self.cost - cost_before;
         let Some(value) = value else {
-            self.charge(2)?;
+            self.charge(2)?; // One for `hasValue()` and one for `optional.none()`.
             return Ok(Value::Optional(None));
         };
         // Kubernetes evaluates the target twice, for `hasValue()` and for `value()`, so its cost is charged again.
@@ -480,6 +481,7 @@ impl<'a> ComprehensionState<'a> {
         let transformed = match &self.comprehension.transform {
             Some(transform) => evaluation.run(transform)?,
             None => {
+                // `filter` has no transform and keeps the item, which is the first of the loop's two locals.
                 evaluation.charge(1)?;
                 evaluation.locals[evaluation.locals.len() - 2].clone()
             }
@@ -509,6 +511,7 @@ impl<'a> ComprehensionState<'a> {
         match self.comprehension.kind {
             ComprehensionKind::MapValues => {
                 evaluation.charge(3)?;
+                // The key is the first of the loop's two locals.
                 let key = evaluation.locals[evaluation.locals.len() - 2].clone();
                 self.entries.push(Ok((Key::new(key)?, transformed)));
             }

@@ -57,7 +57,8 @@ impl Expression {
 /// Returns true if an expression selects the given field from the given variable, as `claims.email`, `claims.?email`
 /// and `has(claims.email)` do.
 pub fn selects_field(source: &str, variable: &str, field: &str) -> bool {
-    parse(source, false).is_ok_and(|parsed| selects(&parsed.root, variable, field))
+    let has_bind = false;
+    parse(source, has_bind).is_ok_and(|parsed| selects(&parsed.root, variable, field))
 }
 
 fn selects(expression: &Expr, variable: &str, field: &str) -> bool {

@@ -170,8 +170,11 @@ impl Parser {
             self.peek_operator().filter(|(precedence, _)| *precedence >= min_precedence)
         {
             match precedence {
+                // `||` and `&&`.
                 0 | 1 => {}
+                // Comparisons and `in`.
                 2 => self.enter(Rule::Relation)?,
+                // Arithmetic operators.
                 _ => self.enter(Rule::Sum)?,
             }
             let offset = self.advance().offset;
@@ -233,6 +236,7 @@ impl Parser {
                 count += 1;
             }
             let operand = self.parse_member()?;
+            // Two negations cancel each other out.
             return Ok(if count % 2 == 0 { operand } else { self.new_call(offset, function, vec![operand]) });
         }
         self.parse_member()
@@ -383,7 +387,9 @@ impl Parser {
     fn object_name_end(&self) -> Option<usize> {
         let mut index = self.next_token_index;
         loop {
-            matches!(self.tokens.get(index)?.token, Token::Ident(_)).then_some(())?;
+            if !matches!(self.tokens.get(index)?.token, Token::Ident(_)) {
+                return None;
+            }
             match self.tokens.get(index + 1)?.token {
                 Token::Symbol("{") => return Some(index + 1),
                 Token::Symbol(".") => index += 2,
@@ -407,6 +413,7 @@ impl Parser {
             let name = self.parse_field_name()?;
             let colon_offset = self.expect(":")?;
             let value = self.parse_expression()?;
+            // The placeholder literal only provides an ID, through which errors find the position of the field.
             let id = self.new_expr(colon_offset, ExprKind::Literal(Literal::Null)).id;
             fields.push(ObjectField { id, name, value, optional });
             self.parse_separator("}")?;

@@ -58,13 +58,13 @@ impl Program {
             CompileError::new(source, vec![Issue { offset, message: bad_literal.message }])
         })?;
         let dyn_type = DeclType::simple(Type::Dyn, u64::MAX, 1);
-        let decl_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);
+        let first_variable_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);
         Ok(Self {
             root,
             output: checked.types[parsed.root.id as usize].clone(),
             used_variables: environment.used_names(&checked),
             height,
-            max_cost: estimate(&checked, &parsed.root, decl_type),
+            max_cost: estimate(&checked, &parsed.root, first_variable_type),
         })
     }
     /// Returns the type of the result.

@@ -55,5 +55,6 @@ pub fn is_mounted(path: &Path) -> io::Result<bool> {
     // The mount table writes spaces as octal escapes.
     let path = path.display().to_string().replace(' ', "\\040");
     let table = std::fs::read_to_string("/proc/self/mountinfo")?;
+    // The fifth field of each line is the mount point.
     Ok(table.lines().any(|line| line.split(' ').nth(4) == Some(path.as_str())))
 }

@@ -128,7 +128,8 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
         loop_devices::attach(&content)?;
     } else {
         let staging_path = Path::new(&request.staging_target_path);
-        mounts::bind(&content, staging_path, false).map_err(io_error("mount", staging_path))?;
+        let read_only = false;
+        mounts::bind(&content, staging_path, read_only).map_err(io_error("mount", staging_path))?;
     }
     Ok(pb::NodeStageVolumeResponse {})
 }

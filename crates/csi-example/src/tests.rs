@@ -15,6 +15,11 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tonic::{Code, Request};
 
+fn file_system_capability(mode: Mode) -> pb::VolumeCapability {
+    let is_block = false;
+    capability(is_block, mode)
+}
+
 struct Fixture {
     controller: ControllerService,
     node: NodeService,
@@ -36,7 +41,7 @@ impl Fixture {
     async fn create(&self, name: &str, source: Option<ContentSource>) -> Result<String, tonic::Status> {
         let request = pb::CreateVolumeRequest {
             name: name.into(),
-            volume_capabilities: vec![capability(false, Mode::SingleNodeWriter)],
+            volume_capabilities: vec![file_system_capability(Mode::SingleNodeWriter)],
             volume_content_source: source.map(|source| pb::VolumeContentSource { r#type: Some(source) }),
             ..Default::default()
         };
@@ -48,7 +53,7 @@ impl Fixture {
     async fn publish(&self, id: &str, target: &str) -> Result<(), tonic::Status> {
         let staging = self.path("staging");
         std::fs::create_dir_all(&staging).unwrap();
-        let volume_capability = Some(capability(false, Mode::SingleNodeWriter));
+        let volume_capability = Some(file_system_capability(Mode::SingleNodeWriter));
         let request = pb::NodeStageVolumeRequest {
             volume_id: id.into(),
             staging_target_path: staging.clone(),
@@ -132,7 +137,7 @@ async fn a_volume_is_attached_to_one_node_unless_its_mode_allows_more() {
         let request = pb::ControllerPublishVolumeRequest {
             volume_id: id.clone(),
             node_id: node.into(),
-            volume_capability: Some(capability(false, mode)),
+            volume_capability: Some(file_system_capability(mode)),
             ..Default::default()
         };
         fixture.controller.controller_publish_volume(Request::new(request)).await.map(drop).map_err(|e| e.code())

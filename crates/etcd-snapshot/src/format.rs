@@ -66,6 +66,7 @@ pub(crate) struct Meta {
 impl Meta {
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(META_SIZE);
+        // The zero is the flags field.
         bytes.extend([MAGIC, VERSION, self.page_size, 0].into_iter().flat_map(u32::to_le_bytes));
         // The zero is the root bucket's sequence number.
         let numbers = [self.root, 0, self.freelist, self.pages, self.transaction];

@@ -71,6 +71,7 @@ pub(crate) struct VersionKey {
 }
 
 impl VersionKey {
+    /// The encoded size without the `t` that marks a deletion: two 8-byte numbers and the `_` between them.
     const SIZE: usize = 17;
 
     pub(crate) fn encode(self) -> Vec<u8> {

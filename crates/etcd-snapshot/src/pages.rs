@@ -131,6 +131,7 @@ impl Page {
     fn entry(&self, index: usize) -> Option<Entry> {
         let start = HEADER_SIZE * (1 + index);
         if self.header.page_type == page_type::BRANCH {
+            // The child's page ID follows the key's position and size, which take 4 bytes each.
             return read_array(&self.bytes, start + 8).map(u64::from_le_bytes).map(Entry::Page);
         }
         let read_u32 = |at| read_array(&self.bytes, start + at).map(u32::from_le_bytes);

@@ -27,6 +27,7 @@ impl<F: Read + Write + Seek> PageWriter<F> {
     /// Writes the meta pages and the freelist. Returns the file, positioned at its end.
     pub(crate) fn finish(mut self, root: u64) -> io::Result<F> {
         self.out.seek(SeekFrom::Start(0))?;
+        // The first two pages are the meta pages.
         for id in [0, 1] {
             let page_size = PAGE_SIZE as u32;
             let meta = Meta { page_size, root, freelist: FREELIST_PAGE, pages: self.next_page_id, transaction: id };

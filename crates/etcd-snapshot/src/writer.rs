@@ -12,6 +12,9 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 /// Maximum combined size of a key and its value. bbolt's limit is twice as high; etcd's default limit is 1.5 MiB.
 const MAX_KEY_VALUE_SIZE: usize = 1 << 30;
 
+/// The flags of a leaf element that is a plain value, not a bucket.
+const NO_FLAGS: u32 = 0;
+
 /// The revision of an empty store.
 const FIRST_REVISION: i64 = 1;
 
@@ -86,7 +89,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
             return Err(WriteError::TooLarge);
         }
         let key = VersionKey { revision: self.last_revision, is_deleted: false }.encode();
-        Ok(self.keys.insert(&mut self.pages, &key, &kv.encode_to_vec(), 0)?)
+        Ok(self.keys.insert(&mut self.pages, &key, &kv.encode_to_vec(), NO_FLAGS)?)
     }
 
     /// Adds a lease with its TTL in seconds. Every lease that a key refers to must be added.
@@ -106,7 +109,7 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
         let Self { mut pages, keys, leases, .. } = self;
         let mut lease_tree = Tree::new();
         for (id, ttl) in leases {
-            lease_tree.insert(&mut pages, &id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec(), 0)?;
+            lease_tree.insert(&mut pages, &id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec(), NO_FLAGS)?;
         }
         let mut trees = BTreeMap::from([
             (KEY_BUCKET, keys),
@@ -137,7 +140,7 @@ fn meta_tree<F: Write>(pages: &mut PageWriter<F>, revision: i64) -> io::Result<T
     ];
     let mut tree = Tree::new();
     for (key, value) in entries {
-        tree.insert(pages, key.as_bytes(), value, 0)?;
+        tree.insert(pages, key.as_bytes(), value, NO_FLAGS)?;
     }
     Ok(tree)
 }

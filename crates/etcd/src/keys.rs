@@ -271,7 +271,8 @@ impl Keyspace {
 
     /// Returns the entries in a range, with `changes` applied.
     pub(crate) fn select_with_changes(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
-        let stored_entries = self.select(view, range, 0).entries;
+        let no_limit = 0;
+        let stored_entries = self.select(view, range, no_limit).entries;
         let mut entries_by_key: BTreeMap<Bytes, Entry> =
             stored_entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         for (key, change) in changes.iter().filter(|(key, _)| range.contains(key)) {

@@ -119,6 +119,7 @@ fn to_int<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Int(match arguments {
         [Value::Int(int)] => *int,
         [Value::Uint(uint)] => i64::try_from(*uint).or_else(|_| out_of_range("integer overflow"))?,
+        // The limit is `i64::MAX`.
         [Value::Double(double)] if double.abs() < 9_223_372_036_854_775_807.0 => *double as i64,
         [Value::Double(_)] => return out_of_range("integer overflow"),
         [Value::String(text)] => parse_number(text, "ParseInt")?,
@@ -138,6 +139,7 @@ fn to_uint<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(Value::Uint(match arguments {
         [Value::Uint(uint)] => *uint,
         [Value::Int(int)] => u64::try_from(*int).or_else(|_| out_of_range(overflow))?,
+        // The limit is `u64::MAX`.
         [Value::Double(double)] if (0.0..18_446_744_073_709_551_615.0).contains(double) => *double as u64,
         [Value::Double(_)] => return out_of_range(overflow),
         [Value::String(text)] => parse_number(text, "ParseUint")?,

@@ -35,6 +35,8 @@ fn is_uuid(text: &str) -> bool {
     has_valid_lengths && text.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit())
 }
 
+const DATE_LENGTH: usize = "YYYY-MM-DD".len();
+
 static FORMATS: [Format; 13] = [
     Format { name: "dns1123Label", pattern_length: 30, validate: names::label },
     Format { name: "dns1123Subdomain", pattern_length: 60, validate: names::subdomain },
@@ -66,12 +68,16 @@ static FORMATS: [Format; 13] = [
     Format {
         name: "date",
         pattern_length: 120,
-        validate: |text| error_unless(text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(), "invalid date"),
+        validate: |text| {
+            error_unless(text.len() == DATE_LENGTH && text.parse::<jiff::civil::Date>().is_ok(), "invalid date")
+        },
     },
     Format {
         name: "datetime",
         pattern_length: 120,
-        validate: |text| error_unless(text.len() > 10 && text.parse::<jiff::Timestamp>().is_ok(), "invalid datetime"),
+        validate: |text| {
+            error_unless(text.len() > DATE_LENGTH && text.parse::<jiff::Timestamp>().is_ok(), "invalid datetime")
+        },
     },
 ];
 

@@ -77,6 +77,7 @@ fn check_address<'a>(arguments: &[Value<'a>], predicate: fn(&IpAddr) -> bool) ->
 fn is_link_local_multicast(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => matches!(ip.octets(), [224, 0, 0, _]),
+        // `ff` marks a multicast address and `2` is the link-local scope. The mask ignores the flags between them.
         IpAddr::V6(ip) => ip.segments()[0] & 0xff0f == 0xff02,
     }
 }

@@ -99,7 +99,7 @@ const MAX_SECOND: i64 = 253_402_300_799;
 fn parse_rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
     // jiff accepts more forms than RFC 3339 does, so check for the `T` between the date and the time.
     text.as_bytes().get(10).filter(|c| matches!(c, b'T' | b't'))?;
-    let offset = match text.split_at_checked(text.len().checked_sub(6)?) {
+    let offset = match text.split_at_checked(text.len().checked_sub("+HH:MM".len())?) {
         Some((_, offset)) if offset.starts_with(['+', '-']) => fixed_offset(offset)?,
         _ => Offset::UTC,
     };
@@ -113,7 +113,8 @@ pub(super) fn timestamp_text(timestamp: Timestamp, offset: Offset) -> String {
 
 /// Parses a field whose schema has `format: date` or `format: date-time`.
 pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
-    let parsed = if text.len() == 10 { parse_rfc3339(&format!("{text}T00:00:00Z")) } else { parse_rfc3339(text) };
+    let is_date_only = text.len() == "YYYY-MM-DD".len();
+    let parsed = if is_date_only { parse_rfc3339(&format!("{text}T00:00:00Z")) } else { parse_rfc3339(text) };
     parsed
         .map(|(timestamp, offset)| Value::Timestamp(timestamp, offset))
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))

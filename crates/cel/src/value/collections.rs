@@ -306,7 +306,7 @@ impl<'a> Map<'a> {
         };
         let mut entries = Vec::with_capacity(object.len());
         for (name, json) in object.fields() {
-            let entry = match decl_type {
+            let (key, value) = match decl_type {
                 Some(DeclType { ty: Type::Object(object_type), .. }) => {
                     let escaped = crate::decl_type::escape(name);
                     let field = escaped.as_deref().and_then(|escaped| object_type.field(escaped));
@@ -322,7 +322,7 @@ impl<'a> Map<'a> {
                     (Text::Borrowed(name), Value::read(json, value_type)?)
                 }
             };
-            entries.push((Key::String(entry.0), entry.1));
+            entries.push((Key::String(key), value));
         }
         Ok(entries)
     }
