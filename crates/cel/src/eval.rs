@@ -68,7 +68,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                 self.charge(chain_root_cost(operand))?;
                 self.run_without_root_cost(node)
             }
-            Node::Has { operand, name: type_name } => self.run_has(operand, type_name),
+            Node::Has { operand, name } => self.run_has(operand, name),
             Node::And(terms) => self.run_and_or(terms, false),
             Node::Or(terms) => self.run_and_or(terms, true),
             Node::Conditional(parts) => {

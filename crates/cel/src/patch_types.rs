@@ -34,27 +34,27 @@ impl Value<'_> {
     }
 }
 
-fn find_misnamed(value: &Value<'_>, expected_name: &str, messages: &mut Vec<String>) -> Result<()> {
+fn find_misnamed(value: &Value<'_>, expected: &str, messages: &mut Vec<String>) -> Result<()> {
     match value {
         Value::Map(Map::Object(name, fields)) => {
-            if *name != expected_name {
+            if *name != expected {
                 messages.push(format!(
-                    "unexpected type name {name:?}, expected {expected_name:?}, which matches field name path from root Object \
+                    "unexpected type name {name:?}, expected {expected:?}, which matches field name path from root Object \
                      type"
                 ));
             }
             for (key, value) in fields.iter() {
                 if let Key::String(field) = key {
-                    find_misnamed(value, &format!("{expected_name}.{}", &**field), messages)?;
+                    find_misnamed(value, &format!("{expected}.{}", &**field), messages)?;
                 }
             }
         }
         Value::Map(Map::Computed(entries)) => {
-            entries.values().try_for_each(|value| find_misnamed(value, expected_name, messages))?;
+            entries.values().try_for_each(|value| find_misnamed(value, expected, messages))?;
         }
         // A list read from a JSON document cannot contain object literals.
         Value::List(list) if !list.is_document() => {
-            list.iter().try_for_each(|item| find_misnamed(&item?, expected_name, messages))?;
+            list.iter().try_for_each(|item| find_misnamed(&item?, expected, messages))?;
         }
         _ => {}
     }

@@ -241,9 +241,7 @@ fn fold_constants(
     exprs: &[Expr],
 ) -> PlanResult<Node> {
     let constant_arguments = match &arguments[..] {
-        [Node::Constant(constant_arguments)] if CONVERSION_FUNCTIONS.contains(&function) => {
-            std::slice::from_ref(constant_arguments)
-        }
+        [Node::Constant(value)] if CONVERSION_FUNCTIONS.contains(&function) => std::slice::from_ref(value),
         _ => return Ok(Node::Call { overloads, arguments }),
     };
     let overload =

@@ -28,8 +28,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Creates a driver that keeps its volumes in the directory `data_dir`. `is_local` is true if only this node can use
-    /// them.
+    /// Creates a driver that keeps its volumes in the directory `data_dir`. `is_local` is true if only this node can
+    /// use them.
     pub fn new(name: &str, node: &str, is_local: bool, data_dir: &Path) -> io::Result<Self> {
         Ok(Self {
             name: name.into(),

@@ -30,8 +30,8 @@ impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let is_local = false;
-        let fixture = Arc::new(Driver::new("driver", "n1", is_local, &dir.path().join("data")).unwrap());
-        Self { controller: ControllerService(fixture.clone()), node: NodeService(fixture), dir }
+        let driver = Arc::new(Driver::new("driver", "n1", is_local, &dir.path().join("data")).unwrap());
+        Self { controller: ControllerService(driver.clone()), node: NodeService(driver), dir }
     }
 
     fn path(&self, name: &str) -> String {

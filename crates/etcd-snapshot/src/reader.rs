@@ -146,9 +146,8 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
     let decode_version = |bytes: &[u8]| VersionKey::decode(bytes).ok_or(ReadError::Damaged);
     let last_element = bucket(pages, KEY_BUCKET)?.next(pages)?;
-    let mut revision = last_element.map_or(Ok(0), |last_element| {
-        decode_version(&last_element.key).map(|decode_version| decode_version.revision.0)
-    })?;
+    let mut revision =
+        last_element.map_or(Ok(0), |element| decode_version(&element.key).map(|version| version.revision.0))?;
     let mut meta_walk = bucket(pages, META_BUCKET)?;
     while let Some(element) = meta_walk.next(pages)? {
         if COMPACTION_KEYS.iter().any(|name| element.key == name.as_bytes()) {

@@ -62,7 +62,7 @@ async fn accept_loop(
             accepted = listener.accept() => accepted,
             () = sender.closed() => return,
         };
-        let Ok((stream, client_address)) = accepted else {
+        let Ok((stream, from)) = accepted else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
@@ -70,10 +70,8 @@ async fn accept_loop(
         handshakes.spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&acceptor, stream, permits)).await {
                 Ok(Ok(connection)) => drop(sender.send(Ok(connection)).await),
-                Ok(Err(error)) => {
-                    tracing::debug!(%client_address, %error, "cannot accept a connection from an etcd client")
-                }
-                Err(_) => tracing::debug!(%client_address, "the TLS handshake with an etcd client timed out"),
+                Ok(Err(error)) => tracing::debug!(%from, %error, "cannot accept a connection from an etcd client"),
+                Err(_) => tracing::debug!(%from, "the TLS handshake with an etcd client timed out"),
             }
         });
     }

@@ -79,11 +79,11 @@ pub(super) const TABLE: &[OverloadSpec] = &[
         Cost::Sets(1.0),
         |a| arguments!(a, Value::List(list), Value::List(sublist) => contains_all(list, sublist).map(Value::Bool)),
     ),
-    (
-        "sets.equivalent(list(T), list(T)) -> bool",
-        Cost::Sets(2.0),
-        |a| arguments!(a, Value::List(x), Value::List(y) => Ok(Value::Bool(contains_all(x, y)? && contains_all(y, x)?))),
-    ),
+    ("sets.equivalent(list(T), list(T)) -> bool", Cost::Sets(2.0), |a| {
+        arguments!(a, Value::List(left), Value::List(right) => {
+            Ok(Value::Bool(contains_all(left, right)? && contains_all(right, left)?))
+        })
+    }),
     ("sets.intersects(list(T), list(T)) -> bool", Cost::Sets(1.0), intersects),
 ];
 

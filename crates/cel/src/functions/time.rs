@@ -57,8 +57,7 @@ fn time_zone(name: &str) -> Result<TimeZone> {
 /// Parses `-08:00` or `08:00`.
 fn fixed_offset(text: &str) -> Option<Offset> {
     let (hours, minutes) = text.split_once(':')?;
-    let parse_below_60 =
-        |text: &str| text.parse::<i32>().ok().filter(|parse_below_60| (0..60).contains(parse_below_60));
+    let parse_below_60 = |text: &str| text.parse::<i32>().ok().filter(|number| (0..60).contains(number));
     let seconds = (parse_below_60(hours.trim_start_matches(['+', '-']))? * 60 + parse_below_60(minutes)?) * 60;
     Offset::from_seconds(if hours.starts_with('-') { -seconds } else { seconds }).ok()
 }

@@ -125,7 +125,7 @@ fn validate_host(host: &str) -> std::result::Result<String, String> {
         host.find(':').map_or("", |colon| &host[colon..])
     };
     if !port_suffix.is_empty()
-        && !port_suffix.strip_prefix(':').is_some_and(|port_suffix| port_suffix.bytes().all(|b| b.is_ascii_digit()))
+        && !port_suffix.strip_prefix(':').is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()))
     {
         return Err(format!("invalid port {port_suffix:?} after host"));
     }
