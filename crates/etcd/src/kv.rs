@@ -92,8 +92,8 @@ impl Api {
         loop {
             self.read_barrier().await?;
             let view = self.store.view();
-            let compacted = keys::compacted_revision(&*view);
-            if revision <= compacted {
+            let compacted_revision = keys::compacted_revision(&*view);
+            if revision <= compacted_revision {
                 return Err(error::COMPACTED.into());
             }
             if revision > view.revision().cast_signed() {
@@ -106,7 +106,7 @@ impl Api {
             };
             // The revision is stored as a counter, because the store accepts counter updates even when the disks are
             // full.
-            let op = Op::Add { key, delta: revision - compacted.max(0), max: i64::MAX };
+            let op = Op::Add { key, delta: revision - compacted_revision.max(0), max: i64::MAX };
             let outcome = self.store.txn(Txn { guards: vec![guard], ops: vec![op], term: 0 }).await;
             if let TxnOutcome::Applied { .. } = outcome.map_err(from_store)? {
                 return Ok(());

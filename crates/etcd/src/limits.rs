@@ -24,10 +24,10 @@ const MAX_BUFFERED_BYTES: usize = 256 << 20;
 
 /// Messages up to this size do not count towards `MAX_BUFFERED_BYTES`, so that large messages cannot block lease
 /// renewals and other small requests.
-const SMALL_MESSAGE: u32 = 8 << 10;
+const SMALL_MESSAGE_SIZE: u32 = 8 << 10;
 
 /// Size of the largest message that any service accepts. tonic rejects a larger one without buffering it.
-const LARGEST_MESSAGE: u32 = 4 << 20;
+const LARGEST_MESSAGE_SIZE: u32 = 4 << 20;
 
 /// Length of a gRPC message's prefix: a compression flag, and the length as a big-endian 32-bit number.
 const PREFIX_LENGTH: usize = 5;
@@ -81,9 +81,9 @@ impl Reservation {
     /// Reserves memory for the messages that begin in `chunk`, the next part of the request body.
     fn reserve_messages(&mut self, mut chunk: &[u8]) -> Result<(), Status> {
         loop {
-            let skipped = self.remaining_bytes.min(chunk.len());
-            self.remaining_bytes -= skipped;
-            let Some((byte, rest)) = chunk[skipped..].split_first() else { return Ok(()) };
+            let skipped_bytes = self.remaining_bytes.min(chunk.len());
+            self.remaining_bytes -= skipped_bytes;
+            let Some((byte, rest)) = chunk[skipped_bytes..].split_first() else { return Ok(()) };
             chunk = rest;
             self.prefix.push(*byte);
             if let Ok([_, length @ ..]) = <[u8; PREFIX_LENGTH]>::try_from(self.prefix.as_slice()) {
@@ -96,11 +96,11 @@ impl Reservation {
     }
 
     fn reserve(&mut self, length: u32) -> Result<(), Status> {
-        if length <= SMALL_MESSAGE || length > LARGEST_MESSAGE {
+        if length <= SMALL_MESSAGE_SIZE || length > LARGEST_MESSAGE_SIZE {
             return Ok(());
         }
-        let missing = length.saturating_sub(self.byte_permits.num_permits() as u32);
-        let permits = self.byte_permits.semaphore().clone().try_acquire_many_owned(missing);
+        let missing_bytes = length.saturating_sub(self.byte_permits.num_permits() as u32);
+        let permits = self.byte_permits.semaphore().clone().try_acquire_many_owned(missing_bytes);
         self.byte_permits.merge(permits.map_err(|_| error::TOO_MANY_REQUESTS)?);
         Ok(())
     }
@@ -177,12 +177,12 @@ mod tests {
     #[test]
     fn unfinished_messages_block_only_large_messages() {
         let limits = CallLimits::new(2, 100_000);
-        let mut unfinished = limits.admit().unwrap();
-        unfinished.reserve_messages(&prefix(100_000)).unwrap();
+        let mut unfinished_call = limits.admit().unwrap();
+        unfinished_call.reserve_messages(&prefix(100_000)).unwrap();
         let start_message = |length| limits.admit().unwrap().reserve_messages(&prefix(length));
-        assert_eq!(start_message(SMALL_MESSAGE + 1).unwrap_err().message(), "etcdserver: too many requests");
-        start_message(SMALL_MESSAGE).unwrap();
-        drop(unfinished);
+        assert_eq!(start_message(SMALL_MESSAGE_SIZE + 1).unwrap_err().message(), "etcdserver: too many requests");
+        start_message(SMALL_MESSAGE_SIZE).unwrap();
+        drop(unfinished_call);
         start_message(100_000).unwrap();
     }
 

@@ -48,22 +48,22 @@ impl Api {
 
 /// Returns a CRC-32 of all entries in the store. At a given revision, it is the same on all members.
 fn checksum(view: &dyn View) -> u32 {
-    let mut hash = crc32fast::Hasher::new();
+    let mut hasher = crc32fast::Hasher::new();
     let mut start = Bytes::new();
     loop {
-        let (page, more) = view.range(&start, b"", HASH_BATCH_SIZE);
+        let (page, has_more) = view.range(&start, b"", HASH_BATCH_SIZE);
         for kv in &page {
             let lengths = [kv.key.len() as u64, kv.value.len() as u64];
             for number in lengths.into_iter().chain([kv.create_revision, kv.mod_revision, kv.version]) {
-                hash.update(&number.to_be_bytes());
+                hasher.update(&number.to_be_bytes());
             }
-            hash.update(&kv.lease.to_be_bytes());
-            hash.update(&kv.key);
-            hash.update(&kv.value);
+            hasher.update(&kv.lease.to_be_bytes());
+            hasher.update(&kv.key);
+            hasher.update(&kv.value);
         }
         match page.last() {
-            Some(last) if more => start = Bytes::from([&last.key[..], b"\0"].concat()),
-            _ => return hash.finalize(),
+            Some(last) if has_more => start = Bytes::from([&last.key[..], b"\0"].concat()),
+            _ => return hasher.finalize(),
         }
     }
 }
@@ -97,7 +97,7 @@ impl wire::maintenance_server::Maintenance for Handler {
         let (api, status) = (&self.0, self.0.cluster.status());
         let header = api.current_header();
         let leader = api.store.leadership().borrow().leader;
-        let no_leader = leader.is_none().then(|| error::NO_LEADER.to_string());
+        let no_leader_error = leader.is_none().then(|| error::NO_LEADER.to_string());
         let alarms = api.alarms(AlarmType::None).into_iter();
         let alarms = alarms.map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
         let this_member = api.cluster.members().into_iter().find(|member| member.id == api.cluster.member_id());
@@ -110,7 +110,7 @@ impl wire::maintenance_server::Maintenance for Handler {
             raft_index: status.committed_index,
             raft_term: header.raft_term,
             raft_applied_index: status.applied_index,
-            errors: no_leader.into_iter().chain(alarms).collect(),
+            errors: no_leader_error.into_iter().chain(alarms).collect(),
             db_size_in_use: size,
             is_learner: this_member.is_some_and(|member| member.is_learner),
         }))

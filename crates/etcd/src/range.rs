@@ -16,15 +16,15 @@ impl Api {
     /// # Errors
     /// `OutOfRange` if the revision is not available.
     pub(crate) fn serve_range(&self, request: &wire::RangeRequest) -> Result<wire::RangeResponse, Status> {
-        let (view, current) = if request.revision > 0 {
+        let (view, current_revision) = if request.revision > 0 {
             (self.view_at(request.revision)?, self.store.view().revision())
         } else {
             let view = self.store.view();
-            let current = view.revision();
-            (view, current)
+            let current_revision = view.revision();
+            (view, current_revision)
         };
         let response = self.range(request, &*view, &Changes::new())?;
-        Ok(wire::RangeResponse { header: Some(self.header(current)), ..response })
+        Ok(wire::RangeResponse { header: Some(self.header(current_revision)), ..response })
     }
 
     /// Evaluates a range request against a view of the store plus the changes that a transaction has made so far. The

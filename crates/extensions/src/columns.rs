@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Returns the columns for one version of a CustomResourceDefinition.
 pub fn columns(version: &Value) -> Vec<Column> {
-    let name = Column {
+    let name_column = Column {
         name: "Name".into(),
         kind: "string".into(),
         format: "name".into(),
@@ -18,9 +18,9 @@ pub fn columns(version: &Value) -> Vec<Column> {
         priority: 0,
         cell: Cell::Name,
     };
-    let declared = list(version, "additionalPrinterColumns");
-    let mut columns = vec![name];
-    if declared.is_empty() {
+    let declared_columns = list(version, "additionalPrinterColumns");
+    let mut columns = vec![name_column];
+    if declared_columns.is_empty() {
         columns.push(Column {
             name: "Age".into(),
             kind: "date".into(),
@@ -30,23 +30,26 @@ pub fn columns(version: &Value) -> Vec<Column> {
             cell: Cell::Age,
         });
     }
-    columns.extend(declared.iter().map(column));
+    columns.extend(declared_columns.iter().map(column));
     columns
 }
 
-fn column(declared: &Value) -> Column {
-    let json_path = text(declared, "jsonPath");
-    let description = match text(declared, "description") {
+fn column(declaration: &Value) -> Column {
+    let json_path = text(declaration, "jsonPath");
+    let description = match text(declaration, "description") {
         "" => format!("Custom resource definition column (in JSONPath format): {json_path}"),
         description => description.to_owned(),
     };
-    let (path, column_type) = (JsonPath::parse(json_path), text(declared, "type").to_owned());
+    let (path, column_type) = (JsonPath::parse(json_path), text(declaration, "type").to_owned());
     Column {
-        name: text(declared, "name").into(),
+        name: text(declaration, "name").into(),
         kind: column_type.as_str().into(),
-        format: text(declared, "format").into(),
+        format: text(declaration, "format").into(),
         description: ColumnHelp::Text(description.into()),
-        priority: declared["priority"].as_i64().and_then(|priority| i32::try_from(priority).ok()).unwrap_or_default(),
+        priority: declaration["priority"]
+            .as_i64()
+            .and_then(|priority| i32::try_from(priority).ok())
+            .unwrap_or_default(),
         cell: Cell::Custom(Arc::new(move |input: &CellInput<'_>| cell(path.as_ref(), &column_type, input.obj))),
     }
 }

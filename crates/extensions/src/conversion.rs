@@ -66,15 +66,15 @@ impl ConversionWebhook {
 
     /// Returns the JSON for a ConversionReview that asks the webhook to convert `objects` to `api_version`.
     pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
-        let serialized: Vec<String> = objects.iter().map(Value::to_string).collect();
-        let (uid, desired) = (Value::from(uid), Value::from(api_version));
+        let serialized_objects: Vec<String> = objects.iter().map(Value::to_string).collect();
+        let (uid, desired_version) = (Value::from(uid), Value::from(api_version));
         // Kubernetes includes an empty `response` in the request too.
         format!(
             "{{\"kind\":\"ConversionReview\",\"apiVersion\":\"apiextensions.k8s.io/{}\",\"request\":{{\"uid\":{uid},\
-             \"desiredAPIVersion\":{desired},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
+             \"desiredAPIVersion\":{desired_version},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
              \"result\":{{\"metadata\":{{}}}}}}}}",
             self.review_version,
-            serialized.join(",")
+            serialized_objects.join(",")
         )
         .into_bytes()
     }
@@ -95,12 +95,12 @@ impl ConversionWebhook {
             let counts = format!("returned {} objects, expected {}", converted.len(), objects.len());
             return Err(self.error_message(objects, &counts));
         }
-        let checked = objects.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
+        let checked_objects = objects.iter().zip(converted).enumerate().map(|(index, (original, converted))| {
             let list_index = (objects.len() > 1).then_some(index);
             self.check_converted_object(original, converted, api_version, list_index)
                 .map_err(|reason| self.error_message(objects, &reason))
         });
-        checked.collect()
+        checked_objects.collect()
     }
 
     /// Returns the error message for a failed webhook call.
@@ -109,8 +109,8 @@ impl ConversionWebhook {
     }
 
     fn error_message(&self, objects: &[Value], reason: &str) -> String {
-        let from = objects.first().and_then(|object| object["apiVersion"].as_str()).unwrap_or_default();
-        format!("conversion webhook for {from}, Kind={} {reason}", self.kind)
+        let source_version = objects.first().and_then(|object| object["apiVersion"].as_str()).unwrap_or_default();
+        format!("conversion webhook for {source_version}, Kind={} {reason}", self.kind)
     }
 
     /// Extracts the objects from a response. With ConversionReview v1beta1, the response's uid and kind are not
@@ -167,8 +167,8 @@ impl ConversionWebhook {
             let field_path = format!("metadata.{field}");
             let (expected, actual) = (text(original, &field_path), text(&converted, &field_path));
             if expected != actual {
-                let invalid = if index.is_some() { format!("{noun} {at_index}") } else { noun.to_owned() };
-                return Err(format!("returned invalid {invalid}: must have the same {name}: {expected} != {actual}"));
+                let subject = if index.is_some() { format!("{noun} {at_index}") } else { noun.to_owned() };
+                return Err(format!("returned invalid {subject}: must have the same {name}: {expected} != {actual}"));
             }
         }
         // An object that is nested too deeply could not be decoded again after it has been stored.

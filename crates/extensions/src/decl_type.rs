@@ -1,6 +1,6 @@
 //! Converts schemas to CEL types.
 
-use crate::schema::{AdditionalProperties, Schema, Type as Json};
+use crate::schema::{AdditionalProperties, Schema, Type as JsonType};
 use kybern_api::schema::ListType as ApiListKind;
 use kybern_cel::Type;
 use kybern_cel::decl_type::{DeclType, ListKind, MAX_REQUEST_BYTES, ObjectType};
@@ -18,11 +18,11 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
         return Some(Arc::new(DeclType::simple(Type::Dyn, max_bytes, 1)));
     }
     let decl_type = match schema.ty? {
-        Json::Boolean => DeclType::simple(Type::Bool, 0, 4),
-        Json::Number => DeclType::simple(Type::Double, 0, 1),
-        Json::Integer => DeclType::simple(Type::Int, 0, 1),
-        Json::String => string_type(schema, max_length),
-        Json::Array => {
+        JsonType::Boolean => DeclType::simple(Type::Bool, 0, 4),
+        JsonType::Number => DeclType::simple(Type::Double, 0, 1),
+        JsonType::Integer => DeclType::simple(Type::Int, 0, 1),
+        JsonType::String => string_type(schema, max_length),
+        JsonType::Array => {
             let items = schema.items.as_ref()?;
             let item = decl_type_of(items, items.embedded_resource, &format!("{name}.@idx"))?;
             let list_kind = match schema.list_type.as_deref() {
@@ -32,7 +32,7 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
             };
             DeclType::list(item, list_kind, schema.value_validation().and_then(|checks| checks.items.max))
         }
-        Json::Object => object_type(schema, is_resource, name)?,
+        JsonType::Object => object_type(schema, is_resource, name)?,
     };
     Some(Arc::new(decl_type))
 }
@@ -47,10 +47,10 @@ fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
         Some("datetime") => return DeclType::simple(Type::Timestamp, 32, 21),
         _ => {}
     }
-    let longest_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
+    let longest_enum_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
         values.iter().filter_map(serde_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
     });
-    let max_bytes = max_length.map(|length| length.saturating_mul(4)).or(longest_value).unwrap_or(default_max);
+    let max_bytes = max_length.map(|length| length.saturating_mul(4)).or(longest_enum_value).unwrap_or(default_max);
     DeclType::simple(Type::String, max_bytes, 2)
 }
 
@@ -61,13 +61,13 @@ fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclTyp
     }
     let mut fields = Vec::with_capacity(schema.properties.len());
     let mut min_size = 2;
-    let required: HashSet<&SmolStr> =
+    let required_fields: HashSet<&SmolStr> =
         schema.value_validation().into_iter().flat_map(|checks| &checks.required).collect();
     for (field, property) in &schema.properties {
         let Some(decl_type) = decl_type_of(property, property.embedded_resource, &format!("{name}.{field}")) else {
             continue;
         };
-        if property.default.is_none() && required.contains(field) {
+        if property.default.is_none() && required_fields.contains(field) {
             min_size += field.len() as u64 + decl_type.min_serialized_size + 4;
         }
         fields.push((field.to_string(), decl_type));

@@ -113,39 +113,46 @@ mod tests {
             let exactly = json!({"deviceClassName": "gpu", "selectors": selectors(source)});
             json!({"devices": {"requests": [{"name": "a", "exactly": exactly}]}})
         };
-        let bad = "device.driver";
+        let non_bool_expression = "device.driver";
         assert_eq!(
             error_messages("deviceclasses", json!({"selectors": selectors("true")}), None),
             Vec::<String>::new()
         );
         assert_eq!(
-            error_messages("deviceclasses", json!({"selectors": selectors(bad)}), None),
+            error_messages("deviceclasses", json!({"selectors": selectors(non_bool_expression)}), None),
             [
                 r#"spec.selectors[0].cel.expression: Invalid value: "device.driver": must evaluate to bool or the unknown type, not string"#
             ]
         );
         assert_eq!(error_messages("resourceclaims", request("device.driver == 'a'"), None), Vec::<String>::new());
-        let [cause] = &error_messages("resourceclaims", request(bad), None)[..] else { panic!("one cause") };
+        let [cause] = &error_messages("resourceclaims", request(non_bool_expression), None)[..] else {
+            panic!("one cause")
+        };
         assert!(cause.starts_with("spec.devices.requests[0].exactly.selectors[0].cel.expression: Invalid"), "{cause}");
-        let [cause] = &error_messages("resourceclaimtemplates", json!({"spec": request(bad)}), None)[..] else {
+        let [cause] =
+            &error_messages("resourceclaimtemplates", json!({"spec": request(non_bool_expression)}), None)[..]
+        else {
             panic!("one cause")
         };
         assert!(cause.starts_with("spec.spec.devices.requests[0].exactly"), "{cause}");
-        let stored = json!({"spec": {"selectors": selectors(bad)}});
+        let stored = json!({"spec": {"selectors": selectors(non_bool_expression)}});
         assert_eq!(error_messages("deviceclasses", stored["spec"].clone(), Some(&stored)), Vec::<String>::new());
     }
 
     #[test]
     fn a_selector_must_be_short_and_cheap() {
-        let class = |source: String| {
+        let class_errors = |source: String| {
             error_messages("deviceclasses", json!({"selectors": [{"cel": {"expression": source}}]}), None)
         };
-        let long = format!("true || '{}' == ''", "a".repeat(MAX_LENGTH));
-        assert_eq!(class(long), ["spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"]);
+        let long_expression = format!("true || '{}' == ''", "a".repeat(MAX_LENGTH));
+        assert_eq!(
+            class_errors(long_expression),
+            ["spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"]
+        );
         let nested_loops = "device.attributes.all(a, device.attributes.all(b, \
                             device.attributes.all(c, device.attributes.all(d, true))))";
         assert_eq!(
-            class(nested_loops.to_owned()),
+            class_errors(nested_loops.to_owned()),
             ["spec.selectors[0].cel.expression: Forbidden: too complex, exceeds cost limit"]
         );
     }

@@ -6,8 +6,8 @@ use crate::validation::ValidationErrors;
 use kybern_api::json::Json;
 
 /// Reports embedded resources that lack `apiVersion` or `kind`. The top-level object is validated elsewhere.
-pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) {
-    if out.is_full() {
+pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, errors: &mut ValidationErrors) {
+    if errors.is_full() {
         return;
     }
     match value {
@@ -15,14 +15,14 @@ pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Valida
             if schema.embedded_resource {
                 for name in ["apiVersion", "kind"] {
                     if object.field(name).and_then(Json::as_str).unwrap_or_default().is_empty() {
-                        out.add(path.field(name).required("must not be empty"), false);
+                        errors.add(path.field(name).required("must not be empty"), false);
                     }
                 }
             }
             for (name, field) in object.fields() {
                 match (schema.property(name), &schema.additional_properties) {
-                    (Some(schema), _) => check(schema, field, &path.field(name), out),
-                    (None, AdditionalProperties::Schema(schema)) => check(schema, field, &path.key(name), out),
+                    (Some(schema), _) => check(schema, field, &path.field(name), errors),
+                    (None, AdditionalProperties::Schema(schema)) => check(schema, field, &path.key(name), errors),
                     _ => {}
                 }
             }
@@ -30,7 +30,7 @@ pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Valida
         Json::List(list) => {
             let Some(items) = &schema.items else { return };
             for (index, item) in (0..list.len()).filter_map(|index| Some((index, list.item(index)?))) {
-                check(items, item, &path.index(index), out);
+                check(items, item, &path.index(index), errors);
             }
         }
         _ => {}
@@ -49,7 +49,7 @@ mod tests {
         let object = json!({"list": [{"apiVersion": "v1", "kind": "Pod"}, {"apiVersion": "v1"}]});
         let mut errors = ValidationErrors::default();
         check(&schema, Json::from(&object), &Path::ROOT, &mut errors);
-        let found: Vec<_> = errors.causes.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
-        assert_eq!(found, [("list[1].kind", "Required value: must not be empty")]);
+        let causes: Vec<_> = errors.causes.iter().map(|cause| (&*cause.field, &*cause.message)).collect();
+        assert_eq!(causes, [("list[1].kind", "Required value: must not be empty")]);
     }
 }

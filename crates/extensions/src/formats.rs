@@ -22,9 +22,9 @@ pub fn is_known(ty: &str, format: &str) -> bool {
     }
 }
 
-type Format = (&'static str, fn(&str) -> bool);
+type NamedFormat = (&'static str, fn(&str) -> bool);
 
-const FORMATS: [Format; 26] = [
+const FORMATS: [NamedFormat; 26] = [
     ("bsonobjectid", |text| text.len() == 24 && is_hex(text)),
     ("uri", is_uri),
     ("email", is_email),
@@ -58,15 +58,15 @@ fn is_hex(text: &str) -> bool {
 }
 
 /// Returns true if the dash-separated groups in `text` have the given lengths and contain only allowed characters.
-fn has_groups(text: &str, lengths: &[usize], allowed: fn(char) -> bool) -> bool {
+fn has_groups(text: &str, lengths: &[usize], is_allowed: fn(char) -> bool) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
-    parts.iter().map(|part| part.len()).eq(lengths.iter().copied()) && parts.iter().all(|p| p.chars().all(allowed))
+    parts.iter().map(|part| part.len()).eq(lengths.iter().copied()) && parts.iter().all(|p| p.chars().all(is_allowed))
 }
 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
-    let hex = |c: char| c.is_ascii_hexdigit();
+    let is_hex_digit = |c: char| c.is_ascii_hexdigit();
     let digits: String = text.chars().filter(|c| *c != '-').collect();
-    let is_well_formed = has_groups(text, &[8, 4, 4, 4, 12], hex) || (text.len() == 32 && is_hex(text));
+    let is_well_formed = has_groups(text, &[8, 4, 4, 4, 12], is_hex_digit) || (text.len() == 32 && is_hex(text));
     is_well_formed && version.is_none_or(|version| digits.chars().nth(12) == Some(version))
 }
 

@@ -136,11 +136,13 @@ impl Segment {
 
     fn parse_filter(text: &str) -> Option<Self> {
         let text = text.strip_prefix('@')?;
-        let found = text.char_indices().find_map(|(position, _)| {
+        let comparison = text.char_indices().find_map(|(position, _)| {
             let (symbol, operator) = COMPARISONS.iter().find(|(symbol, _)| text[position..].starts_with(symbol))?;
             Some((position, symbol.len(), *operator))
         });
-        let Some((position, length, operator)) = found else { return Some(Self::Filter(JsonPath::parse(text)?, None)) };
+        let Some((position, length, operator)) = comparison else {
+            return Some(Self::Filter(JsonPath::parse(text)?, None));
+        };
         let literal = text[position + length..].trim();
         let literal = unquote(literal).map(Value::from).or_else(|| serde_json::from_str(literal).ok())?;
         Some(Self::Filter(JsonPath::parse(&text[..position])?, Some((operator, literal))))
@@ -166,9 +168,9 @@ fn first<'v>(segments: &[Segment], value: &'v Value) -> Option<&'v Value> {
     }
 }
 
-fn matches_filter(found: Option<&Value>, condition: Option<&(ComparisonOp, Value)>) -> bool {
-    let (Some(found), Some((operator, literal))) = (found, condition) else { return found.is_some() };
-    let order = match (found, literal) {
+fn matches_filter(value: Option<&Value>, condition: Option<&(ComparisonOp, Value)>) -> bool {
+    let (Some(value), Some((operator, literal))) = (value, condition) else { return value.is_some() };
+    let order = match (value, literal) {
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
         (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
         (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),

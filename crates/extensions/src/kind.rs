@@ -38,8 +38,8 @@ const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
 
 /// Replaces the strategy of a built-in kind if this crate defines one for it.
 pub fn with_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
-    let found = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
-    match found {
+    let entry = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
+    match entry {
         Some((_, _, strategy)) => {
             Arc::new(KindDef { strategy: StrategyRef::Builtin(*strategy), ..KindDef::clone(&def) })
         }
@@ -108,9 +108,9 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
         let served = versions.iter().zip(&defs).find(|(served, _)| served.name() == version.name());
         served.map_or_else(|| Arc::new(builder.build(version)), |(_, def)| def.clone())
     };
-    let stored = all_versions.iter().find(|version| version.name() == version.stored_version());
+    let storage_version = all_versions.iter().find(|version| version.name() == version.stored_version());
     let storage = StorageFormat {
-        def: stored.map_or_else(|| preferred_def.clone(), def_of),
+        def: storage_version.map_or_else(|| preferred_def.clone(), def_of),
         api_version: format!("{group}/{}", preferred_version.stored_version()),
         implicit_api_version: format!("{group}/{}", first_storage_version(&definition)),
         has_webhook,
@@ -122,10 +122,10 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
 /// Returns a sort key for Kubernetes' version priority: stable, then beta, then alpha, each newest first; then all
 /// other names alphabetically.
 pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
-    let parsed = || {
+    let parse_priority = || {
         let rest = version.strip_prefix('v')?;
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-        let (major, rest) = rest.split_at(digits);
+        let digit_count = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
+        let (major, rest) = rest.split_at(digit_count);
         let (stability, minor) = match rest {
             "" => (3, "0"),
             rest => match (rest.strip_prefix("beta"), rest.strip_prefix("alpha")) {
@@ -137,7 +137,7 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
         let minor = if minor.is_empty() { "0" } else { minor };
         Some((stability, major.parse().ok()?, minor.parse().ok()?))
     };
-    match parsed() {
+    match parse_priority() {
         Some(priority) => (Reverse(priority), String::new()),
         None => (Reverse((0, 0, 0)), version.to_owned()),
     }
@@ -147,8 +147,8 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
 /// versions.
 fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
     let mut fields: Vec<SelectableField> = Vec::new();
-    for declared in versions.iter().flat_map(|version| list(version, "selectableFields")) {
-        let path = SmolStr::new(text(declared, "jsonPath").trim_start_matches('.'));
+    for declared_field in versions.iter().flat_map(|version| list(version, "selectableFields")) {
+        let path = SmolStr::new(text(declared_field, "jsonPath").trim_start_matches('.'));
         if !fields.iter().any(|field| field.path == path) {
             fields.push(SelectableField {
                 source: path.clone(),
@@ -187,25 +187,26 @@ impl KindDefBuilder<'_> {
 
     /// Returns the version that represents the resource: the storage version, so that metadata can be read without a
     /// conversion, or the preferred version if the storage version is not served.
-    fn main_version(&self, stored: &str) -> Option<&SmolStr> {
-        self.versions.iter().find(|name| *name == stored).or_else(|| self.versions.first())
+    fn main_version(&self, storage_version: &str) -> Option<&SmolStr> {
+        self.versions.iter().find(|name| *name == storage_version).or_else(|| self.versions.first())
     }
 
     fn build(&self, version: &Arc<Version>) -> KindDef {
         let versions = list(self.definition, "spec.versions");
-        let declared = versions.iter().find(|declared| declared["name"] == version.name().as_str());
-        let compatible_versions = declared.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
-        let declared = declared.unwrap_or(&Value::Null);
+        let version_spec = versions.iter().find(|version_spec| version_spec["name"] == version.name().as_str());
+        let compatible_versions =
+            version_spec.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
+        let version_spec = version_spec.unwrap_or(&Value::Null);
         let is_main = self.main_version(version.stored_version()) == Some(version.name());
         let (group, kind) = (text(self.definition, "spec.group"), self.name("kind"));
         let api_version = format!("{group}/{}", version.name());
-        let stored = version.storage_version().unwrap_or(version);
+        let storage_version = version.storage_version().unwrap_or(version);
         let strategy = CustomResource {
             version: Arc::clone(version),
-            storage_version: Arc::clone(stored),
+            storage_version: Arc::clone(storage_version),
             api_version: api_version.clone(),
             kind: kind.to_owned(),
-            replicas_paths: replicas_paths(declared),
+            replicas_paths: replicas_paths(version_spec),
         };
         KindDef {
             group: group.into(),
@@ -217,7 +218,7 @@ impl KindDefBuilder<'_> {
             categories: self.accepted_names("categories"),
             scope: if text(self.definition, "spec.scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
             verbs: VERBS.map(SmolStr::new_static).into(),
-            subresources: subresources(declared, group, version.name(), kind),
+            subresources: subresources(version_spec, group, version.name(), kind),
             served: vec![ServedVersion {
                 version: version.name().clone(),
                 schema: openapi_model_name(group, version.name(), kind),
@@ -230,7 +231,7 @@ impl KindDefBuilder<'_> {
             storage_resource: (!is_main).then(|| (group.into(), self.name("plural").into())),
             selectable_fields: selectable_fields(compatible_versions),
             indexed_field: None,
-            columns: columns(declared),
+            columns: columns(version_spec),
             name_rule: NameRule::Subdomain,
             support: Support::Full,
             ttl: None,
@@ -238,22 +239,22 @@ impl KindDefBuilder<'_> {
             create_on_update: false,
             requires_resource_version: true,
             pod_template: None,
-            deprecated: self.deprecation_warning(declared, &api_version, kind),
+            deprecated: self.deprecation_warning(version_spec, &api_version, kind),
             terminating: !text(self.definition, "metadata.deletionTimestamp").is_empty(),
-            scale: scale(declared),
+            scale: scale(version_spec),
             strategy: StrategyRef::Custom(Arc::new(strategy)),
         }
     }
 
     /// Returns the warning for requests to a deprecated version.
-    fn deprecation_warning(&self, declared: &Value, api_version: &str, kind: &str) -> Option<SmolStr> {
-        if declared["deprecated"] != true {
+    fn deprecation_warning(&self, version_spec: &Value, api_version: &str, kind: &str) -> Option<SmolStr> {
+        if version_spec["deprecated"] != true {
             return None;
         }
-        if let Some(warning) = declared["deprecationWarning"].as_str() {
+        if let Some(warning) = version_spec["deprecationWarning"].as_str() {
             return Some(warning.into());
         }
-        let version_name = text(declared, "name");
+        let version_name = text(version_spec, "name");
         let versions = list(self.definition, "spec.versions");
         let is_not_deprecated = |name: &&SmolStr| {
             versions.iter().any(|version| version["name"] == name.as_str() && version["deprecated"] != true)
@@ -271,8 +272,8 @@ fn openapi_model_name(group: &str, version: &str, kind: &str) -> SmolStr {
     format_smolstr!("{}.{version}.{kind}", reversed.join("."))
 }
 
-fn subresources(declared: &Value, group: &str, version: &str, kind: &str) -> Vec<Subresource> {
-    let declares = |name: &str| declared["subresources"].get(name).is_some_and(|value| !value.is_null());
+fn subresources(version_spec: &Value, group: &str, version: &str, kind: &str) -> Vec<Subresource> {
+    let declares = |name: &str| version_spec["subresources"].get(name).is_some_and(|value| !value.is_null());
     let subresource = |name: &str, (group, version, kind): (&str, &str, &str)| Subresource {
         name: name.into(),
         group: group.into(),
@@ -285,8 +286,8 @@ fn subresources(declared: &Value, group: &str, version: &str, kind: &str) -> Vec
     status.into_iter().chain(scale).collect()
 }
 
-fn scale(declared: &Value) -> Option<ScalePaths> {
-    let scale = declared.pointer("/subresources/scale").filter(|scale| scale.is_object())?;
+fn scale(version_spec: &Value) -> Option<ScalePaths> {
+    let scale = version_spec.pointer("/subresources/scale").filter(|scale| scale.is_object())?;
     let path = |name: &str| SmolStr::new(text(scale, name).trim_start_matches('.'));
     Some(ScalePaths {
         spec: path("specReplicasPath"),

@@ -13,12 +13,12 @@ pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata
 /// Removes all undeclared fields from `value`, at any depth. Calls `report` with the path of each removed field, until
 /// the reported paths reach a total size limit.
 pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut dyn FnMut(&str)) {
-    let node = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
-    let mut length = 0;
-    prune_value(&node, value, &Path::ROOT, &mut |path| {
-        if length <= MAX_ERROR_TEXT {
+    let context = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
+    let mut reported_bytes = 0;
+    prune_value(&context, value, &Path::ROOT, &mut |path| {
+        if reported_bytes <= MAX_ERROR_TEXT {
             let path = path.to_string();
-            length += path.len();
+            reported_bytes += path.len();
             report(&path);
         }
     });
@@ -39,26 +39,27 @@ impl<'s> PruneContext<'s> {
     }
 }
 
-fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, report: &mut dyn FnMut(&Path<'_>)) {
-    let preserve_unknown = node.preserve_unknown || node.schema.is_some_and(|schema| schema.preserve_unknown_fields);
+fn prune_value(context: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, report: &mut dyn FnMut(&Path<'_>)) {
+    let preserve_unknown =
+        context.preserve_unknown || context.schema.is_some_and(|schema| schema.preserve_unknown_fields);
     match value {
         Value::Array(items) => {
-            let schema = node.schema.and_then(|schema| schema.items.as_deref());
+            let schema = context.schema.and_then(|schema| schema.items.as_deref());
             if preserve_unknown && schema.is_none() {
                 return;
             }
-            let node = PruneContext { preserve_unknown, ..PruneContext::new(schema) };
+            let context = PruneContext { preserve_unknown, ..PruneContext::new(schema) };
             for (index, item) in items.iter_mut().enumerate() {
-                prune_value(&node, item, &path.index(index), report);
+                prune_value(&context, item, &path.index(index), report);
             }
         }
         Value::Object(fields) => {
-            let mut unknown = Vec::new();
+            let mut unknown_fields = Vec::new();
             for (name, field) in fields.iter_mut() {
-                if node.is_resource && TYPE_AND_METADATA.contains(&name.as_str()) {
+                if context.is_resource && TYPE_AND_METADATA.contains(&name.as_str()) {
                     // The root's own metadata is checked when the object is parsed.
                     if name == "metadata"
-                        && node.schema.is_some_and(|schema| schema.embedded_resource)
+                        && context.schema.is_some_and(|schema| schema.embedded_resource)
                         && let Some(metadata) = schema::node(OBJECT_META)
                     {
                         prune_metadata(&metadata, field, &path.field(name), report);
@@ -66,21 +67,21 @@ fn prune_value(node: &PruneContext<'_>, value: &mut Value, path: &Path<'_>, repo
                     continue;
                 }
                 let field_schema =
-                    match node.schema.map(|schema| (schema.property(name), &schema.additional_properties)) {
+                    match context.schema.map(|schema| (schema.property(name), &schema.additional_properties)) {
                         Some((Some(schema), _)) => Some(schema),
                         Some((None, AdditionalProperties::Schema(schema))) => Some(&**schema),
                         // `additionalProperties: true` declares the fields, but not their content.
                         Some((None, AdditionalProperties::Any)) => None,
                         Some((None, AdditionalProperties::None)) | None => {
                             if !preserve_unknown {
-                                unknown.push(name.clone());
+                                unknown_fields.push(name.clone());
                             }
                             continue;
                         }
                     };
                 prune_value(&PruneContext::new(field_schema), field, &path.field(name), report);
             }
-            for name in unknown {
+            for name in unknown_fields {
                 fields.remove(&name);
                 report(&path.field(&name));
             }
@@ -178,10 +179,10 @@ mod tests {
     fn undeclared_fields_are_pruned_and_reported() {
         let mut object = json!({"metadata": {"any": 1}, "spec": {"size": 1, "sice": 2,
             "free": {"x": 1, "known": {"a": "b", "c": 1}}, "map": {"k": {"off": 1}}}, "extra": {}});
-        let mut unknown = Vec::new();
-        prune(&schema(), &mut object, true, &mut |path| unknown.push(path.to_owned()));
-        unknown.sort();
-        assert_eq!(unknown, ["extra", "spec.free.known.c", "spec.map.k.off", "spec.sice"]);
+        let mut unknown_fields = Vec::new();
+        prune(&schema(), &mut object, true, &mut |path| unknown_fields.push(path.to_owned()));
+        unknown_fields.sort();
+        assert_eq!(unknown_fields, ["extra", "spec.free.known.c", "spec.map.k.off", "spec.sice"]);
         let expected = json!({"metadata": {"any": 1}, "spec": {"size": 1, "free": {"x": 1, "known": {"a": "b"}},
             "map": {"k": {}}}});
         assert_eq!(object, expected);
@@ -197,10 +198,10 @@ mod tests {
             "open": {"type": "object", "additionalProperties": true}}}));
         let mut object = json!({"free": [{"x": {"y": 1}, "known": {"a": "b", "c": 1}}], "any": [{"x": 1}],
             "strict": [{"x": 1}], "open": {"x": 1, "y": {"z": 1}}});
-        let mut unknown = Vec::new();
-        prune(&schema, &mut object, true, &mut |path| unknown.push(path.to_owned()));
-        unknown.sort();
-        assert_eq!(unknown, ["free[0].known.c", "open.y.z", "strict[0].x"]);
+        let mut unknown_fields = Vec::new();
+        prune(&schema, &mut object, true, &mut |path| unknown_fields.push(path.to_owned()));
+        unknown_fields.sort();
+        assert_eq!(unknown_fields, ["free[0].known.c", "open.y.z", "strict[0].x"]);
         let expected = json!({"free": [{"x": {"y": 1}, "known": {"a": "b"}}], "any": [{"x": 1}], "strict": [{}],
             "open": {"x": 1, "y": {}}});
         assert_eq!(object, expected);
@@ -210,14 +211,14 @@ mod tests {
     fn metadata_of_embedded_resources_is_pruned() {
         let schema = Schema::parse(&json!({"type": "object", "properties": {"template": {"type": "object",
             "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}}));
-        let with_owner = |extra: Value| json!({"name": "a", "labels": {"a": "b"}, "ownerReferences": [extra]});
+        let with_owner = |owner: Value| json!({"name": "a", "labels": {"a": "b"}, "ownerReferences": [owner]});
         let mut metadata = with_owner(json!({"name": "o", "other": 1}));
         metadata["unknown"] = json!({"a": 1});
         let mut object = json!({"template": {"metadata": metadata, "kept": 1}});
-        let mut unknown = Vec::new();
-        prune(&schema, &mut object, true, &mut |path| unknown.push(path.to_owned()));
-        unknown.sort();
-        assert_eq!(unknown, ["template.metadata.ownerReferences[0].other", "template.metadata.unknown"]);
+        let mut unknown_fields = Vec::new();
+        prune(&schema, &mut object, true, &mut |path| unknown_fields.push(path.to_owned()));
+        unknown_fields.sort();
+        assert_eq!(unknown_fields, ["template.metadata.ownerReferences[0].other", "template.metadata.unknown"]);
         assert_eq!(object, json!({"template": {"metadata": with_owner(json!({"name": "o"})), "kept": 1}}));
     }
 
@@ -226,11 +227,11 @@ mod tests {
         let mut object = json!({"spec": {"size": null, "maybe": null, "map": {"k": {}}}});
         set_defaults(&schema(), &mut object);
         assert_eq!(object, json!({"spec": {"size": 3, "maybe": null, "map": {"k": {"on": true}}}}));
-        let map = |values: Value| json!({"type": "object", "additionalProperties": values});
-        let values = Schema::parse(&json!({"type": "object", "properties": {
+        let map = |schema_with_maps: Value| json!({"type": "object", "additionalProperties": schema_with_maps});
+        let schema_with_maps = Schema::parse(&json!({"type": "object", "properties": {
             "map": map(json!({"type": "integer", "default": 7})), "plain": map(json!({"type": "integer"}))}}));
         let mut object = json!({"map": {"a": null, "b": 1}, "plain": {"a": null, "b": 1}});
-        set_defaults(&values, &mut object);
+        set_defaults(&schema_with_maps, &mut object);
         assert_eq!(object, json!({"map": {"a": 7, "b": 1}, "plain": {"b": 1}}));
         let mut empty = json!({});
         set_defaults(&schema(), &mut empty);

@@ -48,7 +48,7 @@ impl ObjectTypes {
             ApiType::Time | ApiType::MicroTime => Type::Timestamp,
             ApiType::Map(values) => Type::map(Type::String, self.node(values)),
             ApiType::List(items) => Type::list(self.node(items)),
-            ApiType::Object(link) => self.definition_type(link.definition()),
+            ApiType::Object(definition_ref) => self.definition_type(definition_ref.definition()),
         }
     }
 

@@ -95,8 +95,9 @@ fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
 
 /// Removes from `out` the constraints that OpenAPI v2 cannot express correctly. `schema` is the original schema.
 fn simplify_for_v2(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
-    let is_open = flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
-    if is_open {
+    let allows_null_or_unknown_fields =
+        flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
+    if allows_null_or_unknown_fields {
         for key in ["type", "items", "properties"] {
             out.remove(key);
         }
@@ -147,9 +148,9 @@ mod tests {
     #[test]
     fn missing_schema_is_published_as_a_plain_object() {
         assert_eq!(published_schema(&json!({}), true), json!({"type": "object"}));
-        let open =
+        let free_form_version =
             json!({"schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}});
-        assert_eq!(published_schema(&open, false), json!({"type": "object"}));
-        assert!(published_schema(&open, true)["properties"]["metadata"].is_object());
+        assert_eq!(published_schema(&free_form_version, false), json!({"type": "object"}));
+        assert!(published_schema(&free_form_version, true)["properties"]["metadata"].is_object());
     }
 }

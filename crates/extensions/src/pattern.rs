@@ -9,10 +9,10 @@ use std::sync::{Arc, OnceLock};
 
 /// A regular expression, compiled on first use. Clones share the compiled form.
 #[derive(Debug, Clone)]
-pub struct Pattern(Arc<Shared>);
+pub struct Pattern(Arc<PatternInner>);
 
 #[derive(Debug)]
-struct Shared {
+struct PatternInner {
     source: SmolStr,
     compiled: OnceLock<Result<Regex, String>>,
 }
@@ -47,7 +47,7 @@ impl Patterns {
             return existing.clone();
         }
         let source = SmolStr::new(source);
-        let pattern = Pattern(Arc::new(Shared { source: source.clone(), compiled: OnceLock::new() }));
+        let pattern = Pattern(Arc::new(PatternInner { source: source.clone(), compiled: OnceLock::new() }));
         self.0.borrow_mut().insert(source, pattern.clone());
         pattern
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The ID of an expired lease, and the revision of its last renewal.
-pub(crate) type Expired = (i64, Revision);
+pub(crate) type ExpiredLease = (i64, Revision);
 
 #[derive(Debug, Clone, Copy)]
 struct Deadline {
@@ -23,14 +23,14 @@ struct Deadline {
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct DeadlineIndex {
     by_id: HashMap<i64, Deadline>,
     by_time: BTreeSet<(Instant, i64)>,
 }
 
 /// The deadlines of all leases.
 #[derive(Debug, Default)]
-pub(crate) struct Deadlines(Mutex<Inner>);
+pub(crate) struct Deadlines(Mutex<DeadlineIndex>);
 
 impl Deadlines {
     /// Replaces the tracked leases with `leases`. A lease that is already tracked keeps its deadline unless it has been
@@ -44,10 +44,10 @@ impl Deadlines {
     /// Restarts the timer of a lease if it was granted or renewed since the last call.
     pub(super) fn renew(&self, lease: &KeyValue) {
         let (Some(id), Some(ttl)) = (keys::lease_id(&lease.key), granted_ttl(lease)) else { return };
-        let mut inner = self.0.lock();
-        if inner.by_id.get(&id).is_none_or(|deadline| deadline.revision < lease.mod_revision) {
+        let mut index = self.0.lock();
+        if index.by_id.get(&id).is_none_or(|deadline| deadline.revision < lease.mod_revision) {
             let at = Instant::now().checked_add(Duration::from_secs(ttl.unsigned_abs()));
-            inner.insert(id, Deadline { revision: lease.mod_revision, at });
+            index.insert(id, Deadline { revision: lease.mod_revision, at });
         }
     }
 
@@ -61,8 +61,8 @@ impl Deadlines {
     /// Returns the remaining time of a lease, or its full TTL if the last renewal has not been observed yet.
     pub(super) fn remaining(&self, lease: &KeyValue) -> Duration {
         let ttl = granted_ttl(lease).unwrap_or_default().unsigned_abs();
-        let inner = self.0.lock();
-        let deadline = keys::lease_id(&lease.key).and_then(|id| inner.by_id.get(&id));
+        let index = self.0.lock();
+        let deadline = keys::lease_id(&lease.key).and_then(|id| index.by_id.get(&id));
         match deadline.filter(|deadline| deadline.revision >= lease.mod_revision).and_then(|deadline| deadline.at) {
             Some(at) => at.saturating_duration_since(Instant::now()),
             None => Duration::from_secs(ttl),
@@ -75,16 +75,16 @@ impl Deadlines {
     }
 
     /// Returns up to `limit` leases whose deadline was at least `delay` ago.
-    pub(super) fn expired(&self, delay: Duration, limit: usize) -> Vec<Expired> {
+    pub(super) fn expired(&self, delay: Duration, limit: usize) -> Vec<ExpiredLease> {
         let now = Instant::now();
-        let inner = self.0.lock();
+        let index = self.0.lock();
         let is_due = |(at, _): &&(Instant, i64)| at.checked_add(delay).is_some_and(|at| at <= now);
-        let due = inner.by_time.iter().take_while(is_due).take(limit);
-        due.filter_map(|(_, id)| Some((*id, inner.by_id.get(id)?.revision))).collect()
+        let due_entries = index.by_time.iter().take_while(is_due).take(limit);
+        due_entries.filter_map(|(_, id)| Some((*id, index.by_id.get(id)?.revision))).collect()
     }
 }
 
-impl Inner {
+impl DeadlineIndex {
     fn insert(&mut self, id: i64, deadline: Deadline) {
         self.remove(id);
         self.by_time.extend(deadline.at.map(|at| (at, id)));

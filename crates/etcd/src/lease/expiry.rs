@@ -40,11 +40,11 @@ pub(crate) async fn run(api: &Api) {
 /// restarted.
 async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()> {
     let mut leadership = api.store.leadership();
-    let mut next_attempt = Instant::now();
+    let mut earliest_attempt_at = Instant::now();
     loop {
         let delay = if leadership.borrow_and_update().leading { Duration::ZERO } else { FOLLOWER_DELAY };
-        let due = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(next_attempt));
-        let wake = due.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
+        let delete_at = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(earliest_attempt_at));
+        let wake_at = delete_at.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
             item = changes.next() => match item {
                 Ok(WatchItem::Events(_, events)) => {
@@ -59,12 +59,12 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
                 Err(Error::Lagged) => return ControlFlow::Continue(()),
                 Err(_) => return ControlFlow::Break(()),
             },
-            () = tokio::time::sleep_until(wake) => {
+            () = tokio::time::sleep_until(wake_at) => {
                 if let Err(error) = delete_expired(api, delay).await {
                     tracing::debug!(%error, "cannot delete expired leases");
                 }
                 // The delay also gives the watch time to report a successful deletion.
-                next_attempt = Instant::now() + RETRY_DELAY;
+                earliest_attempt_at = Instant::now() + RETRY_DELAY;
             }
             changed = leadership.changed() => if changed.is_err() {
                 return ControlFlow::Break(());

@@ -110,13 +110,13 @@ impl wire::lease_server::Lease for Handler {
         &self,
         request: Request<Streaming<wire::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
-        let (api, client) = (self.0.clone(), client_certificates(&request));
-        api.check_client(&client, Permissions::from([Permission::WriteKeys])).await?;
+        let (api, certificates) = (self.0.clone(), client_certificates(&request));
+        api.check_client(&certificates, Permissions::from([Permission::WriteKeys])).await?;
         let responses = request.into_inner().then(move |request| {
-            let (api, client) = (api.clone(), client.clone());
+            let (api, certificates) = (api.clone(), certificates.clone());
             async move {
                 let id = request?.id;
-                api.recheck_permissions(&client, Permissions::from([Permission::WriteKeys])).await?;
+                api.recheck_permissions(&certificates, Permissions::from([Permission::WriteKeys])).await?;
                 api.keep_alive(id).await
             }
         });

@@ -42,9 +42,9 @@ pub(super) async fn revoke(store: &dyn Store, leases: &[Revocation]) -> Result<R
 
 /// Deletes as much as fits in one transaction. Returns the revision if nothing is left to delete.
 async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Option<Revision>, Error> {
-    let holder = lock::acquire(store).await?;
+    let lock_revision = lock::acquire(store).await?;
     let Deletion { mut guards, mut ops, is_partial, partial_lease, .. } = Deletion::plan(&*store.view(), leases);
-    guards.push(lock::is_held_since(holder));
+    guards.push(lock::is_held_since(lock_revision));
     ops.push(lock::release());
     match store.txn(Txn { guards, ops, term: 0 }).await? {
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
@@ -57,7 +57,7 @@ async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Opt
                 .for_each(|lease| lease.renewal_revision = None);
         }
         // A lease was renewed concurrently.
-        TxnOutcome::GuardFailed { .. } => lock::abandon(store, holder).await?,
+        TxnOutcome::GuardFailed { .. } => lock::abandon(store, lock_revision).await?,
     }
     Ok(None)
 }
@@ -96,13 +96,13 @@ impl Deletion {
     /// Adds deletions for the keys attached to a lease, until the transaction is full.
     fn delete_keys(&mut self, view: &dyn View, id: i64) {
         for (index_key, key) in index_entries(view, id) {
-            let stored = Keyspace::non_object_key(&key);
-            if !self.reserve(index_key.len() + stored.len()) {
+            let store_key = Keyspace::non_object_key(&key);
+            if !self.reserve(index_key.len() + store_key.len()) {
                 return;
             }
             self.ops.push(Op::Delete(index_key));
-            if view.get(&stored).is_some_and(|kv| kv.lease == id) {
-                self.ops.push(Op::Delete(stored));
+            if view.get(&store_key).is_some_and(|kv| kv.lease == id) {
+                self.ops.push(Op::Delete(store_key));
             }
         }
     }
@@ -134,8 +134,8 @@ mod tests {
             store.txn(Txn { ops: vec![op], ..Txn::default() })
         };
         write(keys::lease(1), 0).await.unwrap();
-        for first in ["a", "b"] {
-            let key = format!("{first}{}", "x".repeat(600_000));
+        for first_letter in ["a", "b"] {
+            let key = format!("{first_letter}{}", "x".repeat(600_000));
             write(keys::lease_index_key(1, key.as_bytes()), 0).await.unwrap();
             write(Keyspace::non_object_key(key.as_bytes()), 1).await.unwrap();
         }

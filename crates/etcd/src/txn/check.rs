@@ -65,58 +65,58 @@ impl WrittenKeys {
             return;
         }
         // Merges the range with all overlapping or adjacent ranges.
-        while let Some((from, to)) = self.deletes.range::<Bytes, _>(..=&end).next_back()
-            && *to >= start
+        while let Some((other_start, other_end)) = self.deletes.range::<Bytes, _>(..=&end).next_back()
+            && *other_end >= start
         {
-            let from = from.clone();
-            end = end.max(to.clone());
-            self.deletes.remove(&from);
-            start = start.min(from);
+            let other_start = other_start.clone();
+            end = end.max(other_end.clone());
+            self.deletes.remove(&other_start);
+            start = start.min(other_start);
         }
         self.deletes.insert(start, end);
     }
 
     fn contains(&self, key: &Bytes) -> bool {
-        let deleted = self.deletes.range::<Bytes, _>(..=key).next_back().is_some_and(|(_, end)| key < end);
-        deleted || self.puts.contains(key)
+        let is_deleted = self.deletes.range::<Bytes, _>(..=key).next_back().is_some_and(|(_, end)| key < end);
+        is_deleted || self.puts.contains(key)
     }
 }
 
 /// Returns the keys that `operations` can write, or an error if a key is written twice. The two branches of a nested
 /// transaction may write the same key, because only one of them runs.
 fn written_keys(operations: &[RequestOp]) -> Result<WrittenKeys, EtcdError> {
-    let mut all = WrittenKeys::default();
+    let mut written = WrittenKeys::default();
     let requests = || operations.iter().filter_map(|op| op.request.as_ref());
     for request in requests() {
         match request {
             // As in etcd, deletions without an upper bound are not checked.
             Operation::DeleteRange(delete) if delete.range_end == b"\0"[..] => {}
             Operation::DeleteRange(delete) if delete.range_end.is_empty() => {
-                all.delete(delete.key.clone(), Bytes::from([&delete.key[..], b"\0"].concat()));
+                written.delete(delete.key.clone(), Bytes::from([&delete.key[..], b"\0"].concat()));
             }
-            Operation::DeleteRange(delete) => all.delete(delete.key.clone(), delete.range_end.clone()),
+            Operation::DeleteRange(delete) => written.delete(delete.key.clone(), delete.range_end.clone()),
             _ => {}
         }
     }
     for request in requests() {
         let Operation::Txn(nested) = request else { continue };
         let branches = [written_keys(&nested.success)?, written_keys(&nested.failure)?];
-        if branches.iter().flat_map(|branch| &branch.puts).any(|key| all.contains(key)) {
+        if branches.iter().flat_map(|branch| &branch.puts).any(|key| written.contains(key)) {
             return Err(error::DUPLICATE_KEY);
         }
         for branch in branches {
-            all.puts.extend(branch.puts);
-            branch.deletes.into_iter().for_each(|(start, end)| all.delete(start, end));
+            written.puts.extend(branch.puts);
+            branch.deletes.into_iter().for_each(|(start, end)| written.delete(start, end));
         }
     }
     for request in requests() {
         let Operation::Put(put) = request else { continue };
-        if all.contains(&put.key) {
+        if written.contains(&put.key) {
             return Err(error::DUPLICATE_KEY);
         }
-        all.puts.insert(put.key.clone());
+        written.puts.insert(put.key.clone());
     }
-    Ok(all)
+    Ok(written)
 }
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn no_key_is_written_twice() {
-        for allowed in [
+        for allowed_ops in [
             vec![put("a"), put("b"), delete("c", "")],
             vec![delete("a", "c"), delete("b", "d"), put("d")],
             vec![nested(vec![put("a")], vec![put("a")])],
@@ -155,9 +155,9 @@ mod tests {
             vec![delete("a", "\0"), put("b")],
             vec![delete("c", "a"), put("b")],
         ] {
-            assert_eq!(check_success_branch(allowed.clone()), Ok(()), "{allowed:?}");
+            assert_eq!(check_success_branch(allowed_ops.clone()), Ok(()), "{allowed_ops:?}");
         }
-        for rejected in [
+        for rejected_ops in [
             vec![put("a"), put("a")],
             vec![put("a"), delete("a", "")],
             vec![delete("a", "c"), put("b")],
@@ -166,7 +166,7 @@ mod tests {
             vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])],
             vec![nested(vec![delete("a", "")], vec![]), nested(vec![put("a")], vec![])],
         ] {
-            assert_eq!(check_success_branch(rejected.clone()), Err(error::DUPLICATE_KEY), "{rejected:?}");
+            assert_eq!(check_success_branch(rejected_ops.clone()), Err(error::DUPLICATE_KEY), "{rejected_ops:?}");
         }
     }
 

@@ -37,13 +37,13 @@ const NESTED_TXN: u32 = 4;
 #[derive(Clone)]
 pub(crate) struct KvService {
     handler: Handler,
-    generated: KvServer<Handler>,
+    generated_server: KvServer<Handler>,
 }
 
 impl KvService {
     pub(crate) fn new(handler: Handler) -> Self {
-        let generated = KvServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
-        Self { handler, generated }
+        let generated_server = KvServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE);
+        Self { handler, generated_server }
     }
 }
 
@@ -62,7 +62,7 @@ impl Service<http::Request<Body>> for KvService {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         if request.uri().path() != TXN_PATH {
-            return Service::call(&mut self.generated, request);
+            return Service::call(&mut self.generated_server, request);
         }
         let method = TxnMethod(self.handler.clone());
         Box::pin(async move {

@@ -5,20 +5,20 @@
 //! holds it.
 //!
 //! The lock is a counter, because the store accepts counter updates even when its disks are full. The revision at which
-//! the lock was taken identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD`].
+//! the lock was taken identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD_TIME`].
 
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, Op, Revision, Txn, TxnOutcome};
 use kybern_raftstore::store::{Error, Store};
 use std::time::Duration;
 
-const LOCK: &[u8] = b"etcd/lock";
+const LOCK_KEY: &[u8] = b"etcd/lock";
 
 /// Time after which a holder is considered to have failed. A holder needs the lock for only one transaction.
-const MAX_HOLD: Duration = Duration::from_secs(5);
+const MAX_HOLD_TIME: Duration = Duration::from_secs(5);
 
 fn key() -> Bytes {
-    Bytes::from_static(LOCK)
+    Bytes::from_static(LOCK_KEY)
 }
 
 /// Returns a guard that passes while the lock is free, for writers that do not hold the lock.
@@ -39,8 +39,8 @@ pub(crate) fn release() -> Op {
 /// Waits for the lock and takes it. Returns the revision that identifies the holder.
 pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
     loop {
-        let take = Op::Add { key: key(), delta: 1, max: 1 };
-        match store.txn(Txn { ops: vec![take], ..Txn::default() }).await? {
+        let take_lock = Op::Add { key: key(), delta: 1, max: 1 };
+        match store.txn(Txn { ops: vec![take_lock], ..Txn::default() }).await? {
             TxnOutcome::Applied { revision, .. } => return Ok(revision),
             TxnOutcome::GuardFailed { current, .. } => {
                 if let Some(lock) = current {
@@ -51,22 +51,22 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
     }
 }
 
-/// Waits until `holder` has released the lock. After `MAX_HOLD`, assumes that the holder has failed and releases the
+/// Waits until `lock_revision` has released the lock. After `MAX_HOLD_TIME`, assumes that the holder has failed and releases the
 /// lock on its behalf.
-pub(crate) async fn wait_for_release(store: &dyn Store, holder: Revision) -> Result<(), Error> {
+pub(crate) async fn wait_for_release(store: &dyn Store, lock_revision: Revision) -> Result<(), Error> {
     let mut changes = store.watch(key(), 0)?;
-    let is_held = || store.get(LOCK).is_some_and(|kv| kv.mod_revision == holder);
+    let is_held = || store.get(LOCK_KEY).is_some_and(|kv| kv.mod_revision == lock_revision);
     let released = async { while is_held() && changes.next().await.is_ok() {} };
-    if tokio::time::timeout(MAX_HOLD, released).await.is_err() {
+    if tokio::time::timeout(MAX_HOLD_TIME, released).await.is_err() {
         tracing::warn!("releasing the lock of an etcd transaction whose server has failed");
-        abandon(store, holder).await?;
+        abandon(store, lock_revision).await?;
     }
     Ok(())
 }
 
 /// Releases the lock without applying the holder's transaction. Has no effect if the holder has lost the lock.
-pub(crate) async fn abandon(store: &dyn Store, holder: Revision) -> Result<(), Error> {
-    let txn = Txn { guards: vec![is_held_since(holder)], ops: vec![release()], term: 0 };
+pub(crate) async fn abandon(store: &dyn Store, lock_revision: Revision) -> Result<(), Error> {
+    let txn = Txn { guards: vec![is_held_since(lock_revision)], ops: vec![release()], term: 0 };
     store.txn(txn).await.map(drop)
 }
 

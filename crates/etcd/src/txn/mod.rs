@@ -52,10 +52,10 @@ impl Api {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         // True if this member's state is recent enough to answer from: it includes everything that was committed before
         // the request, or the request allows stale data.
-        let mut is_current = is_serializable(&txn);
-        if !is_current && is_read_only(&txn) {
+        let mut is_fresh_enough = is_serializable(&txn);
+        if !is_fresh_enough && is_read_only(&txn) {
             self.read_barrier().await?;
-            is_current = true;
+            is_fresh_enough = true;
         }
         while Instant::now() < deadline {
             let request = txn.clone();
@@ -68,20 +68,20 @@ impl Api {
             match result {
                 Ok(plan) if !plan.ops.is_empty() => match self.propose(plan, None, is_long).await? {
                     ProposalOutcome::Applied(response) => return Ok(response),
-                    ProposalOutcome::Outdated => is_current = true,
-                    ProposalOutcome::Locked(holder) => {
-                        lock::wait_for_release(&*self.store, holder).await.map_err(from_store)?;
+                    ProposalOutcome::Outdated => is_fresh_enough = true,
+                    ProposalOutcome::Locked(held_since) => {
+                        lock::wait_for_release(&*self.store, held_since).await.map_err(from_store)?;
                     }
                 },
-                Ok(plan) if is_current => {
+                Ok(plan) if is_fresh_enough => {
                     let respond = move |api: &Self| Results::unchanged(api, view).respond(&plan.branch);
                     return self.blocking_if(is_long, respond).await;
                 }
-                Err(PlanError::Rejected(status)) if is_current => return Err(status),
+                Err(PlanError::Rejected(status)) if is_fresh_enough => return Err(status),
                 Err(PlanError::NeedsLock) => return self.clone().run_exclusively(txn).await,
                 Ok(_) | Err(PlanError::Rejected(_)) => {
                     self.read_barrier().await?;
-                    is_current = true;
+                    is_fresh_enough = true;
                 }
             }
         }
@@ -108,12 +108,12 @@ impl Api {
     async fn run_with_lock(self: &Arc<Self>, txn: &Arc<TxnRequest>) -> Result<TxnResponse, Status> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
-            let holder = lock::acquire(&*self.store).await.map_err(from_store)?;
-            let result = self.run_once(txn.clone(), holder).await;
+            let held_since = lock::acquire(&*self.store).await.map_err(from_store)?;
+            let result = self.run_once(txn.clone(), held_since).await;
             if let Ok(Some(response)) = result {
                 return Ok(response);
             }
-            lock::abandon(&*self.store, holder).await.map_err(from_store)?;
+            lock::abandon(&*self.store, held_since).await.map_err(from_store)?;
             result?;
         }
         Err(error::TIMEOUT.into())
@@ -121,7 +121,11 @@ impl Api {
 
     /// Makes one attempt to run a transaction while holding the lock. Returns `None` if an object or lease that it
     /// depends on has changed.
-    async fn run_once(self: &Arc<Self>, txn: Arc<TxnRequest>, holder: Revision) -> Result<Option<TxnResponse>, Status> {
+    async fn run_once(
+        self: &Arc<Self>,
+        txn: Arc<TxnRequest>,
+        held_since: Revision,
+    ) -> Result<Option<TxnResponse>, Status> {
         // All writers wait for the lock holder, so the holder must not queue behind long reads.
         let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
         let plan = match self.blocking_unthrottled(make_plan).await? {
@@ -129,7 +133,7 @@ impl Api {
             Err(PlanError::Rejected(status)) => return Err(status),
             Err(PlanError::NeedsLock) => return Ok(None),
         };
-        match self.propose(plan, Some(holder), true).await? {
+        match self.propose(plan, Some(held_since), true).await? {
             ProposalOutcome::Applied(response) => Ok(Some(response)),
             ProposalOutcome::Outdated | ProposalOutcome::Locked(_) => Ok(None),
         }
@@ -139,19 +143,19 @@ impl Api {
     async fn propose(
         self: &Arc<Self>,
         plan: Plan,
-        holder: Option<Revision>,
+        held_since: Option<Revision>,
         is_long: bool,
     ) -> Result<ProposalOutcome, Status> {
         let Plan { guards, mut ops, branch } = plan;
-        let lock = holder.map_or_else(lock::is_free, lock::is_held_since);
+        let lock = held_since.map_or_else(lock::is_free, lock::is_held_since);
         let guards = std::iter::once(lock).chain(guards).collect();
-        ops.extend(holder.map(|_| lock::release()));
+        ops.extend(held_since.map(|_| lock::release()));
         match self.store.txn(Txn { guards, ops, term: 0 }).await.map_err(from_store)? {
             TxnOutcome::Applied { revision, changed, previous } => {
                 let respond = move |api: &Self| Results::applied(api, revision, changed, previous).respond(&branch);
                 self.blocking_if(is_long, respond).await.map(ProposalOutcome::Applied)
             }
-            TxnOutcome::GuardFailed { index: 0, current: Some(lock), .. } if holder.is_none() => {
+            TxnOutcome::GuardFailed { index: 0, current: Some(lock), .. } if held_since.is_none() => {
                 Ok(ProposalOutcome::Locked(lock.mod_revision))
             }
             TxnOutcome::GuardFailed { .. } => Ok(ProposalOutcome::Outdated),

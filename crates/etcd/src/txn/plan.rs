@@ -79,7 +79,7 @@ pub(super) fn plan(api: &Api, view: &dyn View, txn: &TxnRequest, has_lock: bool)
         view,
         guards: Vec::new(),
         ops: Vec::new(),
-        written: BTreeMap::new(),
+        written_keys: BTreeMap::new(),
         depends_on_range: false,
         compares_object_range: false,
     };
@@ -102,7 +102,7 @@ struct Planner<'a> {
     guards: Vec<Guard>,
     ops: Vec<Op>,
     /// The keys written by earlier operations in the transaction: true for a put, false for a deletion.
-    written: BTreeMap<Bytes, bool>,
+    written_keys: BTreeMap<Bytes, bool>,
     depends_on_range: bool,
     compares_object_range: bool,
 }
@@ -165,7 +165,7 @@ impl Planner<'_> {
         if let Some(old) = old.filter(|old| old.lease != 0 && old.lease != lease) {
             self.ops.push(Op::Delete(keys::lease_index_key(old.lease, &request.key)));
         }
-        self.written.insert(request.key.clone(), true);
+        self.written_keys.insert(request.key.clone(), true);
         self.ops.push(put(key, value, lease));
         Ok(self.ops.len() - 1)
     }
@@ -177,9 +177,9 @@ impl Planner<'_> {
         }
         self.depends_on_range = true;
         let range = KeyRange::new(&request.key, &request.range_end);
-        let stored = self.api.keyspace.select(self.view, &range, 0).entries;
-        let mut keys_to_delete: BTreeSet<Bytes> = stored.into_iter().map(|entry| entry.key).collect();
-        for (key, exists) in self.written.iter().filter(|(key, _)| range.contains(key)) {
+        let stored_entries = self.api.keyspace.select(self.view, &range, 0).entries;
+        let mut keys_to_delete: BTreeSet<Bytes> = stored_entries.into_iter().map(|entry| entry.key).collect();
+        for (key, exists) in self.written_keys.iter().filter(|(key, _)| range.contains(key)) {
             if *exists {
                 keys_to_delete.insert(key.clone());
             } else {
@@ -190,12 +190,12 @@ impl Planner<'_> {
     }
 
     fn delete_key(&mut self, key: &Bytes) -> usize {
-        let stored = Keyspace::non_object_key(key);
-        if let Some(old) = self.view.get(&stored).filter(|old| old.lease != 0) {
+        let store_key = Keyspace::non_object_key(key);
+        if let Some(old) = self.view.get(&store_key).filter(|old| old.lease != 0) {
             self.ops.push(Op::Delete(keys::lease_index_key(old.lease, key)));
         }
-        self.written.insert(key.clone(), false);
-        self.ops.push(Op::Delete(stored));
+        self.written_keys.insert(key.clone(), false);
+        self.ops.push(Op::Delete(store_key));
         self.ops.len() - 1
     }
 

@@ -23,7 +23,7 @@ pub(super) struct Results<'a> {
     /// Revision of the transaction.
     revision: Revision,
     /// Revision before the transaction. Equals `revision` if nothing was changed.
-    before: Revision,
+    revision_before: Revision,
     /// The view before the transaction, loaded on first use.
     view: Option<Arc<dyn View>>,
     /// The new and the previous entry for each operation, by operation index.
@@ -51,8 +51,8 @@ impl<'a> Results<'a> {
         previous: Vec<Option<KeyValue>>,
     ) -> Self {
         let has_changes = changed.iter().chain(&previous).any(Option::is_some);
-        let before = if has_changes { revision - 1 } else { revision };
-        Self { api, revision, before, view: None, changed, previous, changes: Changes::new(), read_bytes: 0 }
+        let revision_before = if has_changes { revision - 1 } else { revision };
+        Self { api, revision, revision_before, view: None, changed, previous, changes: Changes::new(), read_bytes: 0 }
     }
 
     /// Returns the response to the whole transaction.
@@ -112,12 +112,12 @@ impl<'a> Results<'a> {
     /// Records the change that an operation made, so that later requests in the transaction see it. Returns the
     /// previous entry.
     fn record(&mut self, op: usize) -> Option<Entry> {
-        let entry = |results: &mut [Option<KeyValue>]| {
+        let take_entry = |results: &mut [Option<KeyValue>]| {
             let kv = results.get_mut(op)?.take()?;
             Some(Entry { key: self.api.keyspace.client_key(&kv.key)?, kv })
         };
-        let (changed, previous) = (entry(&mut self.changed), entry(&mut self.previous));
-        if let Some(key) = changed.as_ref().or(previous.as_ref()).map(|entry| entry.key.clone()) {
+        let (changed, previous) = (take_entry(&mut self.changed), take_entry(&mut self.previous));
+        if let Some(key) = changed.as_ref().or(previous.as_ref()).map(|take_entry| take_entry.key.clone()) {
             self.changes.insert(key, changed);
         }
         previous
@@ -125,7 +125,7 @@ impl<'a> Results<'a> {
 
     /// Returns the response header for one request in the transaction.
     fn header(&self) -> Option<wire::ResponseHeader> {
-        let revision = if self.changes.is_empty() { self.before } else { self.revision };
+        let revision = if self.changes.is_empty() { self.revision_before } else { self.revision };
         Some(wire::ResponseHeader { revision: revision.cast_signed(), ..wire::ResponseHeader::default() })
     }
 
@@ -134,7 +134,7 @@ impl<'a> Results<'a> {
         if let Some(view) = &self.view {
             return Ok(view.clone());
         }
-        let view = self.api.store.view_at(self.before).map_err(from_store)?;
+        let view = self.api.store.view_at(self.revision_before).map_err(from_store)?;
         self.view = Some(view.clone());
         Ok(view)
     }

@@ -54,8 +54,8 @@ impl wire::watch_server::Watch for Handler {
             }
         });
         // The stream always ends with an error, because clients do not reconnect after a stream that ends cleanly.
-        let end = stream::iter([Err(error::STOPPED.into())]);
-        Ok(Response::new(ReceiverStream::new(receiver).chain(end).boxed()))
+        let final_error = stream::iter([Err(error::STOPPED.into())]);
+        Ok(Response::new(ReceiverStream::new(receiver).chain(final_error).boxed()))
     }
 }
 

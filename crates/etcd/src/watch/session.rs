@@ -28,7 +28,7 @@ const NO_WATCH: i64 = -1;
 const FIRST_CHANGE_REVISION: Revision = 2;
 
 /// Interval after which the client's permissions are checked again before further events are sent.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of watches on one stream.
 const MAX_STREAM_WATCHES: usize = 10_000;
@@ -37,7 +37,7 @@ const MAX_STREAM_WATCHES: usize = 10_000;
 type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
 /// The error that indicates that the stream has ended.
-struct Closed;
+struct StreamClosed;
 
 /// All watches on one gRPC stream.
 pub(super) struct Session {
@@ -68,15 +68,15 @@ impl Session {
         let period = self.api.progress_interval;
         let mut progress_timer = tokio::time::interval_at(Instant::now() + period, period);
         let stop = self.api.stop.clone();
-        let mut is_open = true;
+        let mut is_client_sending = true;
         loop {
             let result = tokio::select! {
-                request = requests.next(), if is_open => match request {
+                request = requests.next(), if is_client_sending => match request {
                     Some(Ok(request)) => self.handle(request).await,
                     Some(Err(_)) => return,
                     None => {
                         // A client may stop sending and still read.
-                        is_open = false;
+                        is_client_sending = false;
                         Ok(())
                     }
                 },
@@ -91,7 +91,7 @@ impl Session {
         }
     }
 
-    async fn handle(&mut self, request: wire::WatchRequest) -> Result<(), Closed> {
+    async fn handle(&mut self, request: wire::WatchRequest) -> Result<(), StreamClosed> {
         match request.request {
             Some(Command::Create(request)) => self.create(request).await,
             Some(Command::Cancel(wire::WatchCancelRequest { watch_id })) => match self.watchers.remove(&watch_id) {
@@ -106,7 +106,7 @@ impl Session {
         }
     }
 
-    async fn create(&mut self, request: wire::WatchCreateRequest) -> Result<(), Closed> {
+    async fn create(&mut self, request: wire::WatchCreateRequest) -> Result<(), StreamClosed> {
         // The keys are copied, because a slice would keep the buffer of the whole message alive.
         let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { Bytes::copy_from_slice(&request.key) };
         let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
@@ -124,9 +124,9 @@ impl Session {
         let start = start.map_or_else(|| view.revision() + 1, |start| start.max(FIRST_CHANGE_REVISION));
         let header = Some(self.api.header(view.revision()));
         self.send(wire::WatchResponse { header, watch_id, ..created }).await?;
-        let oldest = Revision::try_from(compacted_revision(&*view)).unwrap_or_default();
-        let source = if start < oldest {
-            Err(StoreError::Compacted(oldest))
+        let oldest_revision = Revision::try_from(compacted_revision(&*view)).unwrap_or_default();
+        let source = if start < oldest_revision {
+            Err(StoreError::Compacted(oldest_revision))
         } else {
             EventSource::new(self.api.store.clone(), self.api.keyspace.watch_prefix(&range), start)
         };
@@ -176,13 +176,14 @@ impl Session {
         permit.filter(|_| self.watchers.len() < MAX_STREAM_WATCHES).ok_or_else(|| error::TOO_MANY_REQUESTS.to_string())
     }
 
-    /// Checks, at most once per `CHECK_INTERVAL`, whether the client may still read the range of a watch.
+    /// Checks, at most once per `PERMISSION_CHECK_INTERVAL`, whether the client may still read the range of a watch.
     async fn recheck_permissions(&mut self, id: i64) -> Result<(), Status> {
-        let watcher = self.watchers.get_mut(&id).filter(|watcher| watcher.checked_at.elapsed() >= CHECK_INTERVAL);
+        let watcher =
+            self.watchers.get_mut(&id).filter(|watcher| watcher.checked_at.elapsed() >= PERMISSION_CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
         watcher.checked_at = Instant::now();
-        let needed = self.api.keyspace.permissions_to_read(&watcher.range);
-        self.api.recheck_permissions(&self.client, needed).await
+        let permissions = self.api.keyspace.permissions_to_read(&watcher.range);
+        self.api.recheck_permissions(&self.client, permissions).await
     }
 
     fn unused_id(&mut self) -> i64 {
@@ -205,7 +206,7 @@ impl Session {
     }
 
     /// Sends the events from a completed read to the client, and starts the next read.
-    async fn deliver(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), Closed> {
+    async fn deliver(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), StreamClosed> {
         let Ok((id, source, batch)) = read else { return Ok(()) };
         let batch = match batch {
             Ok(batch) => batch,
@@ -223,8 +224,8 @@ impl Session {
                 return self.send(response).await;
             }
         };
-        let is_active = !events.is_empty();
-        let mut parts = if is_active { watcher.split_events(events) } else { Vec::new() }.into_iter().peekable();
+        let has_events = !events.is_empty();
+        let mut parts = if has_events { watcher.split_events(events) } else { Vec::new() }.into_iter().peekable();
         let header = Some(self.api.header(batch.synced_revision));
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
@@ -234,28 +235,28 @@ impl Session {
         let pending_read = self.start_read(id, source);
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.synced_revision = batch.synced_revision;
-            watcher.is_active |= is_active;
+            watcher.is_active |= has_events;
             watcher.pending_read = pending_read;
         }
         self.answer_progress_request().await
     }
 
     /// Handles a store error for a watch. `Compacted` cancels only this watch; any other error ends the stream.
-    async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), Closed> {
+    async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), StreamClosed> {
         self.watchers.remove(&watch_id);
-        let StoreError::Compacted(oldest) = error else {
+        let StoreError::Compacted(oldest_revision) = error else {
             // This only fails if the client is gone.
             let _ = self.responses.send(Err(from_store(error))).await;
-            return Err(Closed);
+            return Err(StreamClosed);
         };
-        let compact_revision = oldest.cast_signed();
+        let compact_revision = oldest_revision.cast_signed();
         let cancel_reason = error::COMPACTED.to_string();
         let response = self.empty_response();
         self.send(wire::WatchResponse { watch_id, canceled: true, compact_revision, cancel_reason, ..response }).await
     }
 
     /// Answers a pending progress request once all watches have reached its revision.
-    async fn answer_progress_request(&mut self) -> Result<(), Closed> {
+    async fn answer_progress_request(&mut self) -> Result<(), StreamClosed> {
         let (Some(progress_revision), Some(min_revision)) =
             (self.progress_revision, self.watchers.values().map(|w| w.synced_revision).min())
         else {
@@ -273,15 +274,15 @@ impl Session {
 
     /// Sends a progress notification to each watch that requested notifications and has had no events during the last
     /// interval.
-    async fn notify_idle_watches(&mut self) -> Result<(), Closed> {
-        let mut idle = Vec::new();
+    async fn notify_idle_watches(&mut self) -> Result<(), StreamClosed> {
+        let mut idle_watches = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
             let was_active = std::mem::take(&mut watcher.is_active);
             if !was_active && watcher.start <= watcher.synced_revision + 1 {
-                idle.push((*id, watcher.synced_revision));
+                idle_watches.push((*id, watcher.synced_revision));
             }
         }
-        for (watch_id, synced_revision) in idle {
+        for (watch_id, synced_revision) in idle_watches {
             let header = Some(self.api.header(synced_revision));
             self.send(wire::WatchResponse { header, watch_id, ..Default::default() }).await?;
         }
@@ -293,10 +294,10 @@ impl Session {
         wire::WatchResponse { header: Some(self.api.current_header()), ..Default::default() }
     }
 
-    async fn send(&mut self, response: wire::WatchResponse) -> Result<(), Closed> {
+    async fn send(&mut self, response: wire::WatchResponse) -> Result<(), StreamClosed> {
         tokio::select! {
-            result = self.responses.send(Ok(response)) => result.map_err(|_| Closed),
-            () = self.api.stop.cancelled() => Err(Closed),
+            result = self.responses.send(Ok(response)) => result.map_err(|_| StreamClosed),
+            () = self.api.stop.cancelled() => Err(StreamClosed),
         }
     }
 }

@@ -97,17 +97,17 @@ mod tests {
     #[tokio::test]
     async fn a_slow_reader_misses_nothing() {
         let store = MemoryStore::new();
-        let first = store.view().revision() + 1;
-        let mut source = EventSource::new(store.clone(), Bytes::from_static(b"a"), first).unwrap();
+        let first_revision = store.view().revision() + 1;
+        let mut source = EventSource::new(store.clone(), Bytes::from_static(b"a"), first_revision).unwrap();
         for _ in 0..20_000 {
             let put = Op::Put { key: "a".into(), value: "1".into(), revision_offset: None, lease: 0, ttl: None };
             store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
         }
-        let (last, mut revisions) = (store.view().revision(), Vec::new());
-        while source.synced_revision < last {
+        let (last_revision, mut revisions) = (store.view().revision(), Vec::new());
+        while source.synced_revision < last_revision {
             let batch = source.next().await.unwrap();
             revisions.extend(batch.revisions.iter().flat_map(|events| events.iter()).map(|event| event.revision));
         }
-        assert_eq!(revisions, (first..=last).collect::<Vec<_>>());
+        assert_eq!(revisions, (first_revision..=last_revision).collect::<Vec<_>>());
     }
 }

@@ -62,12 +62,12 @@ async fn hash_depends_on_the_revision() {
         let response = server.maintenance().hash_kv(HashKvRequest { revision }).await.unwrap().into_inner();
         (response.hash, response.compact_revision)
     };
-    let first = server.put("a", "1").await;
-    let before = hash(0).await;
-    assert_eq!(before.1, -1, "nothing was compacted");
+    let first_revision = server.put("a", "1").await;
+    let first_hash = hash(0).await;
+    assert_eq!(first_hash.1, -1, "nothing was compacted");
     server.put("a", "2").await;
-    assert_ne!(hash(0).await.0, before.0);
-    assert_eq!(hash(first).await, before);
+    assert_ne!(hash(0).await.0, first_hash.0);
+    assert_eq!(hash(first_revision).await, first_hash);
 }
 
 #[tokio::test]
@@ -93,8 +93,8 @@ async fn authentication_is_reported_as_disabled() {
 async fn a_snapshot_has_all_keys_in_etcd_format() {
     let server = TestServer::start().await;
     server.lease().lease_grant(LeaseGrantRequest { id: 5, ttl: 600 }).await.unwrap();
-    let leased = PutRequest { key: "b".into(), value: "2".into(), lease: 5, ..PutRequest::default() };
-    server.kv().put(leased).await.unwrap();
+    let leased_put = PutRequest { key: "b".into(), value: "2".into(), lease: 5, ..PutRequest::default() };
+    server.kv().put(leased_put).await.unwrap();
     let revision = server.put("a", "1").await;
     let mut chunks = server.maintenance().snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut file = Vec::new();

@@ -44,11 +44,11 @@ async fn revoking_a_lease_deletes_its_keys() {
     server.put("d", "2").await;
     let keep_lease = PutRequest { ignore_lease: true, ..put("a", "3") };
     server.kv().put(keep_lease).await.unwrap();
-    let first = server.time_to_live(1).await;
-    assert_eq!((first.granted_ttl, first.keys), (600, vec!["a".into()]));
-    assert!((1..=600).contains(&first.ttl));
-    let second = server.time_to_live(2).await;
-    assert_eq!(second.keys.iter().map(|key| text(key)).collect::<Vec<_>>(), ["b", "c"]);
+    let first_lease = server.time_to_live(1).await;
+    assert_eq!((first_lease.granted_ttl, first_lease.keys), (600, vec!["a".into()]));
+    assert!((1..=600).contains(&first_lease.ttl));
+    let second_lease = server.time_to_live(2).await;
+    assert_eq!(second_lease.keys.iter().map(|key| text(key)).collect::<Vec<_>>(), ["b", "c"]);
     server.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
     assert_eq!(server.keys().await, "b=1 c=1 d=2 (3)");
     let leases = server.lease().lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases;
@@ -60,8 +60,8 @@ async fn a_lease_with_many_keys_is_revoked() {
     let server = TestServer::start().await;
     server.grant(1, 600).await;
     // Together, these keys are too large to delete in one transaction.
-    for first in ["a", "b", "c", "d"] {
-        let key = format!("{first}{}", "x".repeat(600_000));
+    for first_letter in ["a", "b", "c", "d"] {
+        let key = format!("{first_letter}{}", "x".repeat(600_000));
         server.kv().put(PutRequest { lease: 1, ..put(key, "1") }).await.unwrap();
     }
     server.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
@@ -73,11 +73,11 @@ async fn a_lease_with_many_keys_is_revoked() {
 async fn lease_limits_and_errors_match_etcd() {
     let server = TestServer::start().await;
     let grant = async |id, ttl| server.lease().lease_grant(LeaseGrantRequest { id, ttl }).await;
-    let granted = grant(0, 1).await.unwrap().into_inner();
-    assert!(granted.id > 0);
-    assert_eq!(granted.ttl, 2, "the shortest time to live");
+    let lease_response = grant(0, 1).await.unwrap().into_inner();
+    assert!(lease_response.id > 0);
+    assert_eq!(lease_response.ttl, 2, "the shortest time to live");
     let exists_error = "FailedPrecondition: etcdserver: lease already exists";
-    assert_eq!(error_text(grant(granted.id, 60).await), exists_error);
+    assert_eq!(error_text(grant(lease_response.id, 60).await), exists_error);
     assert_eq!(error_text(grant(5, 9_000_000_001).await), "OutOfRange: etcdserver: too large lease TTL");
     let revoke_result = server.lease().lease_revoke(LeaseRevokeRequest { id: 5 }).await;
     assert_eq!(error_text(revoke_result), "NotFound: etcdserver: requested lease not found");
@@ -107,7 +107,7 @@ async fn an_expired_lease_is_deleted_with_its_keys() {
     server.put_leased("a", 1).await;
     server.put_leased("b", 2).await;
     let mut changes = server.store.watch("etcd/leases/".into(), 0).unwrap();
-    let deleted = async {
+    let lease_deletion = async {
         loop {
             if let WatchItem::Events(_, events) = changes.next().await.unwrap()
                 && events.iter().any(|event| event.current.is_none())
@@ -116,7 +116,7 @@ async fn an_expired_lease_is_deleted_with_its_keys() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), deleted).await.expect("the lease expires");
+    tokio::time::timeout(Duration::from_secs(60), lease_deletion).await.expect("the lease expires");
     assert_eq!(server.keys().await, "b=1 (1)");
     assert_eq!(server.time_to_live(1).await.ttl, -1);
 }

@@ -65,11 +65,11 @@ fn single_op_txn(operation: Operation) -> TxnRequest {
 async fn malformed_messages_are_rejected_and_change_nothing() {
     let server = TestServer::start().await;
     let write = single_op_txn(Operation::Put(put("a", "1")));
-    let valid = write.encode_to_vec();
+    let valid_message = write.encode_to_vec();
     let nested = (0..60).fold(write, |inner, _| single_op_txn(Operation::Txn(inner)));
     let cases = [
-        ("truncated", valid[..valid.len() - 1].to_vec()),
-        ("followed by other bytes", [&valid[..], &[0xff; 16]].concat()),
+        ("truncated", valid_message[..valid_message.len() - 1].to_vec()),
+        ("followed by other bytes", [&valid_message[..], &[0xff; 16]].concat()),
         ("with a field of 4 GiB", vec![0x12, 0xff, 0xff, 0xff, 0xff, 0x0f]),
         ("nested too deeply", nested.encode_to_vec()),
     ];
@@ -78,7 +78,7 @@ async fn malformed_messages_are_rejected_and_change_nothing() {
     }
     let read_key = async || format_range(&server.kv().range(range("a", "")).await.unwrap().into_inner());
     assert_eq!(read_key().await, "(0)");
-    assert_eq!(send(&server, valid).await, Code::Ok);
+    assert_eq!(send(&server, valid_message).await, Code::Ok);
     assert_eq!(read_key().await, "a=1 (1)");
 }
 

@@ -64,10 +64,11 @@ async fn objects_are_read_only() {
     assert_eq!(error_text(server.kv().txn(nested).await), expected_error);
     // A write to a client key can be conditional on one object, but not on a range of objects.
     let write = || single_op_txn(Operation::Put(put("own", "2")));
-    let single = TxnRequest { compare: vec![changed_since_start(pod, "")], ..write() };
-    assert!(server.kv().txn(single).await.unwrap().into_inner().succeeded);
-    let all = TxnRequest { compare: vec![changed_since_start("/registry/pods/", "/registry/pods0")], ..write() };
-    assert!(error_text(server.kv().txn(all).await).starts_with("Unimplemented: "));
+    let if_one_pod = TxnRequest { compare: vec![changed_since_start(pod, "")], ..write() };
+    assert!(server.kv().txn(if_one_pod).await.unwrap().into_inner().succeeded);
+    let if_all_pods =
+        TxnRequest { compare: vec![changed_since_start("/registry/pods/", "/registry/pods0")], ..write() };
+    assert!(error_text(server.kv().txn(if_all_pods).await).starts_with("Unimplemented: "));
 }
 
 /// This test's runtime has only one thread, so any other thread belongs to the blocking pool.
@@ -101,8 +102,8 @@ async fn limits_are_checked_before_permissions() {
     server.deny([Permission::ReadKeys]);
     let with_comparisons =
         |count: usize| TxnRequest { compare: vec![changed_since_start("own", ""); count], ..TxnRequest::default() };
-    let too_many = "InvalidArgument: etcdserver: too many operations in txn request";
-    assert_eq!(error_text(server.kv().txn(with_comparisons(129)).await), too_many);
+    let too_many_error = "InvalidArgument: etcdserver: too many operations in txn request";
+    assert_eq!(error_text(server.kv().txn(with_comparisons(129)).await), too_many_error);
     assert!(is_denied(server.kv().txn(with_comparisons(128)).await));
 }
 

@@ -113,8 +113,8 @@ async fn keys_have_revisions_and_versions() {
         assert_eq!(response.prev_kvs.iter().map(format_kv).collect::<Vec<_>>(), previous);
     }
     server.put("a", "4").await;
-    let found = server.kv().range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!(found.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
+    let range_response = server.kv().range(range("a", "")).await.unwrap().into_inner();
+    assert_eq!(range_response.kvs.iter().map(format_kv).collect::<Vec<_>>(), ["a=4 7/7/1"]);
 }
 
 /// After a compaction at revision N, revision N can still be read, but earlier revisions cannot.
@@ -160,11 +160,11 @@ async fn range_deletion_removes_exactly_the_keys_put_before_it() {
     let delete_all = async { kv.delete_range(delete("k/", "k0")).await.unwrap().into_inner() };
     let (revisions, deletion) = tokio::join!(puts, delete_all);
     let revision = deletion.header.unwrap().revision;
-    let earlier = revisions.iter().filter(|put| **put <= revision).count();
-    assert_eq!(deletion.prev_kvs.len(), earlier);
+    let earlier_puts = revisions.iter().filter(|put| **put <= revision).count();
+    assert_eq!(deletion.prev_kvs.len(), earlier_puts);
     let remaining =
         server.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();
     assert_eq!(remaining.count, 100 - deletion.deleted);
-    let distinct: std::collections::BTreeSet<i64> = revisions.iter().copied().collect();
-    assert_eq!(distinct.len(), revisions.len(), "every put has its own revision");
+    let distinct_revisions: std::collections::BTreeSet<i64> = revisions.iter().copied().collect();
+    assert_eq!(distinct_revisions.len(), revisions.len(), "every put has its own revision");
 }

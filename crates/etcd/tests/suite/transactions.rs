@@ -45,15 +45,15 @@ fn format_outcome(response: &TxnResponse) -> String {
 #[tokio::test]
 async fn transactions_choose_a_branch_and_see_their_own_writes() {
     let server = TestServer::start().await;
-    let all = || Operation::Range(range("a", "z"));
+    let read_all = || Operation::Range(range("a", "z"));
     let write = |key: &'static str, value: &'static str| Operation::Put(put(key, value));
     let replace = Operation::Put(PutRequest { prev_kv: true, ..put("a", "2") });
     let is_missing = || compare("a", CompareResult::Equal, TargetUnion::CreateRevision(0));
-    let create = || txn([is_missing()], [write("a", "1")], [all()]);
+    let create = || txn([is_missing()], [write("a", "1")], [read_all()]);
     let is_version = |key, version| compare(key, CompareResult::Equal, TargetUnion::Version(version));
     let over_range = |comparison: Compare| Compare { range_end: "z".into(), ..comparison };
     let has_value = |key, value: &'static str| compare(key, CompareResult::Equal, TargetUnion::Value(value.into()));
-    let changed = compare("a", CompareResult::Greater, TargetUnion::ModRevision(1));
+    let is_changed = compare("a", CompareResult::Greater, TargetUnion::ModRevision(1));
     let nested = txn([is_version("b", 1), is_version("x", 0)], [write("x", "1")], []);
     let cases = [
         ("create", create(), "true: put"),
@@ -62,15 +62,19 @@ async fn transactions_choose_a_branch_and_see_their_own_writes() {
         ("a missing key has no value", txn([has_value("x", "")], [], []), "false: "),
         (
             "own writes",
-            txn([], [write("b", "1"), all(), Operation::DeleteRange(delete("a", "")), all()], []),
+            txn([], [write("b", "1"), read_all(), Operation::DeleteRange(delete("a", "")), read_all()], []),
             "true: put, a=2 b=1 (2), deleted 1, b=1 (1)",
         ),
-        ("nested", txn([], [Operation::Txn(nested), all()], []), "true: [true: put], b=1 x=1 (2)"),
-        ("a range", txn([over_range(changed)], [Operation::DeleteRange(delete("a", "z"))], [all()]), "true: deleted 2"),
+        ("nested", txn([], [Operation::Txn(nested), read_all()], []), "true: [true: put], b=1 x=1 (2)"),
+        (
+            "a range",
+            txn([over_range(is_changed)], [Operation::DeleteRange(delete("a", "z"))], [read_all()]),
+            "true: deleted 2",
+        ),
         ("an empty range", txn([over_range(is_version("a", 0))], [write("c", "1")], []), "true: put"),
         (
             "a range with a key that does not match",
-            txn([over_range(is_version("a", 2))], [write("c", "2")], [all()]),
+            txn([over_range(is_version("a", 2))], [write("c", "2")], [read_all()]),
             "false: c=1 (1)",
         ),
     ];
@@ -93,15 +97,15 @@ async fn invalid_transactions_get_the_same_errors_as_from_etcd() {
     for (request, expected) in cases {
         assert_eq!(error_text(server.kv().txn(request).await), expected);
     }
-    let found = server.kv().range(range("a", "")).await.unwrap().into_inner();
-    assert_eq!(format_range(&found), "(0)", "a rejected transaction changes nothing");
+    let response = server.kv().range(range("a", "")).await.unwrap().into_inner();
+    assert_eq!(format_range(&response), "(0)", "a rejected transaction changes nothing");
 }
 
 /// Adds 1 to a counter with a compare-and-swap loop, as client libraries do.
 async fn increment(server: &TestServer) {
     loop {
-        let found = server.kv().range(range("counter", "")).await.unwrap().into_inner();
-        let value = found.kvs[0].value.clone();
+        let response = server.kv().range(range("counter", "")).await.unwrap().into_inner();
+        let value = response.kvs[0].value.clone();
         let next = (text(&value).parse::<u32>().unwrap() + 1).to_string();
         let is_same = compare("counter", CompareResult::Equal, TargetUnion::Value(value));
         let request = txn([is_same], [Operation::Put(put("counter", next))], []);
@@ -117,8 +121,8 @@ async fn no_concurrent_increment_is_lost() {
     let server = TestServer::start().await;
     server.put("counter", "0").await;
     join_all((0..20).map(|_| increment(&server))).await;
-    let found = server.kv().range(range("counter", "")).await.unwrap().into_inner();
-    assert_eq!(format_range(&found), "counter=20 (1)");
+    let response = server.kv().range(range("counter", "")).await.unwrap().into_inner();
+    assert_eq!(format_range(&response), "counter=20 (1)");
 }
 
 #[tokio::test]
@@ -128,8 +132,8 @@ async fn size_of_a_transaction_response_is_limited() {
         server.put(key, vec![0_u8; 1 << 20]).await;
     }
     let read = |count: usize| {
-        let all = RequestOp { request: Some(Operation::Range(range("a", "z"))) };
-        TxnRequest { success: vec![all; count], ..TxnRequest::default() }
+        let read_all = RequestOp { request: Some(Operation::Range(range("a", "z"))) };
+        TxnRequest { success: vec![read_all; count], ..TxnRequest::default() }
     };
     let message = error_text(server.kv().txn(read(128)).await);
     assert!(message.starts_with("ResourceExhausted: ") && message.contains("more than 256 MiB"), "{message}");

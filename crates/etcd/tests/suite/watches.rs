@@ -56,15 +56,18 @@ impl WatchStream {
     /// and that no event arrives after the progress notification for its revision.
     async fn events(&mut self) -> String {
         self.send(Command::Progress(WatchProgressRequest {})).await;
-        let (mut events, mut last) = (Vec::new(), 0);
+        let (mut events, mut last_revision) = (Vec::new(), 0);
         loop {
             let response = self.next().await;
             let revisions = response.events.iter().map(revision);
-            assert!(revisions.clone().min().is_none_or(|first| first > last), "after {last}: {response:?}");
-            last = revisions.max().unwrap_or(last);
+            assert!(
+                revisions.clone().min().is_none_or(|first| first > last_revision),
+                "after {last_revision}: {response:?}"
+            );
+            last_revision = revisions.max().unwrap_or(last_revision);
             events.extend(response.events.iter().map(format_event));
             let header_revision = response.header.unwrap().revision;
-            assert!(header_revision >= last);
+            assert!(header_revision >= last_revision);
             if response.watch_id == -1 {
                 return events.join(", ");
             }
@@ -99,8 +102,8 @@ async fn watches_return_matching_events_in_order() {
         server.put(key, value).await;
     }
     server.kv().delete_range(delete("a", "")).await.unwrap();
-    let both = ["a", "c"].map(|key| RequestOp { request: Some(Operation::Put(put(key, "5"))) });
-    server.kv().txn(TxnRequest { success: both.into(), ..TxnRequest::default() }).await.unwrap();
+    let two_puts = ["a", "c"].map(|key| RequestOp { request: Some(Operation::Put(put(key, "5"))) });
+    server.kv().txn(TxnRequest { success: two_puts.into(), ..TxnRequest::default() }).await.unwrap();
     let filtered = |filter: FilterType| WatchCreateRequest { filters: vec![filter.into()], ..watch("a", "z") };
     let cases = [
         ("a key", watch("a", ""), "a=1@2, a=3@4, a deleted@5, a=5@6"),
@@ -164,17 +167,17 @@ async fn watch_from_a_compacted_revision_is_cancelled() {
 async fn watch_ids_are_unique_within_a_stream() {
     let server = TestServer::start().await;
     let mut watches = WatchStream::open(&server).await;
-    let mut created = Vec::new();
+    let mut ids_and_reasons = Vec::new();
     for watch_id in [0, 5, 0, 5] {
         let response = watches.create(WatchCreateRequest { watch_id, start_revision: 0, ..watch("a", "") }).await;
         assert!(response.created);
-        created.push((response.watch_id, response.cancel_reason));
+        ids_and_reasons.push((response.watch_id, response.cancel_reason));
     }
     let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
     let expected = [(0, ""), (5, ""), (1, ""), (-1, duplicate)];
-    assert_eq!(created, expected.map(|(id, reason)| (id, reason.to_owned())));
-    let empty = watches.create(watch("b", "a")).await;
-    assert_eq!((empty.watch_id, empty.cancel_reason.as_str()), (-1, "mvcc: watcher range is empty"));
+    assert_eq!(ids_and_reasons, expected.map(|(id, reason)| (id, reason.to_owned())));
+    let rejection = watches.create(watch("b", "a")).await;
+    assert_eq!((rejection.watch_id, rejection.cancel_reason.as_str()), (-1, "mvcc: watcher range is empty"));
     for watch_id in [5, 1] {
         watches.send(Command::Cancel(WatchCancelRequest { watch_id })).await;
         let cancellation = watches.next().await;
@@ -206,13 +209,13 @@ async fn an_idle_watch_reports_the_revision() {
     let server = TestServer::with_store(MemoryStore::new(), Duration::from_millis(20)).await;
     let mut watches =
         WatchStream::open_with_watch(&server, WatchCreateRequest { progress_notify: true, ..watch("a", "") }).await;
-    let current = server.put("b", "1").await;
+    let current_revision = server.put("b", "1").await;
     loop {
         let notification = watches.next().await;
         assert!(notification.events.is_empty() && notification.watch_id == 0);
         let revision = notification.header.unwrap().revision;
-        assert!((1..=current).contains(&revision));
-        if revision == current {
+        assert!((1..=current_revision).contains(&revision));
+        if revision == current_revision {
             return;
         }
     }
@@ -222,8 +225,8 @@ async fn an_idle_watch_reports_the_revision() {
 async fn large_responses_are_fragmented_on_request() {
     let server = TestServer::start().await;
     for _ in 0..2 {
-        let large = ["a", "b"].map(|key| Operation::Put(put(key, vec![b'x'; 700 << 10])));
-        let success = large.map(|request| RequestOp { request: Some(request) }).into();
+        let large_puts = ["a", "b"].map(|key| Operation::Put(put(key, vec![b'x'; 700 << 10])));
+        let success = large_puts.map(|request| RequestOp { request: Some(request) }).into();
         server.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
     }
     let request = WatchCreateRequest { start_revision: 3, prev_kv: true, ..watch("a", "z") };

@@ -7,10 +7,10 @@ use kybern_api::error::Cause;
 use kybern_api::tree::text;
 use serde_json::Value;
 
-const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-const END: &str = "-----END CERTIFICATE-----";
+const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_END: &str = "-----END CERTIFICATE-----";
 /// The first byte of a DER-encoded certificate: the ASN.1 tag for a sequence.
-const SEQUENCE: u8 = 0x30;
+const ASN1_SEQUENCE_TAG: u8 = 0x30;
 
 /// Returns true if the CRD's conversion webhook has no CA bundle, or has one that contains at least one PEM
 /// certificate.
@@ -20,9 +20,11 @@ pub(super) fn is_valid(definition: &Value) -> bool {
 }
 
 fn has_certificate(pem: &str) -> bool {
-    let Some((body, _)) = pem.split_once(BEGIN).and_then(|(_, rest)| rest.split_once(END)) else { return false };
+    let Some((body, _)) = pem.split_once(PEM_BEGIN).and_then(|(_, rest)| rest.split_once(PEM_END)) else {
+        return false;
+    };
     let body: String = body.split_whitespace().collect();
-    STANDARD.decode(body).is_ok_and(|der| der.first() == Some(&SEQUENCE))
+    STANDARD.decode(body).is_ok_and(|der| der.first() == Some(&ASN1_SEQUENCE_TAG))
 }
 
 /// Rejects an invalid CA bundle, unless the old CRD's bundle was invalid too.
@@ -30,10 +32,10 @@ pub(super) fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
     if is_valid(new) || !is_valid(old) {
         return;
     }
-    let client = Path::ROOT.field("spec.conversion.webhookClientConfig");
+    let client_config_path = Path::ROOT.field("spec.conversion.webhookClientConfig");
     let bundle = text(new, "spec.conversion.webhook.clientConfig.caBundle");
     let message = "unable to load root certificates: data does not contain any valid RSA or ECDSA certificates";
-    causes.push(client.field("caBundle").invalid(format_args!("{bundle:?}"), message));
+    causes.push(client_config_path.field("caBundle").invalid(format_args!("{bundle:?}"), message));
 }
 
 #[cfg(test)]
@@ -47,8 +49,8 @@ mod tests {
             let client = json!({"url": "https://a.example", "caBundle": STANDARD.encode(bundle)});
             json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": {"clientConfig": client}}}})
         };
-        let good = format!("a comment\n{BEGIN}\n{}\n{END}\n", STANDARD.encode([SEQUENCE, 0]));
-        let cases = [("", true), (good.as_str(), true), ("nonsense", false), (&good[..40], false)];
+        let valid_bundle = format!("a comment\n{PEM_BEGIN}\n{}\n{PEM_END}\n", STANDARD.encode([ASN1_SEQUENCE_TAG, 0]));
+        let cases = [("", true), (valid_bundle.as_str(), true), ("nonsense", false), (&valid_bundle[..40], false)];
         for (bundle, expected) in cases {
             assert_eq!(is_valid(&definition(bundle)), expected, "{bundle}");
         }
@@ -57,7 +59,10 @@ mod tests {
             check_update(&definition(new), &definition(old), &mut causes);
             causes.first().map(|cause| cause.field.clone())
         };
-        assert_eq!(rejected_field("bad", &good).as_deref(), Some("spec.conversion.webhookClientConfig.caBundle"));
-        assert_eq!((rejected_field("bad", "worse"), rejected_field(&good, "bad")), (None, None));
+        assert_eq!(
+            rejected_field("bad", &valid_bundle).as_deref(),
+            Some("spec.conversion.webhookClientConfig.caBundle")
+        );
+        assert_eq!((rejected_field("bad", "worse"), rejected_field(&valid_bundle, "bad")), (None, None));
     }
 }

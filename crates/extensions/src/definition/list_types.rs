@@ -91,7 +91,7 @@ fn check_map_items(items: &Value, keys: &[Value], path: &Path<'_>, causes: &mut 
     }
     let keys_value = || Value::from(keys.to_vec());
     let properties = item_path.field("properties");
-    let required: HashSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
+    let required_names: HashSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
     let mut seen = HashSet::new();
     for name in keys.iter().map(|key| key.as_str().unwrap_or_default()) {
         if !seen.insert(name) {
@@ -106,7 +106,7 @@ fn check_map_items(items: &Value, keys: &[Value], path: &Path<'_>, causes: &mut 
             let message = "must be a scalar type if parent array's x-kubernetes-list-type is map";
             causes.push(field_path.field("type").invalid(&property["type"], message));
         }
-        if !required.contains(name) && non_null(property, "default").is_none() {
+        if !required_names.contains(name) && non_null(property, "default").is_none() {
             let message = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required \
                            property";
             causes.push(field_path.field("default").required(message));

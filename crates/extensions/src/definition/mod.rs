@@ -43,30 +43,30 @@ pub fn is_condition_true(definition: &Value, condition: &str) -> bool {
 /// Validates everything in a definition except its versions.
 fn check(definition: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
-    let spec = Path::ROOT.field("spec");
+    let spec_path = Path::ROOT.field("spec");
     let (group, plural) = (text(definition, "spec.group"), text(definition, "spec.names.plural"));
     let name = text(definition, "metadata.name");
     if name != format!("{plural}.{group}") {
-        let metadata = Path::ROOT.field("metadata");
+        let metadata_path = Path::ROOT.field("metadata");
         let message = r#"must be spec.names.plural+"."+spec.group"#;
-        causes.push(metadata.field("name").invalid(format_args!("{name:?}"), message));
+        causes.push(metadata_path.field("name").invalid(format_args!("{name:?}"), message));
     }
-    check_group(group, &spec.field("group"), &mut causes);
+    check_group(group, &spec_path.field("group"), &mut causes);
     match text(definition, "spec.scope") {
         "Cluster" | "Namespaced" => {}
-        "" => causes.push(spec.field("scope").required("")),
+        "" => causes.push(spec_path.field("scope").required("")),
         other => {
             let supported = [r#""Cluster""#, r#""Namespaced""#];
-            causes.push(spec.field("scope").unsupported(format_args!("{other:?}"), &supported));
+            causes.push(spec_path.field("scope").unsupported(format_args!("{other:?}"), &supported));
         }
     }
     if definition.pointer("/spec/preserveUnknownFields") == Some(&Value::Bool(true)) {
         let message = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in \
                        spec.versions[*].schema instead";
-        causes.push(spec.field("preserveUnknownFields").invalid("true", message));
+        causes.push(spec_path.field("preserveUnknownFields").invalid("true", message));
     }
-    check_names(&definition["spec"]["names"], &spec.field("names"), &mut causes);
-    conversion::check(definition, &spec.field("conversion"), &mut causes);
+    check_names(&definition["spec"]["names"], &spec_path.field("names"), &mut causes);
+    conversion::check(definition, &spec_path.field("conversion"), &mut causes);
     check_approval(definition, group, &mut causes);
     check_stored_versions(definition, &mut causes);
     causes
@@ -90,11 +90,11 @@ fn check_names(names: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
             causes.push(path.field(field).required(""));
             continue;
         }
-        let mixed_case = matches!(field, "kind" | "listKind");
-        let lower = if mixed_case { name.to_lowercase() } else { name.to_owned() };
-        let problems = syntax::label_1035(&lower);
+        let allows_mixed_case = matches!(field, "kind" | "listKind");
+        let label = if allows_mixed_case { name.to_lowercase() } else { name.to_owned() };
+        let problems = syntax::label_1035(&label);
         if !problems.is_empty() {
-            let prefix = if mixed_case { "may have mixed case, but should otherwise match: " } else { "" };
+            let prefix = if allows_mixed_case { "may have mixed case, but should otherwise match: " } else { "" };
             let message = format!("{prefix}{}", problems.join(","));
             causes.push(path.field(field).invalid(format_args!("{name:?}"), message));
         }
@@ -134,9 +134,9 @@ fn check_approval(definition: &Value, group: &str, causes: &mut Vec<Cause>) {
     if !is_protected_group(group) {
         return;
     }
-    let metadata = Path::ROOT.field("metadata");
-    let annotations = metadata.field("annotations");
-    let path = annotations.key(APPROVAL_ANNOTATION);
+    let metadata_path = Path::ROOT.field("metadata");
+    let annotations_path = metadata_path.field("annotations");
+    let path = annotations_path.key(APPROVAL_ANNOTATION);
     let hint = "see https://github.com/kubernetes/enhancements/pull/1111";
     match approval(definition).unwrap_or_default() {
         "" => {
@@ -158,24 +158,25 @@ fn check_approval(definition: &Value, group: &str, causes: &mut Vec<Cause>) {
 }
 
 fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
-    let status = Path::ROOT.field("status");
-    let path = status.field("storedVersions");
-    let stored: Vec<&str> = list(definition, "status.storedVersions").iter().filter_map(Value::as_str).collect();
+    let status_path = Path::ROOT.field("status");
+    let path = status_path.field("storedVersions");
+    let stored_versions: Vec<&str> =
+        list(definition, "status.storedVersions").iter().filter_map(Value::as_str).collect();
     // A new definition has no stored versions yet; the server adds the storage version.
-    if stored.is_empty() {
+    if stored_versions.is_empty() {
         return;
     }
     let versions = list(definition, "spec.versions");
-    let declared: HashSet<&str> = versions.iter().map(|version| text(version, "name")).collect();
+    let declared_versions: HashSet<&str> = versions.iter().map(|version| text(version, "name")).collect();
     for version in versions.iter().filter(|version| version["storage"] == true) {
         let name = text(version, "name");
-        if !stored.contains(&name) {
-            let value = serde_json::json!(stored);
+        if !stored_versions.contains(&name) {
+            let value = serde_json::json!(stored_versions);
             causes.push(path.invalid(value, format_args!("must have the storage version {name}")));
         }
     }
-    for (index, name) in stored.iter().enumerate() {
-        if !declared.contains(name) {
+    for (index, name) in stored_versions.iter().enumerate() {
+        if !declared_versions.contains(name) {
             let message = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \
                  until a storage migration ensures no data remains persisted in {name} and removes {name} from \
@@ -187,10 +188,10 @@ fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
 }
 
 fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
-    let established = is_condition_true(old, "Established");
+    let is_established = is_condition_true(old, "Established");
     let immutable_fields = [
-        ("spec.scope", established),
-        ("spec.names.kind", established),
+        ("spec.scope", is_established),
+        ("spec.names.kind", is_established),
         ("spec.group", true),
         ("spec.names.plural", true),
     ];
@@ -200,7 +201,7 @@ fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
             causes.push(Path::ROOT.field(field).invalid(format_args!("{value:?}"), "field is immutable"));
         }
     }
-    if established {
+    if is_established {
         ca_bundle::check_update(new, old, causes);
     }
 }

@@ -32,11 +32,11 @@ pub fn calculate_names<'v>(
         definition.pointer("/status/acceptedNames").and_then(Value::as_object).cloned().unwrap_or_default();
     let conflict = accept_names(definition, &used_resource_names, &used_kinds, &mut accepted);
     let mut conditions = list(definition, "status.conditions").to_vec();
-    let names_accepted = match &conflict {
+    let names_condition = match &conflict {
         None => ("True", "NoConflicts", "no conflicts found".to_owned()),
         Some((reason, name)) => ("False", *reason, format!("{name:?} is already in use")),
     };
-    set_condition(&mut conditions, "NamesAccepted", names_accepted, now);
+    set_condition(&mut conditions, "NamesAccepted", names_condition, now);
     if !is_condition_true(definition, "Established") {
         let established = match conflict {
             None if !ca_bundle::is_valid(definition) => {
@@ -47,8 +47,8 @@ pub fn calculate_names<'v>(
         };
         set_condition(&mut conditions, "Established", (established.0, established.1, established.2.to_owned()), now);
     }
-    if let Some(approved) = approval_condition(definition) {
-        set_condition(&mut conditions, "KubernetesAPIApprovalPolicyConformant", approved, now);
+    if let Some(approval_state) = approval_condition(definition) {
+        set_condition(&mut conditions, "KubernetesAPIApprovalPolicyConformant", approval_state, now);
     }
     NamesAndConditions { accepted: accepted.into(), conditions }
 }
@@ -61,7 +61,7 @@ fn accept_names(
     used_kinds: &[String],
     accepted: &mut Map<String, Value>,
 ) -> Option<(&'static str, String)> {
-    let requested = definition.pointer("/spec/names").cloned().unwrap_or_default();
+    let requested_names = definition.pointer("/spec/names").cloned().unwrap_or_default();
     let mut conflict = None;
     let fields = [
         ("plural", used_resource_names, "PluralConflict"),
@@ -70,7 +70,7 @@ fn accept_names(
         ("listKind", used_kinds, "ListKindConflict"),
     ];
     for (field, taken, reason) in fields {
-        let name = requested[field].as_str().unwrap_or_default();
+        let name = requested_names[field].as_str().unwrap_or_default();
         if name.is_empty() {
             continue;
         }
@@ -80,7 +80,7 @@ fn accept_names(
             accepted.insert(field.to_owned(), name.into());
         }
     }
-    let short_names = list(&requested, "shortNames");
+    let short_names = list(&requested_names, "shortNames");
     let taken = short_names.iter().find(|name| used_resource_names.iter().any(|other| *name == other));
     match taken {
         // A conflict on `kind` or `listKind` takes precedence.
@@ -89,7 +89,7 @@ fn accept_names(
         None if short_names.is_empty() => drop(accepted.remove("shortNames")),
         None => drop(accepted.insert("shortNames".into(), short_names.into())),
     }
-    match list(&requested, "categories") {
+    match list(&requested_names, "categories") {
         [] => drop(accepted.remove("categories")),
         categories => drop(accepted.insert("categories".into(), categories.into())),
     }
@@ -166,8 +166,8 @@ mod tests {
     fn a_definition_with_a_bad_ca_bundle_is_not_established() {
         let mut definition = definition("foos", "Foo", &json!({}));
         definition["spec"]["conversion"] = json!({"webhook": {"clientConfig": {"caBundle": "YmFk"}}});
-        let decision = calculate_names(&definition, std::iter::empty(), "T1");
-        let established = decision.conditions.iter().find(|c| c["type"] == "Established").expect("a condition");
+        let status = calculate_names(&definition, std::iter::empty(), "T1");
+        let established = status.conditions.iter().find(|c| c["type"] == "Established").expect("a condition");
         assert_eq!((&established["status"], &established["reason"]), (&json!("False"), &json!("InvalidCABundle")));
     }
 }

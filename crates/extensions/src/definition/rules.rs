@@ -17,7 +17,7 @@ const SCHEMA_COST_LIMIT: u64 = 100_000_000;
 struct RuleChecker<'c> {
     total_cost: u64,
     /// The cost and field path of the most expensive rules.
-    most_expensive: Vec<(u64, String)>,
+    expensive_rules: Vec<(u64, String)>,
     causes: &'c mut Vec<Cause>,
 }
 
@@ -33,14 +33,14 @@ struct ParentContext<'p> {
 
 /// Validates the CEL rules in a schema: their fields, types and costs.
 pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let mut checker = RuleChecker { total_cost: 0, most_expensive: Vec::new(), causes };
+    let mut checker = RuleChecker { total_cost: 0, expensive_rules: Vec::new(), causes };
     checker.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated_list: None }, path);
     if checker.total_cost > SCHEMA_COST_LIMIT {
-        checker.most_expensive.sort_by_key(|rule| std::cmp::Reverse(rule.0));
+        checker.expensive_rules.sort_by_key(|rule| std::cmp::Reverse(rule.0));
         let message =
             "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let reason = "FieldValueForbidden".to_owned();
-        let contributors = checker.most_expensive.iter().take(4).map(|(_, field)| Cause {
+        let contributors = checker.expensive_rules.iter().take(4).map(|(_, field)| Cause {
             reason: reason.clone(),
             message: message.into(),
             field: field.clone(),
@@ -72,7 +72,7 @@ impl RuleChecker<'_> {
         }
         self.check_node_rules(schema, rules, parent, path);
         let cardinality =
-            |bounds: Option<u64>| parent.max_cardinality.zip(bounds).map(|(count, max)| count.saturating_mul(max));
+            |max_size: Option<u64>| parent.max_cardinality.zip(max_size).map(|(count, max)| count.saturating_mul(max));
         let checks = schema.value_validation();
         let element = rules.and_then(Rules::element);
         if let Some(items) = &schema.items {
@@ -95,9 +95,9 @@ impl RuleChecker<'_> {
                 &path.field("additionalProperties"),
             );
         }
-        let properties = path.field("properties");
+        let properties_path = path.field("properties");
         for (name, property) in &schema.properties {
-            self.check_node(property, rules.and_then(|rules| rules.property(name)), parent, &properties.key(name));
+            self.check_node(property, rules.and_then(|rules| rules.property(name)), parent, &properties_path.key(name));
         }
     }
 
@@ -107,11 +107,11 @@ impl RuleChecker<'_> {
 
     fn check_node_rules(&mut self, schema: &Schema, rules: Option<&Rules>, parent: ParentContext<'_>, path: &Path<'_>) {
         let validations_path = path.field("x-kubernetes-validations");
-        let previous_count = self.causes.len();
+        let previous_cause_count = self.causes.len();
         for (index, rule) in schema.rules.iter().enumerate() {
             check_rule_fields(schema, rule, &validations_path.index(index), self.causes);
         }
-        if self.causes.len() > previous_count || schema.rules.is_empty() {
+        if self.causes.len() > previous_cause_count || schema.rules.is_empty() {
             return;
         }
         let Some(rules) = rules else {
@@ -119,18 +119,20 @@ impl RuleChecker<'_> {
             return self.causes.push(validations_path.invalid_without_value(message));
         };
         // If the schema does not limit how often the node occurs, the maximum request size does.
-        let count = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));
+        let max_runs = parent.max_cardinality.unwrap_or(MAX_REQUEST_BYTES / (rules.decl_type.min_serialized_size + 1));
         for (index, compiled) in rules.node_rules.iter().enumerate() {
-            self.check_rule(compiled, count, parent, &validations_path.index(index));
+            self.check_rule(compiled, max_runs, parent, &validations_path.index(index));
         }
     }
 
-    fn check_rule(&mut self, compiled: &CompiledRule, count: u64, parent: ParentContext<'_>, path: &Path<'_>) {
+    fn check_rule(&mut self, compiled: &CompiledRule, max_runs: u64, parent: ParentContext<'_>, path: &Path<'_>) {
         let quoted_rule = || format!("{:?}", compiled.rule.rule);
         let field_path = path.field("rule");
         match &compiled.program {
             Err(error) => self.add_invalid(&field_path, quoted_rule(), error),
-            Ok(program) => self.add_cost("estimated rule cost", program.max_cost().saturating_mul(count), &field_path),
+            Ok(program) => {
+                self.add_cost("estimated rule cost", program.max_cost().saturating_mul(max_runs), &field_path)
+            }
         }
         let field_path = path.field("messageExpression");
         match &compiled.message {
@@ -159,7 +161,7 @@ impl RuleChecker<'_> {
         }
         self.total_cost = self.total_cost.saturating_add(cost);
         if cost >= SCHEMA_COST_LIMIT / 100 {
-            self.most_expensive.push((cost, path.to_string()));
+            self.expensive_rules.push((cost, path.to_string()));
         }
     }
 }

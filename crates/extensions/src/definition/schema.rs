@@ -84,7 +84,7 @@ pub(super) fn check_schema(
         return causes
             .push(path.invalid_without_value(format_args!("must not be nested deeper than {MAX_DEPTH} levels")));
     }
-    let previous_count = causes.len();
+    let previous_cause_count = causes.len();
     if has_status
         && let Some(fields) = json.as_object()
         && fields.iter().any(|(name, value)| !ROOT_KEYWORDS.contains(&name.as_str()) && !is_empty(value))
@@ -98,13 +98,13 @@ pub(super) fn check_schema(
         causes.push(path.field("nullable").forbidden("nullable cannot be true at the root"));
     }
     SchemaNode { json, level: Level::Root, in_metadata: false, patterns }.check(path, causes);
-    if causes.len() > previous_count {
+    if causes.len() > previous_cause_count {
         return;
     }
     let schema = Schema::parse_with(json, patterns);
     let rules = Rules::compile(&schema, true);
     DefaultsValidator { remaining_cost: DEFAULTS_COST_BUDGET, causes }.check(&schema, rules.as_ref(), true, path);
-    if causes.len() == previous_count && schema.has_rules {
+    if causes.len() == previous_cause_count && schema.has_rules {
         check_rules(&schema, rules.as_ref(), path, causes);
     }
 }
@@ -185,10 +185,10 @@ impl SchemaNode<'_> {
                 SchemaNode { json: additional, level: Level::Field, ..self }.check(&field_path, causes);
             }
         }
-        let properties = path.field("properties");
+        let properties_path = path.field("properties");
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
             let is_metadata = self.level == Level::Root && TYPE_AND_METADATA.contains(&name.as_str());
-            let field_path = properties.key(name);
+            let field_path = properties_path.key(name);
             if is_metadata && non_null(property, "default").is_some() {
                 causes.push(field_path.field("default").forbidden(format_args!("must not be set in top-level {name}")));
             }
@@ -219,12 +219,13 @@ impl SchemaNode<'_> {
     fn check_type(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let (json, ty) = (self.json, text(self.json, "type"));
         let field_path = path.field("type");
-        let untyped = flag(json, "x-kubernetes-int-or-string") || flag(json, "x-kubernetes-preserve-unknown-fields");
+        let may_omit_type =
+            flag(json, "x-kubernetes-int-or-string") || flag(json, "x-kubernetes-preserve-unknown-fields");
         match ty {
             "" if flag(json, "x-kubernetes-embedded-resource") => {
                 causes.push(field_path.required("must be object if x-kubernetes-embedded-resource is true"));
             }
-            "" if untyped => {}
+            "" if may_omit_type => {}
             "" => causes.push(field_path.required(match self.level {
                 Level::Root => "must not be empty at the root",
                 Level::Item => "must not be empty for specified array items",
@@ -247,31 +248,31 @@ impl SchemaNode<'_> {
 
     fn check_extensions(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         let json = self.json;
-        let preserve = "x-kubernetes-preserve-unknown-fields";
-        if json.get(preserve) == Some(&Value::Bool(false)) {
-            causes.push(path.field(preserve).invalid("false", "must be true or undefined"));
+        let preserve_keyword = "x-kubernetes-preserve-unknown-fields";
+        if json.get(preserve_keyword) == Some(&Value::Bool(false)) {
+            causes.push(path.field(preserve_keyword).invalid("false", "must be true or undefined"));
         }
-        let embedded = "x-kubernetes-embedded-resource";
+        let embedded_keyword = "x-kubernetes-embedded-resource";
         if flag(json, "x-kubernetes-int-or-string") {
-            for name in [preserve, embedded] {
+            for name in [preserve_keyword, embedded_keyword] {
                 if flag(json, name) {
                     let message = "must be false if x-kubernetes-int-or-string is true";
                     causes.push(path.field(name).invalid("true", message));
                 }
             }
         }
-        if !flag(json, embedded) {
+        if !flag(json, embedded_keyword) {
             return;
         }
         if self.in_metadata {
-            causes.push(path.field(embedded).forbidden("must not be used inside of resource meta"));
+            causes.push(path.field(embedded_keyword).forbidden("must not be used inside of resource meta"));
         }
         if non_null(json, "additionalProperties").is_some() {
             let message = "must not be used if x-kubernetes-embedded-resource is set";
             causes.push(path.field("additionalProperties").forbidden(message));
         }
         let properties = non_null(json, "properties").and_then(Value::as_object);
-        if !flag(json, preserve) && properties.is_none_or(serde_json::Map::is_empty) {
+        if !flag(json, preserve_keyword) && properties.is_none_or(serde_json::Map::is_empty) {
             let message = "must not be empty if x-kubernetes-embedded-resource is true without \
                            x-kubernetes-preserve-unknown-fields";
             causes.push(path.field("properties").required(message));
@@ -370,11 +371,12 @@ fn check_pattern(json: &Value, patterns: &Patterns, path: &Path<'_>, causes: &mu
 /// Checks that the schema of the root's metadata restricts only `name` and `generateName`.
 fn check_root_metadata(metadata: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let properties = non_null(metadata, "properties").and_then(Value::as_object);
-    let only_names = properties.is_none_or(|fields| fields.keys().all(|name| name == "name" || name == "generateName"));
-    let allowed = ["type", "properties", "default", "description"];
+    let has_only_names =
+        properties.is_none_or(|fields| fields.keys().all(|name| name == "name" || name == "generateName"));
+    let allowed_keywords = ["type", "properties", "default", "description"];
     let has_other_keywords =
-        metadata.as_object().is_some_and(|fields| fields.keys().any(|name| !allowed.contains(&name.as_str())));
-    if !only_names || has_other_keywords {
+        metadata.as_object().is_some_and(|fields| fields.keys().any(|name| !allowed_keywords.contains(&name.as_str())));
+    if !has_only_names || has_other_keywords {
         let message =
             "must not specify anything other than name and generateName, but metadata is implicitly specified";
         causes.push(path.forbidden(message));
@@ -412,10 +414,10 @@ impl DefaultsValidator<'_> {
         if let Some(items) = &schema.items {
             self.check(items, rules.and_then(Rules::element), false, &path.field("items"));
         }
-        let properties = path.field("properties");
+        let properties_path = path.field("properties");
         for (name, property) in &schema.properties {
             if !is_root || !TYPE_AND_METADATA.contains(&name.as_str()) {
-                self.check(property, rules.and_then(|rules| rules.property(name)), false, &properties.key(name));
+                self.check(property, rules.and_then(|rules| rules.property(name)), false, &properties_path.key(name));
             }
         }
     }
@@ -470,8 +472,8 @@ mod tests {
             (json!({"type": "object", "additionalProperties": {"type": "string"}}), "must not be used at the root"),
         ];
         for (schema, expected) in cases {
-            let found = error_messages(&schema);
-            assert!(found.iter().any(|text| text.contains(expected)), "{schema}: {found:?}");
+            let errors = error_messages(&schema);
+            assert!(errors.iter().any(|text| text.contains(expected)), "{schema}: {errors:?}");
         }
         let nested = |schema: Value| json!({"type": "object", "allOf": [schema]});
         let rule = json!({"x-kubernetes-validations": [{"rule": "true"}]});
@@ -514,9 +516,9 @@ mod tests {
             {"rule": "lists.range(900000).size() > self"}]});
         let properties: serde_json::Map<_, _> =
             (0..30).map(|number| (format!("p{number}"), expensive.clone())).collect();
-        let found = error_messages(&json!({"type": "object", "properties": properties}));
-        assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].contains("running out of cost budget"), "{found:?}");
+        let errors = error_messages(&json!({"type": "object", "properties": properties}));
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].contains("running out of cost budget"), "{errors:?}");
     }
 
     #[test]
@@ -526,16 +528,19 @@ mod tests {
                 "properties": {"l": list}})
         };
         let string_list = json!({"type": "array", "items": {"type": "string"}});
-        let found = error_messages(&with_rule("self.foo == 1", string_list.clone()));
-        assert!(found[0].contains("compilation failed: ERROR: <input>:1:5: undefined field 'foo'"), "{found:?}");
-        let found = error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", string_list));
-        assert!(found[0].contains("estimated rule cost exceeds budget by factor of more than 100x"), "{found:?}");
-        let short = json!({"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 10}});
-        assert_eq!(error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", short)), Vec::<String>::new());
-        let found =
+        let errors = error_messages(&with_rule("self.foo == 1", string_list.clone()));
+        assert!(errors[0].contains("compilation failed: ERROR: <input>:1:5: undefined field 'foo'"), "{errors:?}");
+        let errors = error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", string_list));
+        assert!(errors[0].contains("estimated rule cost exceeds budget by factor of more than 100x"), "{errors:?}");
+        let short_list = json!({"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 10}});
+        assert_eq!(
+            error_messages(&with_rule("self.l.all(a, self.l.all(b, a != b))", short_list)),
+            Vec::<String>::new()
+        );
+        let errors =
             error_messages(&json!({"type": "object", "properties": {"l": {"type": "array", "maxItems": 5, "items": {
             "type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}}}));
-        assert!(found[0].contains("uncorrelatable portion of the schema within s.properties[l]"), "{found:?}");
+        assert!(errors[0].contains("uncorrelatable portion of the schema within s.properties[l]"), "{errors:?}");
     }
 
     #[test]

@@ -18,8 +18,8 @@ const MAX_SELECTABLE_FIELDS: u64 = 8;
 pub(super) fn check(versions: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
     let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-    let spec = Path::ROOT.field("spec");
-    let path = spec.field("versions");
+    let spec_path = Path::ROOT.field("spec");
+    let path = spec_path.field("versions");
     let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
     for (index, (version, name)) in versions.iter().zip(&names).enumerate() {
         let version_path = path.index(index);
@@ -39,14 +39,14 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
         causes.push(path.invalid(names_value(), "must have exactly one version marked as storage version"));
     }
-    check_version_fields(versions, &spec, &mut causes);
+    check_version_fields(versions, &spec_path, &mut causes);
     causes
 }
 
 /// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
-/// versions is validated only once. Its errors are then reported directly under `spec`, where the v1beta1 CRD API had
+/// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API had
 /// that field.
-fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();
     let check_version_schema = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
@@ -58,13 +58,13 @@ fn check_version_fields(versions: &[Value], spec: &Path<'_>, causes: &mut Vec<Ca
         ("additionalPrinterColumns", "additionalPrinterColumns", &check_columns),
         ("selectableFields", "selectableFields", &check_selectable_fields),
     ];
-    let versions_path = spec.field("versions");
+    let versions_path = spec_path.field("versions");
     for (field, top_level_field, check) in parts {
         let all_equal = versions.iter().all(|version| version.get(field) == versions[0].get(field));
         for (index, version) in versions.iter().enumerate() {
             let Some(part) = version.get(field).filter(|part| !part.is_null()) else { continue };
             if all_equal {
-                check(part, version, &spec.field(top_level_field), causes);
+                check(part, version, &spec_path.field(top_level_field), causes);
                 break;
             }
             check(part, version, &versions_path.index(index).field(field), causes);
@@ -156,8 +156,8 @@ fn check_selectable_fields(fields: &Value, version: &Value, path: &Path<'_>, cau
     let schema = version.pointer("/schema/openAPIV3Schema").map(Schema::parse).unwrap_or_default();
     let mut seen = HashSet::new();
     for (index, field) in fields.as_array().into_iter().flatten().enumerate() {
-        let (item, json_path) = (path.index(index), text(field, "jsonPath"));
-        let path = item.field("jsonPath");
+        let (item_path, json_path) = (path.index(index), text(field, "jsonPath"));
+        let path = item_path.field("jsonPath");
         let quoted = format!("{json_path:?}");
         if json_path.is_empty() {
             causes.push(path.required(""));

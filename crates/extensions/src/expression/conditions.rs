@@ -121,8 +121,8 @@ mod tests {
             check_conditions(conditions.as_array().expect("a list"), false, &Path::ROOT.field("c"), &mut causes);
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>()
         };
-        let good = json!([{"name": "a.b/c", "expression": "request.kind.kind == 'Pod'"}]);
-        assert_eq!(check(good), Vec::<String>::new());
+        let valid_conditions = json!([{"name": "a.b/c", "expression": "request.kind.kind == 'Pod'"}]);
+        assert_eq!(check(valid_conditions), Vec::<String>::new());
         let cases = [
             ("object.a", r#"c[0].expression: Invalid value: "object.a": must evaluate to bool but got dyn"#),
             ("params.a == 1", "undeclared reference to 'params'"),
@@ -130,8 +130,8 @@ mod tests {
             (" ", "c[0].expression: Required value"),
         ];
         for (expression, expected) in cases {
-            let found = check(json!([{"name": "a", "expression": expression}]));
-            assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+            let errors = check(json!([{"name": "a", "expression": expression}]));
+            assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
         }
         let duplicates = json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]);
         assert_eq!(check(duplicates), [r#"c[1].name: Duplicate value: "a""#]);

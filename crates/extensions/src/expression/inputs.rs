@@ -42,10 +42,10 @@ pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -
     let compile = |variable: &JsonValue| {
         let compiled = Expression::compile(text(variable, "expression"), &env, ANYTHING);
         let name = format!("variables.{}", text(variable, "name"));
-        let previous = std::mem::take(&mut env);
+        let previous_env = std::mem::take(&mut env);
         env = match &compiled.program {
-            Ok(program) => previous.with_computed_variable(name, variable_type(program.output()), program),
-            Err(_) => previous.with_schemaless_variable(name, Type::Dyn),
+            Ok(program) => previous_env.with_computed_variable(name, variable_type(program.output()), program),
+            Err(_) => previous_env.with_schemaless_variable(name, Type::Dyn),
         };
         compiled
     };
@@ -150,9 +150,11 @@ impl<'a> Variables<'a> for ExpressionInputs<'a> {
                 Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.request_resource.clone()))))
             }
             index if index >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(index - FIRST_POLICY_VARIABLE_INDEX),
-            document => {
-                self.documents.get(document).map(|json| Value::dynamic(Json::from(*json))).ok_or_else(no_such_attribute)
-            }
+            document_index => self
+                .documents
+                .get(document_index)
+                .map(|json| Value::dynamic(Json::from(*json)))
+                .ok_or_else(no_such_attribute),
         }
     }
 }

@@ -41,15 +41,15 @@ impl Policy {
     /// Compiles the parts of a spec that all policies have. Also returns the CEL environment in which to compile the
     /// validations or mutations.
     fn compile(name: &str, spec: &Value) -> (Self, Environment) {
-        let parameters = spec.get("paramKind").filter(|kind| kind.is_object());
-        let env = environment(&Type::Dyn, parameters.map(|_| &Type::Dyn));
+        let param_kind = spec.get("paramKind").filter(|kind| kind.is_object());
+        let env = environment(&Type::Dyn, param_kind.map(|_| &Type::Dyn));
         let (variables, env) = compile_variables(list(spec, "variables"), env);
         let policy = Self {
             name: name.to_owned(),
             matches: MatchResources::parse(&spec["matchConstraints"], "resourceRules"),
             ignores_failure: spec["failurePolicy"] == "Ignore",
-            param_kind: parameters.map(|kind| (text(kind, "apiVersion").to_owned(), text(kind, "kind").to_owned())),
-            match_conditions: Conditions::parse(list(spec, "matchConditions"), parameters.is_some()),
+            param_kind: param_kind.map(|kind| (text(kind, "apiVersion").to_owned(), text(kind, "kind").to_owned())),
+            match_conditions: Conditions::parse(list(spec, "matchConditions"), param_kind.is_some()),
             variables,
         };
         (policy, env)

@@ -82,13 +82,13 @@ fn to_json_patch(value: &Value<'_>) -> Result<Patch, String> {
             check_type_names(&value)?;
         }
     }
-    let unsupported = |e| format!("JSONPath valueExpression evaluated to a type that could not marshal to JSON: {e}");
-    value.to_json().map(Patch::Operations).map_err(unsupported)
+    let marshal_error = |e| format!("JSONPath valueExpression evaluated to a type that could not marshal to JSON: {e}");
+    value.to_json().map(Patch::Operations).map_err(marshal_error)
 }
 
 fn check_type_names(value: &Value<'_>) -> Result<(), String> {
-    let found = value.misnamed_types().map_err(|e| e.to_string())?;
-    if found.is_empty() { Ok(()) } else { Err(format!("type mismatch: {}", found.join("\n"))) }
+    let misnamed_types = value.misnamed_types().map_err(|e| e.to_string())?;
+    if misnamed_types.is_empty() { Ok(()) } else { Err(format!("type mismatch: {}", misnamed_types.join("\n"))) }
 }
 
 #[cfg(test)]

@@ -97,10 +97,10 @@ fn check_policy(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         causes.extend(missing.map(|field| path.field(field).required("")));
     }
     if list(spec, "matchConstraints.resourceRules").is_empty() {
-        let matches = path.field("matchConstraints");
+        let constraints_path = path.field("matchConstraints");
         causes.push(match spec.get("matchConstraints") {
-            None | Some(Value::Null) => matches.required(""),
-            Some(_) => matches.field("resourceRules").required(""),
+            None | Some(Value::Null) => constraints_path.required(""),
+            Some(_) => constraints_path.field("resourceRules").required(""),
         });
     }
     let has_params = spec.get("paramKind").is_some_and(Value::is_object);
@@ -158,14 +158,14 @@ fn check_mutation(mutation: &Value, compiled: &Mutation, path: &Path<'_>, causes
         "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
         _ => return check_choice(mutation, "patchType", &["ApplyConfiguration", "JSONPatch"], path, causes),
     };
-    let has = |field: &str| mutation.get(field).is_some_and(Value::is_object);
+    let has_field = |field: &str| mutation.get(field).is_some_and(Value::is_object);
     let patch_type = text(mutation, "patchType");
-    if has(required_field) {
+    if has_field(required_field) {
         check_expression(&compiled.expression, &path.field(required_field).field("expression"), "", causes);
     } else {
         causes.push(path.field(required_field).required(&format!("must be specified when patchType is {patch_type}")));
     }
-    if has(forbidden_field) {
+    if has_field(forbidden_field) {
         let message = format!("must not be specified when patchType is {patch_type}");
         causes.push(path.field(forbidden_field).invalid(format_args!("\"{{{forbidden_field}}}\""), message));
     }
@@ -173,11 +173,11 @@ fn check_mutation(mutation: &Value, compiled: &Mutation, path: &Path<'_>, causes
 
 /// Rejects rules that select an operation whose object cannot be mutated, such as DELETE.
 fn check_operations(matches: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let rules = path.field("resourceRules");
+    let rules_path = path.field("resourceRules");
     let operations = list(matches, "resourceRules").iter().flat_map(|rule| list(rule, "operations"));
     for operation in operations.filter_map(Value::as_str).filter(|name| !MUTABLE_OPERATIONS.contains(name)) {
         let supported = MUTABLE_OPERATIONS.map(|name| format!("{name:?}"));
-        causes.push(rules.field("operations").unsupported(format_args!("{operation:?}"), &supported));
+        causes.push(rules_path.field("operations").unsupported(format_args!("{operation:?}"), &supported));
     }
 }
 
@@ -194,7 +194,7 @@ fn check_variables(variables: &[Value], policy: &Policy, path: &Path<'_>, causes
 }
 
 fn check_validations(validations: &[Value], policy: &ValidatingPolicy, path: &Path<'_>, causes: &mut Vec<Cause>) {
-    let allowed = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
+    let allowed_reasons = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
     for (index, (validation, compiled)) in validations.iter().zip(&policy.validations).enumerate() {
         let path = path.index(index);
         check_expression(&compiled.expression, &path.field("expression"), "expression is not specified", causes);
@@ -208,9 +208,9 @@ fn check_validations(validations: &[Value], policy: &ValidatingPolicy, path: &Pa
             causes.push(message_path.invalid(format_args!("{message:?}"), "message must not contain line breaks"));
         }
         let reason = text(validation, "reason");
-        if !reason.is_empty() && !allowed.contains(&reason) {
-            let allowed = allowed.map(|reason| format!("{reason:?}"));
-            causes.push(path.field("reason").unsupported(format_args!("{reason:?}"), &allowed));
+        if !reason.is_empty() && !allowed_reasons.contains(&reason) {
+            let allowed_reasons = allowed_reasons.map(|reason| format!("{reason:?}"));
+            causes.push(path.field("reason").unsupported(format_args!("{reason:?}"), &allowed_reasons));
         }
     }
 }
@@ -288,8 +288,8 @@ fn check_validating_binding(spec: &Value) -> Vec<Cause> {
             causes.push(actions_path.index(index).unsupported(format_args!("{action:?}"), &supported));
         }
     }
-    let has = |name: &str| actions.iter().any(|action| action == name);
-    if has("Deny") && has("Warn") {
+    let has_action = |name: &str| actions.iter().any(|action| action == name);
+    if has_action("Deny") && has_action("Warn") {
         let message = "must not contain both Deny and Warn (repeating the same validation failure information in the \
                        API response and headers serves no purpose)";
         causes.push(actions_path.invalid(Value::from(actions), message));
@@ -307,15 +307,15 @@ mod tests {
 
     #[test]
     fn missing_fields_and_conflicting_actions_are_reported() {
-        let good = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]},
+        let valid_spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]},
             "validations": [{"expression": "object.spec.replicas < 5"}]});
-        assert_eq!(fields(check_validating_policy("p", &good)), Vec::<String>::new());
+        assert_eq!(fields(check_validating_policy("p", &valid_spec)), Vec::<String>::new());
         let expected = ["spec.matchConstraints", "spec.validations", "spec.auditAnnotations"];
         assert_eq!(fields(check_validating_policy("p", &json!({"failurePolicy": "Fail"}))), expected);
         let binding = json!({"policyName": "p", "validationActions": ["Deny"]});
         assert_eq!(fields(check_validating_binding(&binding)), Vec::<String>::new());
-        let both = json!({"policyName": "p", "validationActions": ["Deny", "Warn"]});
-        assert_eq!(fields(check_validating_binding(&both)), ["spec.validationActions"]);
+        let deny_and_warn = json!({"policyName": "p", "validationActions": ["Deny", "Warn"]});
+        assert_eq!(fields(check_validating_binding(&deny_and_warn)), ["spec.validationActions"]);
     }
 
     #[test]
@@ -356,15 +356,15 @@ mod tests {
 
     #[test]
     fn existing_errors_do_not_block_updates() {
-        let invalid = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
+        let invalid_policy = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
         let def = kybern_api::kinds::find(GROUP, POLICY_STRATEGIES[0].1).expect("a built-in kind");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut causes = Vec::new();
-        POLICY_STRATEGIES[0].2.validate(&context, &invalid, Some(&invalid), &mut causes);
+        POLICY_STRATEGIES[0].2.validate(&context, &invalid_policy, Some(&invalid_policy), &mut causes);
         assert_eq!(causes, []);
-        let mut updated = invalid.clone();
+        let mut updated = invalid_policy.clone();
         updated["spec"]["validations"] = json!([{"expression": "nothing"}, {"expression": "none"}]);
-        POLICY_STRATEGIES[0].2.validate(&context, &updated, Some(&invalid), &mut causes);
+        POLICY_STRATEGIES[0].2.validate(&context, &updated, Some(&invalid_policy), &mut causes);
         assert_eq!(fields(causes), ["spec.validations[1].expression"]);
     }
 
