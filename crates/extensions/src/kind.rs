@@ -93,7 +93,7 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Erro
             .iter()
             .zip(declared)
             .filter(|(_, declared)| declared["served"] == true)
-            .map(|(v, _)| v.clone())
+            .map(|(version, _)| version.clone())
             .collect()
     } else {
         Version::served_versions(bytes, &definition)

@@ -21,7 +21,7 @@ impl ObjectTypes {
     /// Returns the CEL type of a kind's objects in the API version `served`, or `dyn` if there is no schema.
     pub fn object_type(&mut self, def: &KindDef, served: &ServedVersion) -> Type {
         match &served.custom {
-            None => node(&served.schema).map_or(Type::Dyn, |node| self.node(&node)),
+            None => node(&served.schema).map_or(Type::Dyn, |node| self.node_type(&node)),
             Some(version) => self.custom_resource_type(&def.kind, &Schema::parse(&version.openapi(true))),
         }
     }
@@ -30,13 +30,13 @@ impl ObjectTypes {
     fn custom_resource_type(&mut self, kind: &str, schema: &Schema) -> Type {
         let declared = decl_type_of(schema, false, kind);
         let Some(Type::Object(declared)) = declared.as_deref().map(|decl_type| &decl_type.ty) else { return Type::Dyn };
-        let metadata = node(crate::apply_schema::OBJECT_META).map_or(Type::Dyn, |node| self.node(&node));
+        let metadata = node(crate::apply_schema::OBJECT_META).map_or(Type::Dyn, |node| self.node_type(&node));
         let metadata = ("metadata".to_owned(), Arc::new(DeclType::simple(metadata, 0, 1)));
         let fields = declared.fields().map(|(_, field)| (field.json_name.to_string(), Arc::clone(&field.decl_type)));
         Type::Object(Arc::new(ObjectType::new(kind, fields.chain([metadata]))))
     }
 
-    fn node(&mut self, node: &SchemaNode) -> Type {
+    fn node_type(&mut self, node: &SchemaNode) -> Type {
         match &node.ty {
             // The actual type of a quantity or an int-or-string is known only at run time.
             ApiType::Any | ApiType::IntOrString | ApiType::Quantity => Type::Dyn,
@@ -46,8 +46,8 @@ impl ObjectTypes {
             ApiType::Boolean => Type::Bool,
             ApiType::Bytes => Type::Bytes,
             ApiType::Time | ApiType::MicroTime => Type::Timestamp,
-            ApiType::Map(values) => Type::map(Type::String, self.node(values)),
-            ApiType::List(items) => Type::list(self.node(items)),
+            ApiType::Map(values) => Type::map(Type::String, self.node_type(values)),
+            ApiType::List(items) => Type::list(self.node_type(items)),
             ApiType::Object(definition_ref) => self.definition_type(definition_ref.definition()),
         }
     }
@@ -63,7 +63,7 @@ impl ObjectTypes {
         self.cache.insert(definition.name.clone(), Type::Dyn);
         let fields = definition.fields.iter();
         let fields: Vec<_> = fields
-            .map(|field| (field.name.to_string(), Arc::new(DeclType::simple(self.node(&field.node), 0, 1))))
+            .map(|field| (field.name.to_string(), Arc::new(DeclType::simple(self.node_type(&field.node), 0, 1))))
             .collect();
         let ty = Type::Object(Arc::new(ObjectType::new(definition.short_name(), fields)));
         self.cache.insert(definition.name.clone(), ty.clone());

@@ -5,7 +5,8 @@
 //! holds it.
 //!
 //! The lock is a counter, because the store accepts counter updates even when its disks are full. The revision at which
-//! the lock was taken identifies the holder. If a holder fails, the next writer releases the lock after [`MAX_HOLD_TIME`].
+//! the lock was taken identifies the holder. If a holder fails, the next writer releases the lock after
+//! [`MAX_HOLD_TIME`].
 
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, Op, Revision, Txn, TxnOutcome};
@@ -51,8 +52,8 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
     }
 }
 
-/// Waits until `lock_revision` has released the lock. After `MAX_HOLD_TIME`, assumes that the holder has failed and releases the
-/// lock on its behalf.
+/// Waits until the writer that took the lock at `lock_revision` has released it. After `MAX_HOLD_TIME`, assumes that
+/// the writer has failed and releases the lock on its behalf.
 pub(crate) async fn wait_for_release(store: &dyn Store, lock_revision: Revision) -> Result<(), Error> {
     let mut changes = store.watch(key(), 0)?;
     let is_held = || store.get(LOCK_KEY).is_some_and(|kv| kv.mod_revision == lock_revision);

@@ -119,8 +119,8 @@ impl Api {
         Err(error::TIMEOUT.into())
     }
 
-    /// Makes one attempt to run a transaction while holding the lock. Returns `None` if an object or lease that it
-    /// depends on has changed.
+    /// Makes one attempt to run a transaction while holding the lock, which was taken at revision `held_since`. Returns
+    /// `None` if an object or lease that the transaction depends on has changed.
     async fn run_once(
         self: &Arc<Self>,
         txn: Arc<TxnRequest>,
@@ -139,7 +139,8 @@ impl Api {
         }
     }
 
-    /// Proposes a plan to the store, without retrying.
+    /// Proposes a plan to the store, without retrying. If the caller holds the lock, `held_since` is the revision at
+    /// which it took the lock.
     async fn propose(
         self: &Arc<Self>,
         plan: Plan,
@@ -147,8 +148,8 @@ impl Api {
         is_long: bool,
     ) -> Result<ProposalOutcome, Status> {
         let Plan { guards, mut ops, branch } = plan;
-        let lock = held_since.map_or_else(lock::is_free, lock::is_held_since);
-        let guards = std::iter::once(lock).chain(guards).collect();
+        let lock_guard = held_since.map_or_else(lock::is_free, lock::is_held_since);
+        let guards = std::iter::once(lock_guard).chain(guards).collect();
         ops.extend(held_since.map(|_| lock::release()));
         match self.store.txn(Txn { guards, ops, term: 0 }).await.map_err(from_store)? {
             TxnOutcome::Applied { revision, changed, previous } => {

@@ -36,7 +36,7 @@ const MAX_STREAM_WATCHES: usize = 10_000;
 /// A watch ID, its event source, and the result of reading one batch from that source.
 type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
-/// The error that indicates that the stream has ended.
+/// The error returned once the gRPC stream has ended.
 struct StreamClosed;
 
 /// All watches on one gRPC stream.

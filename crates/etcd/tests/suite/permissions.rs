@@ -10,8 +10,8 @@ use kybern_wire::etcd::{
 };
 use tonic::{Code, Response, Status};
 
-/// Starts a server whose store has a pod, a Secret, an internal API server entry, and the key `own`, which a client has
-/// written.
+/// Starts a server whose store has a pod, a Secret, an internal API server entry, and `plain`, an ordinary key that an
+/// etcd client has written.
 async fn server_with_objects() -> TestServer {
     let server = TestServer::start().await;
     let keys = ["/registry/core/pods/default/a", "/registry/core/secrets/default/b", "/servers/10.0.0.1:6443"];
@@ -19,7 +19,7 @@ async fn server_with_objects() -> TestServer {
         let put = Op::Put { key: key.into(), value: "{}".into(), revision_offset: None, lease: 0, ttl: None };
         server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
     }
-    server.put("own", "1").await;
+    server.put("plain", "1").await;
     server
 }
 
@@ -41,7 +41,7 @@ async fn objects_have_the_same_keys_and_values_as_with_kube_apiserver() {
         (range("/registry/pods/default/a", ""), "/registry/pods/default/a=k8s\0{} (1)"),
         (range("/registry/pods/", "/registry/pods0"), "/registry/pods/default/a=k8s\0{} (1)"),
         (range("/registry/core/", "/registry/core0"), "(0)"),
-        (range("\0", "\0"), "/registry/pods/default/a=k8s\0{} /registry/secrets/default/b=k8s\0{} own=1 (3)"),
+        (range("\0", "\0"), "/registry/pods/default/a=k8s\0{} /registry/secrets/default/b=k8s\0{} plain=1 (3)"),
     ];
     for (request, expected) in cases {
         assert_eq!(format_range(&server.kv().range(request).await.unwrap().into_inner()), expected);
@@ -63,7 +63,7 @@ async fn objects_are_read_only() {
     let nested = single_op_txn(Operation::Txn(single_op_txn(Operation::Put(put(pod, "x")))));
     assert_eq!(error_text(server.kv().txn(nested).await), expected_error);
     // A write to a client key can be conditional on one object, but not on a range of objects.
-    let write = || single_op_txn(Operation::Put(put("own", "2")));
+    let write = || single_op_txn(Operation::Put(put("plain", "2")));
     let if_one_pod = TxnRequest { compare: vec![changed_since_start(pod, "")], ..write() };
     assert!(server.kv().txn(if_one_pod).await.unwrap().into_inner().succeeded);
     let if_all_pods =
@@ -85,8 +85,8 @@ async fn transactions_encode_ranges_of_objects_on_a_blocking_thread() {
     let cases = [
         read(),
         single_op_txn(Operation::Txn(read())),
-        read_after(Operation::Put(put("own", "2"))),
-        read_after(Operation::DeleteRange(delete("o", "p"))),
+        read_after(Operation::Put(put("plain", "2"))),
+        read_after(Operation::DeleteRange(delete("p", "q"))),
         TxnRequest { compare: vec![by_value], ..TxnRequest::default() },
     ];
     for request in cases {
@@ -101,7 +101,7 @@ async fn limits_are_checked_before_permissions() {
     let server = TestServer::start().await;
     server.deny([Permission::ReadKeys]);
     let with_comparisons =
-        |count: usize| TxnRequest { compare: vec![changed_since_start("own", ""); count], ..TxnRequest::default() };
+        |count: usize| TxnRequest { compare: vec![changed_since_start("plain", ""); count], ..TxnRequest::default() };
     let too_many_error = "InvalidArgument: etcdserver: too many operations in txn request";
     assert_eq!(error_text(server.kv().txn(with_comparisons(129)).await), too_many_error);
     assert!(is_denied(server.kv().txn(with_comparisons(128)).await));
@@ -120,9 +120,9 @@ async fn denied_requests(server: &TestServer) -> String {
         ("pod", is_denied(kv.range(range("/registry/pods/default/a", "")).await)),
         ("secret", is_denied(kv.range(range("/registry/secrets/default/b", "")).await)),
         ("compare", is_denied(kv.txn(compare_secret).await)),
-        ("key", is_denied(kv.range(range("own", "")).await)),
+        ("key", is_denied(kv.range(range("plain", "")).await)),
         ("everything", is_denied(kv.range(range("\0", "\0")).await)),
-        ("put", is_denied(kv.put(put("own", "2")).await)),
+        ("put", is_denied(kv.put(put("plain", "2")).await)),
         ("leases", is_denied(lease.lease_leases(LeaseLeasesRequest {}).await)),
         ("members", is_denied(server.cluster().member_list(MemberListRequest::default()).await)),
         ("compact", is_denied(kv.compact(CompactionRequest { revision: 1, physical: false }).await)),

@@ -160,7 +160,7 @@ async fn range_deletion_removes_exactly_the_keys_put_before_it() {
     let delete_all = async { kv.delete_range(delete("k/", "k0")).await.unwrap().into_inner() };
     let (revisions, deletion) = tokio::join!(puts, delete_all);
     let revision = deletion.header.unwrap().revision;
-    let earlier_puts = revisions.iter().filter(|put| **put <= revision).count();
+    let earlier_puts = revisions.iter().filter(|put_revision| **put_revision <= revision).count();
     assert_eq!(deletion.prev_kvs.len(), earlier_puts);
     let remaining =
         server.kv().range(RangeRequest { count_only: true, ..range("k/", "k0") }).await.unwrap().into_inner();

@@ -90,7 +90,7 @@ fn check_map_items(items: &Value, keys: &[Value], path: &Path<'_>, causes: &mut 
         return causes.push(item_path.field("type").invalid(&items["type"], message));
     }
     let keys_value = || Value::from(keys.to_vec());
-    let properties = item_path.field("properties");
+    let properties_path = item_path.field("properties");
     let required_names: HashSet<&str> = list(items, "required").iter().filter_map(Value::as_str).collect();
     let mut seen = HashSet::new();
     for name in keys.iter().map(|key| key.as_str().unwrap_or_default()) {
@@ -101,7 +101,7 @@ fn check_map_items(items: &Value, keys: &[Value], path: &Path<'_>, causes: &mut 
             causes.push(keys_path.invalid(keys_value(), "entries must all be names of item properties"));
             continue;
         };
-        let field_path = properties.key(name);
+        let field_path = properties_path.key(name);
         if matches!(text(property, "type"), "array" | "object") {
             let message = "must be a scalar type if parent array's x-kubernetes-list-type is map";
             causes.push(field_path.field("type").invalid(&property["type"], message));

@@ -69,20 +69,20 @@ fn accept_names(
         ("kind", used_kinds, "KindConflict"),
         ("listKind", used_kinds, "ListKindConflict"),
     ];
-    for (field, taken, reason) in fields {
+    for (field, used_names, reason) in fields {
         let name = requested_names[field].as_str().unwrap_or_default();
         if name.is_empty() {
             continue;
         }
-        if taken.iter().any(|other| other == name) {
+        if used_names.iter().any(|other| other == name) {
             conflict = Some((reason, name.to_owned()));
         } else {
             accepted.insert(field.to_owned(), name.into());
         }
     }
     let short_names = list(&requested_names, "shortNames");
-    let taken = short_names.iter().find(|name| used_resource_names.iter().any(|other| *name == other));
-    match taken {
+    let conflicting_name = short_names.iter().find(|name| used_resource_names.iter().any(|other| *name == other));
+    match conflicting_name {
         // A conflict on `kind` or `listKind` takes precedence.
         Some(_) if matches!(conflict, Some(("KindConflict" | "ListKindConflict", _))) => {}
         Some(name) => conflict = Some(("ShortNamesConflict", name.as_str().unwrap_or_default().to_owned())),
@@ -126,13 +126,13 @@ pub fn set_condition(
     (status, reason, message): (&str, &str, String),
     now: &str,
 ) {
-    let old = conditions.iter().position(|condition| condition["type"] == ty);
-    let transition_time = old.map(|index| &conditions[index]).filter(|old| old["status"] == status);
-    let transition_time = transition_time.map_or_else(|| now.into(), |old| old["lastTransitionTime"].clone());
+    let old_index = conditions.iter().position(|condition| condition["type"] == ty);
+    let same_status = old_index.map(|index| &conditions[index]).filter(|old| old["status"] == status);
+    let transition_time = same_status.map_or_else(|| now.into(), |old| old["lastTransitionTime"].clone());
     let condition = json!({
         "type": ty, "status": status, "lastTransitionTime": transition_time, "reason": reason, "message": message,
     });
-    match old {
+    match old_index {
         Some(index) => conditions[index] = condition,
         None => conditions.push(condition),
     }

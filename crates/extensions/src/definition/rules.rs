@@ -36,7 +36,7 @@ pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_
     let mut checker = RuleChecker { total_cost: 0, expensive_rules: Vec::new(), causes };
     checker.check_node(schema, rules, ParentContext { max_cardinality: Some(1), uncorrelated_list: None }, path);
     if checker.total_cost > SCHEMA_COST_LIMIT {
-        checker.expensive_rules.sort_by_key(|rule| std::cmp::Reverse(rule.0));
+        checker.expensive_rules.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
         let message =
             "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let reason = "FieldValueForbidden".to_owned();
@@ -74,14 +74,14 @@ impl RuleChecker<'_> {
         let cardinality =
             |max_size: Option<u64>| parent.max_cardinality.zip(max_size).map(|(count, max)| count.saturating_mul(max));
         let checks = schema.value_validation();
-        let element = rules.and_then(Rules::element);
+        let element_rules = rules.and_then(Rules::element);
         if let Some(items) = &schema.items {
             let has_keys = matches!(schema.list_type.as_deref(), Some(ListType::Map(_)));
             let uncorrelated_list = parent.uncorrelated_list.or((!has_keys).then_some(path));
             let count = cardinality(checks.and_then(|checks| checks.items.max));
             self.check_node(
                 items,
-                element,
+                element_rules,
                 ParentContext { max_cardinality: count, uncorrelated_list },
                 &path.field("items"),
             );
@@ -90,7 +90,7 @@ impl RuleChecker<'_> {
             let count = cardinality(checks.and_then(|checks| checks.properties.max));
             self.check_node(
                 values,
-                element,
+                element_rules,
                 ParentContext { max_cardinality: count, ..parent },
                 &path.field("additionalProperties"),
             );

@@ -310,9 +310,9 @@ impl SchemaNode<'_> {
     ) {
         check_structural(json, path, causes);
         check_pattern(json, self.patterns, path, causes);
-        let (properties, outer_properties) = (path.field("properties"), node_path.field("properties"));
+        let (properties_path, outer_properties_path) = (path.field("properties"), node_path.field("properties"));
         for (name, property) in non_null(json, "properties").and_then(Value::as_object).into_iter().flatten() {
-            let (field_path, outer_path) = (properties.key(name), outer_properties.key(name));
+            let (field_path, outer_path) = (properties_path.key(name), outer_properties_path.key(name));
             match self.json.get("properties").and_then(|properties| properties.get(name)) {
                 _ if name == "metadata" => {
                     causes.push(field_path.forbidden("must not be specified in a nested context"))

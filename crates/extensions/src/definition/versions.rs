@@ -47,13 +47,13 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 /// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API had
 /// that field.
 fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
-    type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
+    type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>); // (field, version, path, causes)
     let patterns = Patterns::default();
-    let check_version_schema = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
+    let check_with_patterns = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
         check_version_schema(part, version, &patterns, path, causes);
     };
     let parts: [(&str, &str, Check<'_>); 4] = [
-        ("schema", "validation", &check_version_schema),
+        ("schema", "validation", &check_with_patterns),
         ("subresources", "subresources", &check_subresources),
         ("additionalPrinterColumns", "additionalPrinterColumns", &check_columns),
         ("selectableFields", "selectableFields", &check_selectable_fields),
