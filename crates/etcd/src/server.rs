@@ -28,8 +28,11 @@ const MAX_CLUSTER_MESSAGE_SIZE: usize = 64 << 10;
 /// Maximum number of concurrent calls on a connection.
 const MAX_STREAMS: u32 = 1_000;
 
-/// HTTP/2 keepalive interval and timeout. An unresponsive client is disconnected after roughly the sum of the two.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
+/// Interval between HTTP/2 keepalive pings.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a client may take to answer a keepalive ping before it is disconnected.
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long in-flight calls may take to finish when the server stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,8 +70,8 @@ where
         .max_concurrent_streams(MAX_STREAMS)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
-        .http2_keepalive_interval(Some(KEEP_ALIVE.0))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
+        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .add_service(limits.apply(KvService::new(handler.clone())))
         .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE)))
         .add_service(limits.apply(LeaseServer::new(handler.clone())))

@@ -67,11 +67,11 @@ impl ConversionWebhook {
     /// Returns the JSON for a ConversionReview that asks the webhook to convert `objects` to `api_version`.
     pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
         let serialized_objects: Vec<String> = objects.iter().map(Value::to_string).collect();
-        let (uid, desired_version) = (Value::from(uid), Value::from(api_version));
+        let (uid, version) = (Value::from(uid), Value::from(api_version));
         // Kubernetes includes an empty `response` in the request too.
         format!(
             "{{\"kind\":\"ConversionReview\",\"apiVersion\":\"apiextensions.k8s.io/{}\",\"request\":{{\"uid\":{uid},\
-             \"desiredAPIVersion\":{desired_version},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
+             \"desiredAPIVersion\":{version},\"objects\":[{}]}},\"response\":{{\"uid\":\"\",\"convertedObjects\":null,\
              \"result\":{{\"metadata\":{{}}}}}}}}",
             self.review_version,
             serialized_objects.join(",")

@@ -8,15 +8,22 @@ use smol_str::SmolStr;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+/// Size of the `""`, `[]` or `{}` around a JSON value, in bytes.
+const DELIMITER_BYTES: u64 = 2;
+/// Maximum size of a character in UTF-8, in bytes.
+const MAX_CHAR_BYTES: u64 = 4;
+
 /// Returns the declared CEL type of a schema node. Returns `None` if the schema does not define the node's type, in
 /// which case CEL rules cannot read the node. `name` is the name used for an object type in error messages. If
 /// `is_resource` is true, the type also has `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
 pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Arc<DeclType>> {
     let max_length = schema.value_validation().and_then(|checks| checks.length.max);
     if schema.int_or_string {
-        let max_bytes = max_length.map_or(MAX_REQUEST_BYTES - 2, |length| length.saturating_mul(4));
+        let max_bytes =
+            max_length.map_or(MAX_REQUEST_BYTES - DELIMITER_BYTES, |length| length.saturating_mul(MAX_CHAR_BYTES));
         return Some(Arc::new(DeclType::simple(Type::Dyn, max_bytes, 1)));
     }
+    // The two numbers are the maximum length and the minimum size as JSON, such as 4 bytes for `true`.
     let decl_type = match schema.ty? {
         JsonType::Boolean => DeclType::simple(Type::Bool, 0, 4),
         JsonType::Number => DeclType::simple(Type::Double, 0, 1),
@@ -39,9 +46,10 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
 
 fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let checks = schema.value_validation();
-    let default_max = MAX_REQUEST_BYTES - 2;
+    let default_max = MAX_REQUEST_BYTES - DELIMITER_BYTES;
+    // The two numbers are the maximum length and the minimum size as JSON.
     match checks.and_then(|checks| checks.format.as_deref()) {
-        Some("byte") => return DeclType::simple(Type::Bytes, max_length.unwrap_or(default_max), 2),
+        Some("byte") => return DeclType::simple(Type::Bytes, max_length.unwrap_or(default_max), DELIMITER_BYTES),
         Some("duration") => return DeclType::simple(Type::Duration, 32, 3),
         Some("date") => return DeclType::simple(Type::Timestamp, 12, 12),
         Some("datetime") => return DeclType::simple(Type::Timestamp, 32, 21),
@@ -50,8 +58,9 @@ fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
     let longest_enum_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
         values.iter().filter_map(serde_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
     });
-    let max_bytes = max_length.map(|length| length.saturating_mul(4)).or(longest_enum_value).unwrap_or(default_max);
-    DeclType::simple(Type::String, max_bytes, 2)
+    let max_bytes =
+        max_length.map(|length| length.saturating_mul(MAX_CHAR_BYTES)).or(longest_enum_value).unwrap_or(default_max);
+    DeclType::simple(Type::String, max_bytes, DELIMITER_BYTES)
 }
 
 fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
@@ -60,7 +69,7 @@ fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclTyp
         return Some(DeclType::map(value, schema.value_validation().and_then(|checks| checks.properties.max)));
     }
     let mut fields = Vec::with_capacity(schema.properties.len());
-    let mut min_size = 2;
+    let mut min_size = DELIMITER_BYTES;
     let required_fields: HashSet<&SmolStr> =
         schema.value_validation().into_iter().flat_map(|checks| &checks.required).collect();
     for (field, property) in &schema.properties {
@@ -68,6 +77,7 @@ fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclTyp
             continue;
         };
         if property.default.is_none() && required_fields.contains(field) {
+            // The 4 bytes are the quotes around the name, the colon and the comma.
             min_size += field.len() as u64 + decl_type.min_serialized_size + 4;
         }
         fields.push((field.to_string(), decl_type));
@@ -80,9 +90,9 @@ fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclTyp
 
 /// Adds the fields that every resource has: `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
 fn add_resource_fields(fields: &mut Vec<(String, Arc<DeclType>)>, name: &str) {
-    let string = || Arc::new(DeclType::simple(Type::String, MAX_REQUEST_BYTES - 2, 2));
+    let string = || Arc::new(DeclType::simple(Type::String, MAX_REQUEST_BYTES - DELIMITER_BYTES, DELIMITER_BYTES));
     let names = [("name".to_owned(), string()), ("generateName".to_owned(), string())];
-    let metadata = DeclType::object(ObjectType::new(format!("{name}.metadata"), names), 2);
+    let metadata = DeclType::object(ObjectType::new(format!("{name}.metadata"), names), DELIMITER_BYTES);
     fields.retain(|(field, _)| !matches!(field.as_str(), "apiVersion" | "kind" | "metadata"));
     fields.push(("apiVersion".into(), string()));
     fields.push(("kind".into(), string()));

@@ -15,7 +15,8 @@ pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, errors: &mut Val
             if schema.embedded_resource {
                 for name in ["apiVersion", "kind"] {
                     if object.field(name).and_then(Json::as_str).unwrap_or_default().is_empty() {
-                        errors.add(path.field(name).required("must not be empty"), false);
+                        let blocks_rules = false;
+                        errors.add(path.field(name).required("must not be empty"), blocks_rules);
                     }
                 }
             }

@@ -116,6 +116,7 @@ fn is_mac(text: &str) -> bool {
     is_separated_by(':', 2) || is_separated_by('-', 2) || is_separated_by('.', 4)
 }
 
+/// Returns the values of an ISBN's digits. `X` stands for 10, and an invalid character becomes 99.
 fn isbn_digits(text: &str) -> Vec<u32> {
     let digits = text.chars().filter(|c| !matches!(c, '-' | ' '));
     // An ISBN has at most 13 digits. Stopping at 14 still detects a longer string, and keeps its checksum from

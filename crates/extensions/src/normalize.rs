@@ -227,7 +227,7 @@ mod tests {
         let mut object = json!({"spec": {"size": null, "maybe": null, "map": {"k": {}}}});
         set_defaults(&schema(), &mut object);
         assert_eq!(object, json!({"spec": {"size": 3, "maybe": null, "map": {"k": {"on": true}}}}));
-        let map = |schema_with_maps: Value| json!({"type": "object", "additionalProperties": schema_with_maps});
+        let map = |values: Value| json!({"type": "object", "additionalProperties": values});
         let schema_with_maps = Schema::parse(&json!({"type": "object", "properties": {
             "map": map(json!({"type": "integer", "default": 7})), "plain": map(json!({"type": "integer"}))}}));
         let mut object = json!({"map": {"a": null, "b": 1}, "plain": {"a": null, "b": 1}});

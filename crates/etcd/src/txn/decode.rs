@@ -117,7 +117,8 @@ impl Decoder for TxnCodec {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<TxnRequest>, Status> {
         let length = buffer.remaining();
         let message = buffer.copy_to_bytes(length);
-        count_operations(&message, 0, &mut 0)?;
+        let (depth, mut count) = (0, 0);
+        count_operations(&message, depth, &mut count)?;
         <TxnRequest as Message>::decode(message).map(Some).map_err(malformed)
     }
 }

@@ -24,7 +24,8 @@ fn key() -> Bytes {
 
 /// Returns a guard that passes while the lock is free, for writers that do not hold the lock.
 pub(crate) fn is_free() -> Guard {
-    Guard::Below(key(), 0, 0)
+    let (delta, max) = (0, 0);
+    Guard::Below(key(), delta, max)
 }
 
 /// Returns a guard that passes while the lock is still held by the writer that took it at `revision`.

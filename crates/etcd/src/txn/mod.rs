@@ -61,7 +61,8 @@ impl Api {
             let request = txn.clone();
             let make_plan = move |api: &Self| {
                 let view = api.store.view();
-                let result = plan(api, &*view, &request, false);
+                let has_lock = false;
+                let result = plan(api, &*view, &request, has_lock);
                 Ok((view, result))
             };
             let (view, result) = self.blocking_if(is_long, make_plan).await?;
@@ -126,14 +127,15 @@ impl Api {
         txn: Arc<TxnRequest>,
         held_since: Revision,
     ) -> Result<Option<TxnResponse>, Status> {
+        let (has_lock, is_long) = (true, true);
         // All writers wait for the lock holder, so the holder must not queue behind long reads.
-        let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, true));
+        let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, has_lock));
         let plan = match self.blocking_unthrottled(make_plan).await? {
             Ok(plan) => plan,
             Err(PlanError::Rejected(status)) => return Err(status),
             Err(PlanError::NeedsLock) => return Ok(None),
         };
-        match self.propose(plan, Some(held_since), true).await? {
+        match self.propose(plan, Some(held_since), is_long).await? {
             ProposalOutcome::Applied(response) => Ok(Some(response)),
             ProposalOutcome::Outdated | ProposalOutcome::Locked(_) => Ok(None),
         }
@@ -148,8 +150,8 @@ impl Api {
         is_long: bool,
     ) -> Result<ProposalOutcome, Status> {
         let Plan { guards, mut ops, branch } = plan;
-        let lock_guard = held_since.map_or_else(lock::is_free, lock::is_held_since);
-        let guards = std::iter::once(lock_guard).chain(guards).collect();
+        let lock_precondition = held_since.map_or_else(lock::is_free, lock::is_held_since);
+        let guards = std::iter::once(lock_precondition).chain(guards).collect();
         ops.extend(held_since.map(|_| lock::release()));
         match self.store.txn(Txn { guards, ops, term: 0 }).await.map_err(from_store)? {
             TxnOutcome::Applied { revision, changed, previous } => {

@@ -117,7 +117,7 @@ impl<'a> Results<'a> {
             Some(Entry { key: self.api.keyspace.client_key(&kv.key)?, kv })
         };
         let (changed, previous) = (take_entry(&mut self.changed), take_entry(&mut self.previous));
-        if let Some(key) = changed.as_ref().or(previous.as_ref()).map(|take_entry| take_entry.key.clone()) {
+        if let Some(key) = changed.as_ref().or(previous.as_ref()).map(|entry| entry.key.clone()) {
             self.changes.insert(key, changed);
         }
         previous

@@ -35,6 +35,7 @@ impl wire::watch_server::Watch for Handler {
     type WatchStream = BoxStream<'static, Result<wire::WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Reply<Self::WatchStream> {
+        // This only authenticates the client. Permissions are checked for each watch.
         self.0.user(&request)?;
         let requires_leader = requires_leader(request.metadata());
         let leadership = self.0.store.leadership();

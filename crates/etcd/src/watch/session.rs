@@ -171,6 +171,7 @@ impl Session {
         let authorization = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
         // The format in which Go's gRPC library prints an error.
         authorization.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
+        // A watch counts once, plus once for each KiB of its keys.
         let weight = 1 + (request.key.len() + request.range_end.len()) / 1024;
         let permit = self.api.watch_permits.clone().try_acquire_many_owned(weight as u32).ok();
         permit.filter(|_| self.watchers.len() < MAX_STREAM_WATCHES).ok_or_else(|| error::TOO_MANY_REQUESTS.to_string())

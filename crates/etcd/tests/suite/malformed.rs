@@ -85,7 +85,8 @@ async fn malformed_messages_are_rejected_and_change_nothing() {
 #[tokio::test]
 async fn messages_with_long_lists_are_rejected_before_decoding() {
     let server = TestServer::start().await;
-    // The last byte is malformed, so decoding the message would fail with `Internal` instead.
+    // The bytes `0x12, 0` encode an empty operation in `success`. The last byte is malformed, so decoding the message
+    // would fail with `Internal` instead.
     let empty_operations = [[0x12_u8, 0].repeat(500_000), vec![0xff]].concat();
     assert_eq!(send(&server, empty_operations).await, Code::InvalidArgument);
 

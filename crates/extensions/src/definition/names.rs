@@ -38,14 +38,14 @@ pub fn calculate_names<'v>(
     };
     set_condition(&mut conditions, "NamesAccepted", names_condition, now);
     if !is_condition_true(definition, "Established") {
-        let established = match conflict {
+        let (status, reason, message) = match conflict {
             None if !ca_bundle::is_valid(definition) => {
                 ("False", "InvalidCABundle", "The conversion webhook CABundle is invalid")
             }
             None => ("True", "InitialNamesAccepted", "the initial names have been accepted"),
             Some(_) => ("False", "NotAccepted", "not all names are accepted"),
         };
-        set_condition(&mut conditions, "Established", (established.0, established.1, established.2.to_owned()), now);
+        set_condition(&mut conditions, "Established", (status, reason, message.to_owned()), now);
     }
     if let Some(approval_state) = approval_condition(definition) {
         set_condition(&mut conditions, "KubernetesAPIApprovalPolicyConformant", approval_state, now);

@@ -47,7 +47,8 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 /// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API had
 /// that field.
 fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
-    type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>); // (field, version, path, causes)
+    // The two values are the field to validate and the version that contains it.
+    type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
     let patterns = Patterns::default();
     let check_with_patterns = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
         check_version_schema(part, version, &patterns, path, causes);

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 /// Returns an object type with the given name and fields.
 fn object<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
-    let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
+    let (max_elements, min_size) = (0, 1);
+    let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, max_elements, min_size))));
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 
