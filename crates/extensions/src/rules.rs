@@ -49,13 +49,13 @@ pub struct CompiledRule {
 
 impl CompiledRule {
     pub(crate) fn new(rule: &Rule, schema: &Schema, decl_type: &Arc<DeclType>) -> Self {
-        let old_type = if rule.optional_old_self {
+        let old_self_type = if rule.optional_old_self {
             Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), 0, 1))
         } else {
             Arc::clone(decl_type)
         };
         let environment =
-            Environment::new().with_variable("self", Arc::clone(decl_type)).with_variable("oldSelf", old_type);
+            Environment::new().with_variable("self", Arc::clone(decl_type)).with_variable("oldSelf", old_self_type);
         let compile = |source: &str, result_type: &CelType, error_prefix: &str, type_error: &str| {
             let program =
                 Program::compile(source, &environment).map_err(|e| format!("{error_prefix}compilation failed: {e}"))?;
@@ -364,7 +364,7 @@ impl RulesEvaluation<'_> {
     ) -> Result<Option<bool>, LimitReached> {
         let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
         self.charge(outcome.cost, rules, path)?;
-        let text = compiled.message_or_source();
+        let rule_text = compiled.message_or_source();
         let error = match outcome.result {
             Ok(Value::Bool(passed)) => return Ok(Some(passed)),
             Ok(_) => EvalError::NoSuchOverload,
@@ -373,14 +373,14 @@ impl RulesEvaluation<'_> {
         let message = match error {
             EvalError::NoSuchOverload => {
                 let detail = "call arguments did not match a supported operator, function or macro signature for rule";
-                format!("'{error}': {detail}: {text}")
+                format!("'{error}': {detail}: {rule_text}")
             }
             EvalError::CostLimit => {
                 let detail = "no further validation rules will be run due to call cost exceeds limit for rule";
-                self.add_evaluation_error(rules, path, format!("'{error}': {detail}: {text}"))?;
+                self.add_evaluation_error(rules, path, format!("'{error}': {detail}: {rule_text}"))?;
                 return Err(LimitReached);
             }
-            other => format!("{other} evaluating rule: {text}"),
+            other => format!("{other} evaluating rule: {rule_text}"),
         };
         self.add_evaluation_error(rules, path, message)?;
         Ok(None)
@@ -438,7 +438,7 @@ mod tests {
         (texts.collect(), outcome.warnings.len())
     }
 
-    fn spec(rule: serde_json::Value) -> serde_json::Value {
+    fn schema_with(rule: serde_json::Value) -> serde_json::Value {
         json!({"type": "object", "properties": {"spec": {"type": "object", "x-kubernetes-validations": [rule],
             "properties": {"min": {"type": "integer"}, "max": {"type": "integer"}, "name": {"type": "string"}}}}})
     }
@@ -447,15 +447,18 @@ mod tests {
     fn failed_rule_reports_its_path_and_message() {
         let object = json!({"spec": {"min": 3, "max": 2}});
         let rule = json!({"rule": "self.min <= self.max", "message": "min above max"});
-        assert_eq!(run(spec(rule), object.clone(), None).0, ["spec: Invalid value: min above max"]);
+        assert_eq!(run(schema_with(rule), object.clone(), None).0, ["spec: Invalid value: min above max"]);
         let rule = json!({"rule": "self.min <= self.max"});
-        assert_eq!(run(spec(rule), object.clone(), None).0, ["spec: Invalid value: failed rule: self.min <= self.max"]);
+        assert_eq!(
+            run(schema_with(rule), object.clone(), None).0,
+            ["spec: Invalid value: failed rule: self.min <= self.max"]
+        );
         let rule = json!({"rule": "self.min <= self.max", "messageExpression": "'min ' + string(self.min)",
             "fieldPath": ".min", "reason": "FieldValueForbidden"});
-        assert_eq!(run(spec(rule), object.clone(), None).0, ["spec.min: Forbidden: min 3"]);
+        assert_eq!(run(schema_with(rule), object.clone(), None).0, ["spec.min: Forbidden: min 3"]);
         let rule = json!({"rule": "self.name == 'x'"});
         let expected = r#"spec: Invalid value: "object": no such key: name evaluating rule: self.name == 'x'"#;
-        assert_eq!(run(spec(rule), object, None).0, [expected]);
+        assert_eq!(run(schema_with(rule), object, None).0, [expected]);
     }
 
     #[test]
@@ -470,25 +473,29 @@ mod tests {
         let rule = json!({"rule": "self > 1", "message": "x".repeat(1000)});
         let items = json!({"type": "integer", "x-kubernetes-validations": [rule]});
         let schema = json!({"type": "object", "properties": {"l": {"type": "array", "items": items}}});
-        let found = run(schema, json!({"l": vec![0; 10_000]}), None).0;
-        assert!((100..2_000).contains(&found.len()), "{}", found.len());
+        let errors = run(schema, json!({"l": vec![0; 10_000]}), None).0;
+        assert!((100..2_000).contains(&errors.len()), "{}", errors.len());
     }
 
     #[test]
     fn transition_rules_need_an_old_value_and_unchanged_values_only_warn() {
         let rule = json!({"rule": "self.min == oldSelf.min", "message": "immutable"});
         let object = json!({"spec": {"min": 3}});
-        assert_eq!(run(spec(rule.clone()), object.clone(), None).0.len(), 0, "transition rules do not run on create");
-        assert_eq!(run(spec(rule), object.clone(), Some(json!({"spec": {"min": 1}}))).0.len(), 1);
+        assert_eq!(
+            run(schema_with(rule.clone()), object.clone(), None).0.len(),
+            0,
+            "transition rules do not run on create"
+        );
+        assert_eq!(run(schema_with(rule), object.clone(), Some(json!({"spec": {"min": 1}}))).0.len(), 1);
         let rule = json!({"rule": "self.min < 2"});
-        assert_eq!(run(spec(rule), object.clone(), Some(object)), (vec![], 1), "unchanged values only warn");
+        assert_eq!(run(schema_with(rule), object.clone(), Some(object)), (vec![], 1), "unchanged values only warn");
     }
 
     #[test]
     fn field_paths_are_reported_without_quotes() {
         let cases = [("['a.b']", "spec.a.b"), (".labels['a.b']", "spec.labels[a.b]"), (".labels.a", "spec.labels[a]")];
         for (field_path, expected) in cases {
-            let mut schema = spec(json!({"rule": "false", "message": "wrong", "fieldPath": field_path}));
+            let mut schema = schema_with(json!({"rule": "false", "message": "wrong", "fieldPath": field_path}));
             schema["properties"]["spec"]["properties"] = json!({"a.b": {"type": "string"},
                 "labels": {"type": "object", "additionalProperties": {"type": "string"}}});
             assert_eq!(run(schema, json!({"spec": {}}), None).0, [format!("{expected}: Invalid value: wrong")]);

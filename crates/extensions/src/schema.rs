@@ -257,7 +257,7 @@ impl ValueValidation {
     fn is_empty(&self) -> bool {
         let no_bounds =
             self.length == Bounds::default() && self.items == Bounds::default() && self.properties == Bounds::default();
-        let no_options = self.format.is_none()
+        let no_optional_checks = self.format.is_none()
             && self.enum_values.is_none()
             && self.pattern.is_none()
             && self.minimum.is_none()
@@ -266,7 +266,7 @@ impl ValueValidation {
             && self.not.is_none();
         let no_lists =
             self.required.is_empty() && self.all_of.is_empty() && self.any_of.is_empty() && self.one_of.is_empty();
-        no_bounds && no_options && no_lists
+        no_bounds && no_optional_checks && no_lists
     }
 }
 

@@ -46,10 +46,10 @@ pub fn without_api_version(json: &Bytes) -> Bytes {
 
 /// Returns the first storage version that a CRD ever had.
 pub(crate) fn first_storage_version(definition: &Value) -> &str {
-    let annotated = definition.pointer("/metadata/annotations").and_then(|all| all.get(FIRST_VERSION_ANNOTATION));
-    let stored = || list(definition, "status.storedVersions").first();
+    let from_annotation = definition.pointer("/metadata/annotations").and_then(|all| all.get(FIRST_VERSION_ANNOTATION));
+    let first_stored = || list(definition, "status.storedVersions").first();
     let current = || list(definition, "spec.versions").iter().find(|version| version["storage"] == true)?.get("name");
-    annotated.or_else(stored).or_else(current).and_then(Value::as_str).unwrap_or_default()
+    from_annotation.or_else(first_stored).or_else(current).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// Ensures that an update does not lose a CRD's first storage version, by adding the annotation if necessary. `old` is
@@ -80,14 +80,17 @@ mod tests {
 
     #[test]
     fn the_version_is_the_last_field_or_absent() {
-        let plain = Bytes::from_static(br#"{"metadata":{"name":"a"},"text":",\"apiVersion\":\"x"}"#);
-        assert_eq!(api_version(&plain), None, "a string that looks like the version must be ignored");
+        let unversioned = Bytes::from_static(br#"{"metadata":{"name":"a"},"text":",\"apiVersion\":\"x"}"#);
+        assert_eq!(api_version(&unversioned), None, "a string that looks like the version must be ignored");
         assert_eq!(api_version(br#"{"metadata":{},"template":{"kind":"A","apiVersion":"v1"}}"#), None);
-        let versioned = with_api_version(&plain, "example.com/v2");
+        let versioned = with_api_version(&unversioned, "example.com/v2");
         assert_eq!(api_version(&versioned), Some("example.com/v2"));
         let tree: Value = serde_json::from_slice(&versioned).expect("JSON");
         assert_eq!((&tree["apiVersion"], &tree["metadata"]["name"]), (&json!("example.com/v2"), &json!("a")));
-        assert_eq!((without_api_version(&versioned), without_api_version(&plain)), (plain.clone(), plain));
+        assert_eq!(
+            (without_api_version(&versioned), without_api_version(&unversioned)),
+            (unversioned.clone(), unversioned)
+        );
     }
 
     #[test]

@@ -94,26 +94,26 @@ pub fn validate(schema: &Schema, value: Json<'_>, old: Option<Json<'_>>, path: &
 
 /// Returns false if the value does not have the type that the schema requires.
 fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut ValidationErrors) -> bool {
-    let found = value.type_name();
+    let actual_type = value.type_name();
     let (is_valid, expected) = match schema.ty {
-        _ if schema.int_or_string => (matches!(found, "integer" | "string"), "integer,string"),
+        _ if schema.int_or_string => (matches!(actual_type, "integer" | "string"), "integer,string"),
         None => return true,
         Some(Type::Integer) => {
             let is_whole = matches!(value, Json::Float(float) if float.fract() == 0.0);
-            (is_whole || found == "integer", "integer")
+            (is_whole || actual_type == "integer", "integer")
         }
-        Some(Type::Number) => (matches!(found, "integer" | "number"), "number"),
+        Some(Type::Number) => (matches!(actual_type, "integer" | "number"), "number"),
         // Kubernetes accepts an array for a string with a format that it validates.
-        Some(Type::String) if found == "array" => {
+        Some(Type::String) if actual_type == "array" => {
             (schema.value_validation().is_some_and(|checks| checks.format.is_some()), "string")
         }
-        Some(ty) => (found == ty.name(), ty.name()),
+        Some(ty) => (actual_type == ty.name(), ty.name()),
     };
     if !is_valid {
         out.add(
             path.invalid(
-                format_args!("{found:?}"),
-                format_args!("{path} in body must be of type {expected}: {found:?}"),
+                format_args!("{actual_type:?}"),
+                format_args!("{path} in body must be of type {expected}: {actual_type:?}"),
             ),
             true,
         );
@@ -252,13 +252,13 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
     }
     if let [first, ..] = &checks.one_of[..] {
         let valid_count = checks.one_of.iter().filter(|schema| passes(schema)).count();
-        let found = match valid_count {
+        let mismatch_detail = match valid_count {
             1 => None,
             0 => Some("Found none valid".to_owned()),
             _ => Some(format!("Found {valid_count} valid alternatives")),
         };
-        if let Some(found) = found {
-            out.add(error(&format!("must validate one and only one schema (oneOf). {found}")), false);
+        if let Some(mismatch_detail) = mismatch_detail {
+            out.add(error(&format!("must validate one and only one schema (oneOf). {mismatch_detail}")), false);
         }
         if valid_count == 0 {
             validate(first, value, None, path, out);
@@ -534,8 +534,8 @@ mod tests {
         for (schema, value, expected) in CASES {
             let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
             let schema = json!({"type": "object", "properties": {"a": parse(schema)}});
-            let found = error_messages(&schema, &json!({"a": parse(value)}), None);
-            assert_eq!(found.join("; "), *expected, "{schema}");
+            let messages = error_messages(&schema, &json!({"a": parse(value)}), None);
+            assert_eq!(messages.join("; "), *expected, "{schema}");
         }
     }
 
@@ -563,8 +563,8 @@ mod tests {
         let (old, keys) = (list(0..20_000), [SmolStr::new("k")]);
         let items = KeyedItems::new(Some(Json::from(&old)), Some(&keys)).expect("a list with keys");
         for (index, item) in list(1..20_001).as_array().expect("a list").iter().enumerate() {
-            let found = items.find(index, Json::from(item));
-            assert_eq!(found.is_some_and(|old| old.equals(Json::from(item))), index + 1 < 20_000, "{index}");
+            let old_item = items.find(index, Json::from(item));
+            assert_eq!(old_item.is_some_and(|old| old.equals(Json::from(item))), index + 1 < 20_000, "{index}");
         }
     }
 

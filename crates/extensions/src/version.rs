@@ -66,8 +66,8 @@ impl Version {
             .map(|declared| match text(declared, "name") == stored_name {
                 true => Arc::clone(&stored_version),
                 false => {
-                    let differs = declared.get("schema") != stored.get("schema");
-                    version(declared, differs.then(|| Arc::clone(&stored_version)))
+                    let schema_differs = declared.get("schema") != stored.get("schema");
+                    version(declared, schema_differs.then(|| Arc::clone(&stored_version)))
                 }
             })
             .collect()

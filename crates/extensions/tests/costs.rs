@@ -13,14 +13,14 @@ const TABLE: &str = include_str!("data/costs.tsv");
 fn costs_match_kubernetes() {
     let (mut schema, mut object) = (serde_json::Value::Null, serde_json::Value::Null);
     let mut failures = Vec::new();
-    let mut checked = 0;
+    let mut expression_count = 0;
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {
             ["schema", text] => schema = serde_json::from_str(text).expect(text),
             ["object", text] => object = serde_json::from_str(text).expect(text),
             [expression, actual, estimated] => {
-                checked += 1;
+                expression_count += 1;
                 let found = costs(&schema, &object, expression);
                 let expected = (actual.parse().ok(), estimated.parse().ok());
                 failures.extend(describe_mismatch(expression, &found, expected));
@@ -28,7 +28,12 @@ fn costs_match_kubernetes() {
             _ => panic!("{line}"),
         }
     }
-    assert!(failures.is_empty(), "{} of {checked} expressions failed:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{} of {expression_count} expressions failed:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 type Costs = (Result<u64, String>, u64);

@@ -42,21 +42,21 @@ fn variables_count_towards_the_cost_budget() {
     let variables: Vec<Value> =
         names.iter().map(|name| json!({"name": name, "expression": "lists.range(900000).size() > 0"})).collect();
     let references: Vec<String> = names.iter().map(|name| format!("variables.{name}")).collect();
-    let few = json!({"variables": variables, "validations": [{"expression": references[..9].join(" && ")}]});
-    assert_eq!(evaluate(&few).expect("within the budget").violations, []);
-    let many = json!({"variables": variables, "validations": [{"expression": references.join(" && ")}]});
-    assert!(evaluate(&many).expect_err("above the budget").contains("running out of cost budget"));
+    let few_variables = json!({"variables": variables, "validations": [{"expression": references[..9].join(" && ")}]});
+    assert_eq!(evaluate(&few_variables).expect("within the budget").violations, []);
+    let many_variables = json!({"variables": variables, "validations": [{"expression": references.join(" && ")}]});
+    assert!(evaluate(&many_variables).expect_err("above the budget").contains("running out of cost budget"));
 }
 
 #[test]
 fn long_chains_of_variables_do_not_overflow_the_stack() {
-    let step = |number: usize| match number {
+    let variable = |number: usize| match number {
         0 => json!({"name": "v0", "expression": "1"}),
         _ => json!({"name": format!("v{number}"), "expression": format!("variables.v{} + 1", number - 1)}),
     };
     let chain = move |length: usize| {
         let last = format!("variables.v{} == {length}", length - 1);
-        json!({"variables": (0..length).map(step).collect::<Vec<_>>(), "validations": [{"expression": last}]})
+        json!({"variables": (0..length).map(variable).collect::<Vec<_>>(), "validations": [{"expression": last}]})
     };
     let (short, long) = on_a_small_stack(move || (evaluate(&chain(50)), evaluate(&chain(20_000))));
     assert_eq!(short.expect("a decision").violations, []);
@@ -82,7 +82,7 @@ fn webhook_service_path_is_validated() {
     let service = json!({"name": "s", "namespace": "n", "port": 443, "path": "/a//B"});
     let configuration = json!({"webhooks": [{"name": "a.b.c", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": service}}]});
-    let found = validation_errors(CONFIGURATION_STRATEGIES[0], &configuration);
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert!(found[0].ends_with("segment[1] may not be empty"), "{found:?}");
+    let errors = validation_errors(CONFIGURATION_STRATEGIES[0], &configuration);
+    assert_eq!(errors.len(), 2, "{errors:?}");
+    assert!(errors[0].ends_with("segment[1] may not be empty"), "{errors:?}");
 }

@@ -50,9 +50,9 @@ impl TestedRule {
         let causes = validate(&definition(&self.schema), None);
         let mut failures: Vec<String> =
             causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
-        let found = self.compiled().program.as_ref().map_or(0, |program| program.max_cost());
-        if estimated != "-" && estimated != found.to_string() {
-            failures.push(format!("estimated {found}, not {estimated}"));
+        let max_cost = self.compiled().program.as_ref().map_or(0, |program| program.max_cost());
+        if estimated != "-" && estimated != max_cost.to_string() {
+            failures.push(format!("estimated {max_cost}, not {estimated}"));
         }
         failures
     }
@@ -79,9 +79,9 @@ impl TestedRule {
 
 #[test]
 fn rules_of_real_definitions_match_kubernetes() {
-    let (mut schema, mut rule, mut text) = (Value::Null, None, "");
+    let (mut schema, mut rule, mut rule_source) = (Value::Null, None, "");
     let mut failures = Vec::new();
-    let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
+    let parse = |rule_source: &str| serde_json::from_str::<Value>(rule_source).expect(rule_source);
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {
@@ -89,7 +89,7 @@ fn rules_of_real_definitions_match_kubernetes() {
             [line_type @ ("rule" | "optional"), estimated, source] => {
                 let tested = TestedRule::new(&schema, source, line_type == "optional");
                 failures.extend(tested.check(estimated).into_iter().map(|failure| format!("{source}: {failure}")));
-                (rule, text) = (Some(tested), source);
+                (rule, rule_source) = (Some(tested), source);
             }
             [expected @ ("true" | "false"), cost, new, ref old @ ..] => {
                 let old = old.first().map(|old| parse(old));
@@ -98,7 +98,7 @@ fn rules_of_real_definitions_match_kubernetes() {
                     passed.to_string() == expected && (cost == "-" || cost == found.to_string())
                 });
                 if !is_expected {
-                    failures.push(format!("{text}: {new}: got {found:?}, expected {expected} at cost {cost}"));
+                    failures.push(format!("{rule_source}: {new}: got {found:?}, expected {expected} at cost {cost}"));
                 }
             }
             _ => panic!("{line}"),

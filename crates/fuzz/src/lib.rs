@@ -52,9 +52,9 @@ impl<I: Clone> Run<I> {
 
     /// Returns true if another input should be tried, and counts it.
     pub fn should_continue(&mut self) -> bool {
-        let more = self.executions < self.min_executions || now() < self.deadline;
-        self.executions += u64::from(more);
-        more
+        let has_more = self.executions < self.min_executions || now() < self.deadline;
+        self.executions += u64::from(has_more);
+        has_more
     }
 
     /// Returns an input to mutate. Prefers discovered inputs over seeds.
@@ -134,11 +134,11 @@ impl<'a> ExecutionGuard<'a> {
 
 impl Drop for ExecutionGuard<'_> {
     fn drop(&mut self) {
-        let slow = self.started_at.elapsed() > TIME_LIMIT;
-        if std::thread::panicking() || slow {
+        let is_slow = self.started_at.elapsed() > TIME_LIMIT;
+        if std::thread::panicking() || is_slow {
             eprintln!("{}: {}\n{}", self.target_name, String::from_utf8_lossy(self.input), hex::encode(self.input));
         }
-        assert!(!slow || std::thread::panicking(), "{} took {:?}", self.target_name, self.started_at.elapsed());
+        assert!(!is_slow || std::thread::panicking(), "{} took {:?}", self.target_name, self.started_at.elapsed());
     }
 }
 
@@ -150,11 +150,11 @@ fn now() -> Instant {
 /// Normalises a result: replaces digits with 0 and removes quoted text.
 fn shape(result: &str) -> String {
     let mut out = String::new();
-    let mut quoted = false;
+    let mut in_quotes = false;
     for c in result.chars().take(400) {
         match c {
-            '"' => quoted = !quoted,
-            _ if quoted => {}
+            '"' => in_quotes = !in_quotes,
+            _ if in_quotes => {}
             '0'..='9' => out.push('0'),
             _ => out.push(c),
         }
@@ -165,8 +165,8 @@ fn shape(result: &str) -> String {
 
 /// Returns the resident memory of this process in bytes.
 fn resident_memory() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    pages.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or_default() * 4096
+    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    statm.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
 
 #[cfg(test)]
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn corpus_size_is_bounded() {
         let mut run = Run::new(0, Vec::new());
-        for result in ('\u{4e00}'..).take(2 * MAX_DISCOVERED_INPUTS) {
-            run.learn(result, &result.to_string());
+        for character in ('\u{4e00}'..).take(2 * MAX_DISCOVERED_INPUTS) {
+            run.learn(character, &character.to_string());
         }
         assert_eq!((run.discovered.len(), run.shapes.len()), (MAX_DISCOVERED_INPUTS, MAX_DISCOVERED_INPUTS));
     }

@@ -197,12 +197,12 @@ fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut 
         }
         (2, Some(key)) => drop(map.insert(key, replacement)),
         (3, _) => drop(map.insert((*random.choose(SPECIAL_STRINGS)).to_owned(), replacement)),
-        _ => drop(map.insert((*random.choose(FIELDS)).to_owned(), random_value(random))),
+        _ => drop(map.insert((*random.choose(SPECIAL_FIELD_NAMES)).to_owned(), random_value(random))),
     }
 }
 
 /// Field names that are significant in most objects or patches.
-const FIELDS: &[&str] = &[
+const SPECIAL_FIELD_NAMES: &[&str] = &[
     "metadata",
     "spec",
     "status",
@@ -231,14 +231,14 @@ const FIELDS: &[&str] = &[
 
 /// Returns a mutated copy of a string.
 pub fn text(text: &str, random: &mut Random) -> String {
-    let cut = text.char_indices().nth(random.below(text.chars().count() + 1)).map_or(text.len(), |(at, _)| at);
+    let cut_offset = text.char_indices().nth(random.below(text.chars().count() + 1)).map_or(text.len(), |(at, _)| at);
     match random.below(6) {
         0 => (*random.choose(SPECIAL_STRINGS)).to_owned(),
-        1 => format!("{}{}{}", &text[..cut], random.choose(SPECIAL_STRINGS), &text[cut..]),
-        2 => text[..cut].to_owned(),
+        1 => format!("{}{}{}", &text[..cut_offset], random.choose(SPECIAL_STRINGS), &text[cut_offset..]),
+        2 => text[..cut_offset].to_owned(),
         3 => text.repeat(1 + random.below(40)),
         4 => text.to_uppercase(),
-        _ => text[cut..].to_owned(),
+        _ => text[cut_offset..].to_owned(),
     }
 }
 

@@ -25,12 +25,12 @@ pub struct ExpressionWarning {
 pub fn type_check(policy: &Value, kinds: &[&KindDef]) -> Vec<ExpressionWarning> {
     let spec = &policy["spec"];
     let mut types = ObjectTypes::default();
-    let params = spec.get("paramKind").filter(|kind| kind.is_object()).map(|kind| {
+    let params_type = spec.get("paramKind").filter(|kind| kind.is_object()).map(|kind| {
         let found = find_kind(kinds, text(kind, "apiVersion"), text(kind, "kind"));
         found.map_or(Type::Dyn, |(def, served)| types.object_type(def, served))
     });
     let envs = named_kinds(spec, kinds).into_iter().map(|(def, served)| {
-        let env = environment(&types.object_type(def, served), params.as_ref());
+        let env = environment(&types.object_type(def, served), params_type.as_ref());
         let name = format!("{}/{}, Kind={}", def.group, served.version, def.kind);
         (name, compile_variables(list(spec, "variables"), env).1)
     });
@@ -75,8 +75,8 @@ fn named_kinds<'k>(spec: &Value, kinds: &[&'k KindDef]) -> Vec<(&'k KindDef, &'k
             has("resources", &def.plural) && has("apiGroups", &def.group) && has("apiVersions", &served.version)
         })
     };
-    let all = kinds.iter().copied().flat_map(|def| def.served.iter().map(move |served| (def, served)));
-    let mut selected: Vec<_> = all.filter(|(def, served)| is_selected(def, served)).collect();
+    let served_kinds = kinds.iter().copied().flat_map(|def| def.served.iter().map(move |served| (def, served)));
+    let mut selected: Vec<_> = served_kinds.filter(|(def, served)| is_selected(def, served)).collect();
     selected.sort_by_key(|(def, served)| (&def.group, &served.version, &def.kind));
     selected.truncate(MAX_KINDS);
     selected
@@ -116,13 +116,16 @@ mod tests {
     #[test]
     fn warnings_name_the_affected_kinds() {
         let validations = json!([{"expression": "object.spec.replicas > 1", "messageExpression": "'a' + object.kind"}]);
-        let found = check(&[("", "pods"), ("apps", "deployments")], json!({"validations": validations}));
+        let warnings = check(&[("", "pods"), ("apps", "deployments")], json!({"validations": validations}));
         let expected = "/v1, Kind=Pod: ERROR: <input>:1:12: undefined field 'replicas'\n | object.spec.replicas > 1\n | \
                         ...........^\n";
-        assert_eq!(found, [("spec.validations[0].expression".into(), expected.into())]);
+        assert_eq!(warnings, [("spec.validations[0].expression".into(), expected.into())]);
         let invalid = json!({"validations": [{"expression": "object.spec.replicas > '1'"}]});
-        let found = check(&[("apps", "deployments")], invalid);
-        assert!(found[0].1.contains("found no matching overload for '_>_' applied to '(int, string)'"), "{found:?}");
+        let warnings = check(&[("apps", "deployments")], invalid);
+        assert!(
+            warnings[0].1.contains("found no matching overload for '_>_' applied to '(int, string)'"),
+            "{warnings:?}"
+        );
     }
 
     #[test]
@@ -142,10 +145,12 @@ mod tests {
             let spec = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
                 "variables": [{"name": "size", "expression": "object.spec.size"}],
                 "validations": [{"expression": expression}]});
-            let found = check(&[("example.com", "foos")], spec);
+            let warnings = check(&[("example.com", "foos")], spec);
             match expected {
-                None => assert_eq!(found, [], "{expression}"),
-                Some(text) => assert!(found.len() == 1 && found[0].1.contains(text), "{expression}: {found:?}"),
+                None => assert_eq!(warnings, [], "{expression}"),
+                Some(text) => {
+                    assert!(warnings.len() == 1 && warnings[0].1.contains(text), "{expression}: {warnings:?}")
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use serde_json::Value as JsonValue;
 /// Maximum length of an audit annotation's value, in bytes.
 const MAX_ANNOTATION_LEN: usize = 10 * 1024;
 /// The default reason for a violation.
-const INVALID: &str = "Invalid";
+const DEFAULT_REASON: &str = "Invalid";
 
 /// A compiled validating policy.
 #[derive(Debug)]
@@ -56,7 +56,10 @@ pub struct PolicyDecision {
 impl PolicyDecision {
     /// Returns the decision for a policy that cannot be evaluated.
     pub fn failed(error: String) -> Self {
-        Self { violations: vec![Violation { index: 0, message: error, reason: INVALID.into() }], ..Self::default() }
+        Self {
+            violations: vec![Violation { index: 0, message: error, reason: DEFAULT_REASON.into() }],
+            ..Self::default()
+        }
     }
 }
 
@@ -77,7 +80,10 @@ impl ValidatingPolicy {
             message_expression: Some(text(validation, "messageExpression"))
                 .filter(|message| !message.is_empty())
                 .map(|message| Expression::compile(message, &message_env, STRING)),
-            reason: Some(text(validation, "reason")).filter(|reason| !reason.is_empty()).unwrap_or(INVALID).to_owned(),
+            reason: Some(text(validation, "reason"))
+                .filter(|reason| !reason.is_empty())
+                .unwrap_or(DEFAULT_REASON)
+                .to_owned(),
         };
         let annotation = |annotation: &JsonValue| {
             let value = Expression::compile(text(annotation, "valueExpression"), &env, STRING_OR_NULL);
@@ -106,7 +112,7 @@ impl ValidatingPolicy {
                 Ok(Value::Bool(true)) => continue,
                 Ok(_) => (validation.message(&inputs)?, validation.reason.clone()),
                 Err(_) if self.policy.ignores_failure => continue,
-                Err(error) => (error, INVALID.to_owned()),
+                Err(error) => (error, DEFAULT_REASON.to_owned()),
             };
             decision.violations.push(Violation { index, message, reason });
         }

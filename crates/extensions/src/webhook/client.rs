@@ -50,18 +50,20 @@ fn check_service(service: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     if url_path.is_empty() || url_path == "/" {
         return;
     }
-    let quoted = format!("{url_path:?}");
+    let quoted_path = format!("{url_path:?}");
     let field_path = path.field("path");
     let Some(segments) = url_path.strip_prefix('/') else {
-        return causes.push(field_path.invalid(quoted, "must start with a '/'"));
+        return causes.push(field_path.invalid(quoted_path, "must start with a '/'"));
     };
     for (index, segment) in segments.strip_suffix('/').unwrap_or(segments).split('/').enumerate() {
         if segment.is_empty() {
-            causes.push(field_path.invalid(&quoted, format_args!("segment[{index}] may not be empty")));
+            causes.push(field_path.invalid(&quoted_path, format_args!("segment[{index}] may not be empty")));
             continue;
         }
         let problems = names::subdomain(segment).into_iter();
-        causes.extend(problems.map(|problem| field_path.invalid(&quoted, format_args!("segment[{index}]: {problem}"))));
+        causes.extend(
+            problems.map(|problem| field_path.invalid(&quoted_path, format_args!("segment[{index}]: {problem}"))),
+        );
     }
 }
 

@@ -45,8 +45,8 @@ pub fn run(args: &RuntimeArgs) -> Result<()> {
 async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
     let mut sequential_times = Vec::new();
     for i in 0..args.alone {
-        let (sandbox, steps) = client.start(&format!("alone-{i}")).await?;
-        sequential_times.push(steps);
+        let (sandbox, step_times) = client.start(&format!("alone-{i}")).await?;
+        sequential_times.push(step_times);
         client.remove(&sandbox).await?;
     }
     let start = Instant::now();
@@ -56,9 +56,9 @@ async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
     let sandboxes = sandboxes?;
     let rate = sandboxes.len() as f64 / start.elapsed().as_secs_f64();
     stream::iter(&sandboxes).map(|s| client.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
-    let step = |i: usize| median_millis(sequential_times.iter().map(|steps| steps[i]).collect());
-    let total = median_millis(sequential_times.iter().map(|steps| steps.iter().sum()).collect());
-    let results = json!({ "sandbox": step(0), "create": step(1), "start": step(2), "whole": total, "rate": rate });
+    let step_median = |i: usize| median_millis(sequential_times.iter().map(|step_times| step_times[i]).collect());
+    let total = median_millis(sequential_times.iter().map(|step_times| step_times.iter().sum()).collect());
+    let results = json!({ "sandbox": step_median(0), "create": step_median(1), "start": step_median(2), "whole": total, "rate": rate });
     println!("{results}");
     Ok(())
 }
@@ -125,11 +125,18 @@ impl RuntimeClient {
         })?;
         let start = Instant::now();
         let sandbox = self.cri.run_sandbox(sandbox_config.clone(), "").await?;
-        let sandbox_ready = start.elapsed();
+        let sandbox_ready_after = start.elapsed();
         let container = self.cri.create_container(&sandbox, container, sandbox_config).await?;
-        let created = start.elapsed();
+        let container_created_after = start.elapsed();
         self.cri.start_container(&container).await?;
-        Ok((sandbox, [sandbox_ready, created - sandbox_ready, start.elapsed() - created]))
+        Ok((
+            sandbox,
+            [
+                sandbox_ready_after,
+                container_created_after - sandbox_ready_after,
+                start.elapsed() - container_created_after,
+            ],
+        ))
     }
 
     async fn remove(&self, sandbox: &str) -> Result<()> {

@@ -59,9 +59,9 @@ fn validate(command_line: &[OsString]) -> Result<String> {
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
 }
 
-/// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `all` is set.
+/// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `show_defaults` is set.
 /// `flags_origin` is shown as the origin of settings that come from flags.
-fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> {
+fn describe(setting: &Setting, flags_origin: &str, show_defaults: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
     let value = match values.as_slice() {
         _ if *is_secret && !values.is_empty() => "(hidden)".to_owned(),
@@ -72,7 +72,7 @@ fn describe(setting: &Setting, flags_origin: &str, all: bool) -> Option<String> 
         Source::Flag => flags_origin,
         Source::Variable => "environment variable",
         Source::File => "file",
-        Source::Default => return all.then(|| format!("#{key}: {value}").trim_end().to_owned()),
+        Source::Default => return show_defaults.then(|| format!("#{key}: {value}").trim_end().to_owned()),
     };
     let line = format!("{key}: {value}");
     Some(format!("{line:<40}  # {origin}"))
@@ -96,7 +96,7 @@ fn diff(configured: &RoleSettings) -> Result<Vec<String>> {
     if changes.is_empty() {
         return Ok(vec![format!("`kybern {role}` runs with these settings")]);
     }
-    let line = |SettingChange { key, from, to, is_reloadable }: &SettingChange| {
+    let describe_change = |SettingChange { key, from, to, is_reloadable }: &SettingChange| {
         let is_secret = configured.settings.iter().any(|setting| setting.key == *key && setting.is_secret);
         let text = |values: &Option<Vec<String>>| match values {
             Some(_) if is_secret => "(hidden)".to_owned(),
@@ -106,7 +106,7 @@ fn diff(configured: &RoleSettings) -> Result<Vec<String>> {
         let verb = if *is_reloadable { "reload" } else { "restart" };
         format!("{key}: {} -> {}; apply it with `systemctl {verb} kybern-{role}`", text(from), text(to))
     };
-    Ok(changes.iter().map(line).collect())
+    Ok(changes.iter().map(describe_change).collect())
 }
 
 #[cfg(test)]
@@ -117,8 +117,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.yaml");
         std::fs::write(&path, config).unwrap();
-        let line = ["kybern", "agent", "--config", path.to_str().unwrap()].into_iter().chain(flags.iter().copied());
-        let settings = RoleSettings::read(&line.map(OsString::from).collect::<Vec<_>>()).unwrap();
+        let command_line =
+            ["kybern", "agent", "--config", path.to_str().unwrap()].into_iter().chain(flags.iter().copied());
+        let settings = RoleSettings::read(&command_line.map(OsString::from).collect::<Vec<_>>()).unwrap();
         settings.settings.iter().filter_map(|setting| describe(setting, "flag", all)).collect()
     }
 
@@ -151,14 +152,14 @@ mod tests {
     #[test]
     fn diff_compares_with_the_settings_recorded_at_startup() {
         let dir = tempfile::tempdir().unwrap();
-        let line = ["kybern", "server", "--config", "/nonexistent", "--data-dir", dir.path().to_str().unwrap()];
-        let settings = RoleSettings::read(&line.map(OsString::from)).unwrap();
+        let command_line = ["kybern", "server", "--config", "/nonexistent", "--data-dir", dir.path().to_str().unwrap()];
+        let settings = RoleSettings::read(&command_line.map(OsString::from)).unwrap();
         assert!(diff(&settings).unwrap()[0].contains("has not been started"));
         settings.save_record(&settings.to_record());
         assert!(diff(&settings).unwrap()[0].contains("runs with these settings"));
         let flags = ["--peer-port", "9", "--debug"].map(OsString::from);
-        let changed: Vec<OsString> = line.map(OsString::from).into_iter().chain(flags).collect();
-        let output = diff(&RoleSettings::read(&changed).unwrap()).unwrap();
+        let changed_command_line: Vec<OsString> = command_line.map(OsString::from).into_iter().chain(flags).collect();
+        let output = diff(&RoleSettings::read(&changed_command_line).unwrap()).unwrap();
         let expected = [("debug: default -> true", "reload"), ("peer-port: default -> 9", "restart")]
             .map(|(change, verb)| format!("{change}; apply it with `systemctl {verb} kybern-server`"));
         assert_eq!(output, expected);

@@ -13,16 +13,16 @@ use anyhow::{Result, bail};
 /// # Errors
 /// Fails if there is a problem, or if the cluster cannot be reached.
 pub fn run(args: DoctorArgs) -> Result<()> {
-    let mut failed = 0;
+    let mut failed_count = 0;
     if !args.security {
-        failed += diagnose_cluster(&args)?;
+        failed_count += diagnose_cluster(&args)?;
     }
     if args.security || keys::load(&args.data_dir)?.is_some() {
-        failed += hardening::check_server(&args)?;
+        failed_count += hardening::check_server(&args)?;
     } else {
         println!("skip  {:<12} hardening: run this on a server, with its --data-dir", "-");
     }
-    if failed > 0 { bail!("{failed} checks failed") } else { Ok(()) }
+    if failed_count > 0 { bail!("{failed_count} checks failed") } else { Ok(()) }
 }
 
 /// Prints the problems with the cluster and its network, and returns how many there are.

@@ -22,20 +22,20 @@ pub fn check_server(args: &DoctorArgs) -> Result<usize> {
 
 /// Prints the findings. Returns the number of failed checks.
 fn print_findings(findings: Vec<Finding>) -> usize {
-    let failed = findings.iter().filter(|f| f.failure.is_some()).count();
+    let failed_count = findings.iter().filter(|f| f.failure.is_some()).count();
     for Finding { id, description, failure } in findings {
         match failure {
             None => println!("pass  {id:<12} {description}"),
             Some(failure) => println!("FAIL  {id:<12} {description}: {failure}"),
         }
     }
-    failed
+    failed_count
 }
 
 /// The security-related facts about this machine and the cluster.
 struct HardeningFacts {
     /// The path, mode and owner UID of each file and directory that holds keys.
-    modes: Vec<(PathBuf, u32, u32)>,
+    key_files: Vec<(PathBuf, u32, u32)>,
     has_audit_log: bool,
     fingerprints: Vec<String>,
     expiring_cas: Vec<String>,
@@ -63,7 +63,7 @@ fn describe_failure(offenders: Vec<String>, remedy: &str) -> Option<String> {
 
 fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     let (keys, kubeconfig) = (load_keys(&args.data_dir)?, &args.kubeconfig);
-    let soon = SystemClock::default().now().saturating_add(parse_lifetime("90d")?)?;
+    let expiry_deadline = SystemClock::default().now().saturating_add(parse_lifetime("90d")?)?;
     let cas = keys.authorities();
     let forbidden_requests = [
         ("system:anonymous", "system:unauthenticated", "list", "secrets"),
@@ -80,10 +80,14 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     }
     let bindings = list(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
-        modes: key_file_permissions(&args.data_dir, kubeconfig.current())?,
+        key_files: key_file_permissions(&args.data_dir, kubeconfig.current())?,
         has_audit_log: args.data_dir.join(defaults::AUDIT_LOG_PATH).exists(),
         fingerprints: cas.iter().map(|(_, ca)| ca.fingerprint()).collect(),
-        expiring_cas: cas.iter().filter(|(_, ca)| ca.not_after() < soon).map(|(n, _)| (*n).to_owned()).collect(),
+        expiring_cas: cas
+            .iter()
+            .filter(|(_, ca)| ca.not_after() < expiry_deadline)
+            .map(|(n, _)| (*n).to_owned())
+            .collect(),
         anonymous_status: anonymous_status(kubeconfig, &keys)?,
         excessive_permissions,
         admins: bindings.iter().flat_map(admin_subjects).collect(),
@@ -116,19 +120,20 @@ fn admin_subjects(binding: &Value) -> Vec<(String, String)> {
 }
 
 fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
-    let exposed = facts.modes.iter().filter(|(_, mode, uid)| mode & 0o077 != 0 || *uid != 0);
-    let exposed =
-        exposed.map(|(path, mode, uid)| format!("{} has mode {mode:o} and owner {uid}", path.display())).collect();
-    let mut distinct = facts.fingerprints.clone();
-    distinct.sort();
-    distinct.dedup();
+    let exposed_files = facts.key_files.iter().filter(|(_, mode, uid)| mode & 0o077 != 0 || *uid != 0);
+    let exposed_files = exposed_files
+        .map(|(path, mode, uid)| format!("{} has mode {mode:o} and owner {uid}", path.display()))
+        .collect();
+    let mut distinct_fingerprints = facts.fingerprints.clone();
+    distinct_fingerprints.sort();
+    distinct_fingerprints.dedup();
     let extra_admins = facts.admins.iter().filter(|(_, subject)| subject != "system:masters");
     let extra_admins = extra_admins.map(|(binding, subject)| format!("{binding} binds {subject}")).collect();
     vec![
         Finding {
             id: "1.1, 4.1",
             description: "only root can read the keys, the store and the kubeconfig",
-            failure: describe_failure(exposed, "chmod go= and chown root"),
+            failure: describe_failure(exposed_files, "chmod go= and chown root"),
         },
         Finding {
             id: "1.2.1",
@@ -155,7 +160,7 @@ fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
         Finding {
             id: "2.7",
             description: "clients, servers and peers have separate CAs",
-            failure: (distinct.len() != facts.fingerprints.len())
+            failure: (distinct_fingerprints.len() != facts.fingerprints.len())
                 .then(|| "two CAs are the same; recreate the cluster".to_owned()),
         },
         Finding {
@@ -178,7 +183,7 @@ mod tests {
 
     fn secure_facts() -> HardeningFacts {
         HardeningFacts {
-            modes: vec![("/k".into(), 0o600, 0), ("/d".into(), 0o700, 0)],
+            key_files: vec![("/k".into(), 0o600, 0), ("/d".into(), 0o700, 0)],
             has_audit_log: true,
             fingerprints: vec!["a".into(), "b".into(), "c".into()],
             expiring_cas: Vec::new(),
@@ -196,9 +201,9 @@ mod tests {
     fn each_problem_fails_its_own_check() {
         assert_eq!(failures(&secure_facts()), Vec::<String>::new());
         let cases: [(HardeningFacts, &str); 8] = [
-            (HardeningFacts { modes: vec![("/k".into(), 0o640, 0)], ..secure_facts() }, "1.1, 4.1 /k has mode 640"),
+            (HardeningFacts { key_files: vec![("/k".into(), 0o640, 0)], ..secure_facts() }, "1.1, 4.1 /k has mode 640"),
             (
-                HardeningFacts { modes: vec![("/k".into(), 0o600, 1000)], ..secure_facts() },
+                HardeningFacts { key_files: vec![("/k".into(), 0o600, 1000)], ..secure_facts() },
                 "1.1, 4.1 /k has mode 600 and owner 1000",
             ),
             (HardeningFacts { anonymous_status: 200, ..secure_facts() }, "1.2.1 a request got the HTTP status 200"),

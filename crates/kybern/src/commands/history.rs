@@ -39,13 +39,14 @@ pub fn run(args: HistoryArgs) -> Result<()> {
                 if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
             let kube_system = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
             let cluster_uid = kube_system.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
-            let older = read_snapshots(dir, secret.as_ref().or(cluster_recovery_key.as_ref()), id, &cluster_uid)?;
+            let snapshot_states =
+                read_snapshots(dir, secret.as_ref().or(cluster_recovery_key.as_ref()), id, &cluster_uid)?;
             // An object that the API server has no record of may still be in a snapshot.
-            let is_in_snapshot = older.iter().any(|state| state.object.is_some());
+            let is_in_snapshot = snapshot_states.iter().any(|state| state.object.is_some());
             if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
                 states = Ok(Vec::new());
             }
-            states = states.map(|recent| merge(recent, older));
+            states = states.map(|recent| merge(recent, snapshot_states));
         }
         Ok((is_namespaced, states?))
     })?;
@@ -221,11 +222,11 @@ fn describe_writer(writer: &Writer) -> String {
 
 fn describe_value(value: Option<&Value>) -> String {
     let text = value.map_or("none".to_owned(), Value::to_string);
-    let mut short: String = text.chars().take(MAX_VALUE_CHARS).collect();
-    if short.len() < text.len() {
-        short.push('…');
+    let mut truncated_text: String = text.chars().take(MAX_VALUE_CHARS).collect();
+    if truncated_text.len() < text.len() {
+        truncated_text.push('…');
     }
-    short
+    truncated_text
 }
 
 #[cfg(test)]

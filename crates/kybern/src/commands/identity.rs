@@ -76,13 +76,13 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
         CertificateCommand::Check { within, data_dir } => {
             let (keys, within) = (load_keys(&data_dir)?, parse_lifetime(&within)?);
             let deadline = SystemClock::default().now().saturating_add(within)?;
-            let expiring: Vec<String> = keys
+            let expiry_messages: Vec<String> = keys
                 .authorities()
                 .into_iter()
                 .filter(|(_, ca)| ca.not_after() < deadline)
                 .map(|(name, ca)| format!("the {name} CA expires at {}", ca.not_after()))
                 .collect();
-            if expiring.is_empty() { Ok(()) } else { bail!("{}", expiring.join("; ")) }
+            if expiry_messages.is_empty() { Ok(()) } else { bail!("{}", expiry_messages.join("; ")) }
         }
         CertificateCommand::Rotate(args) => rotate::run(&args, RotationKind::Leaves, None),
         CertificateCommand::RotateCa { pause, args } => rotate::run(&args, RotationKind::Authorities, Some(&pause)),
@@ -140,16 +140,17 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
 /// Returns the API group and plural name of a resource. `name` is in a form that kubectl accepts: `deployments`,
 /// `deployments.apps`, `deploy` or `Deployment`, or `widgets.example.org` for a custom resource.
 pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
-    let (word, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
-    let lower = word.to_lowercase();
+    let (resource, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
+    let lowercase = resource.to_lowercase();
     let builtin = kybern_api::kinds::table().iter().find(|kind| {
-        let has_name = kind.plural == lower || kind.singular == lower || kind.short_names.iter().any(|s| *s == lower);
+        let has_name =
+            kind.plural == lowercase || kind.singular == lowercase || kind.short_names.iter().any(|s| *s == lowercase);
         has_name && group.is_none_or(|g| kind.group == g)
     });
     match (builtin, group) {
         (Some(kind), _) => Ok((kind.group.as_str(), kind.plural.as_str())),
-        (None, Some(group)) => Ok((group, word)),
-        (None, None) => bail!("{word}: unknown resource; write custom resources as RESOURCE.GROUP"),
+        (None, Some(group)) => Ok((group, resource)),
+        (None, None) => bail!("{resource}: unknown resource; write custom resources as RESOURCE.GROUP"),
     }
 }
 
@@ -164,8 +165,8 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
     };
     // With server-side apply, this field manager would also own the fingerprints that were revoked earlier, and
     // applying only the new one would remove them. So patch the ConfigMap, and create it if it does not exist.
-    let patched = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
-    if let Err(error) = patched {
+    let patch_result = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
+    if let Err(error) = patch_result {
         if error.downcast_ref::<kybern_api::error::Status>().is_none_or(|s| s.code != 404) {
             return Err(error);
         }
@@ -254,10 +255,11 @@ pub(super) fn list_selected(
 pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys) -> Result<u16> {
     let connection = kubeconfig.connection()?;
     let tls = Arc::new(tls::client(tls::TrustStore::new(keys.server_ca.trusted())?, None)?);
-    let anonymous = HttpConfig { tls, token: None, ..connection };
+    let anonymous_connection = HttpConfig { tls, token: None, ..connection };
     let secrets = Resource::new("", "v1", "secrets");
-    let result =
-        with_connection(anonymous, async |api| Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200)))?;
+    let result = with_connection(anonymous_connection, async |api| {
+        Ok(api.list(&secrets, &Selection::default()).await.map(|_| 200))
+    })?;
     Ok(result.unwrap_or_else(|status| status.code))
 }
 
@@ -296,8 +298,8 @@ mod tests {
             ("deployments.apps/scale", "\"apps\"/\"deployments\"/\"scale\""),
             ("widgets.example.org", "\"example.org\"/\"widgets\"/\"\""),
         ];
-        for (word, expected) in cases {
-            assert_eq!(parse(word).unwrap(), expected, "{word}");
+        for (resource_name, expected) in cases {
+            assert_eq!(parse(resource_name).unwrap(), expected, "{resource_name}");
         }
         assert!(parse("widgets").is_err());
         assert_eq!(access_attributes("get", "/metrics", "", "").unwrap(), json!({"verb": "get", "path": "/metrics"}));

@@ -45,9 +45,9 @@ fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
         return Ok(vec![Node { name: "this node".into(), socket, last_error: None }]);
     }
     let cluster = Cluster::existing(&args.cluster.name)?;
-    let node = |h: &Host| {
-        let socket = Paths::new(&cluster.host_dir(h), &cluster.host_run_dir(h)).containerd_socket();
-        Node { name: h.name.clone(), socket, last_error: last_error(&cluster, &h.name) }
+    let node = |host: &Host| {
+        let socket = Paths::new(&cluster.host_dir(host), &cluster.host_run_dir(host)).containerd_socket();
+        Node { name: host.name.clone(), socket, last_error: last_error(&cluster, &host.name) }
     };
     let nodes: Vec<Node> = cluster.nodes().map(node).collect();
     if nodes.is_empty() {
@@ -75,17 +75,17 @@ fn cri_client(node: &Node) -> Result<CriClient> {
 }
 
 async fn import(file: &Path, nodes: &[Node]) -> Result<()> {
-    let scratch = std::env::temp_dir().join(format!("kybern-import-{}", std::process::id()));
-    std::fs::create_dir_all(&scratch)?;
-    let result = import_from(file, &scratch, nodes).await;
-    std::fs::remove_dir_all(&scratch).ok();
+    let scratch_dir = std::env::temp_dir().join(format!("kybern-import-{}", std::process::id()));
+    std::fs::create_dir_all(&scratch_dir)?;
+    let result = import_from(file, &scratch_dir, nodes).await;
+    std::fs::remove_dir_all(&scratch_dir).ok();
     result
 }
 
-async fn import_from(file: &Path, scratch: &Path, nodes: &[Node]) -> Result<()> {
-    let saved_archive = scratch.join("saved.tar");
+async fn import_from(file: &Path, scratch_dir: &Path, nodes: &[Node]) -> Result<()> {
+    let saved_archive = scratch_dir.join("saved.tar");
     let file = if file.exists() { file } else { save_from_docker(file, &saved_archive)? };
-    let bundle = archive::open(file, &scratch.join("plain.tar"))?;
+    let bundle = archive::open(file, &scratch_dir.join("plain.tar"))?;
     for node in nodes {
         let channel = channel(&node.socket).with_context(error_context(node))?;
         let cri = CriClient::new(channel.clone());
@@ -145,7 +145,7 @@ fn format_size(bytes: u64) -> String {
 }
 
 async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
-    let mut found = false;
+    let mut removed_any = false;
     for node in nodes {
         let cri = cri_client(node)?;
         let node_images = cri.images().await.with_context(error_context(node))?;
@@ -158,13 +158,13 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
                     || *requested == short_id(&i.id)
             });
             for image in matches {
-                found = true;
+                removed_any = true;
                 cri.remove_image(&image.id).await.with_context(error_context(node))?;
                 println!("{}: removed {requested}", node.name);
             }
         }
     }
-    if !found {
+    if !removed_any {
         bail!("no node has {}", images.join(" or "));
     }
     Ok(())
@@ -174,11 +174,11 @@ async fn prune(nodes: &[Node]) -> Result<()> {
     for node in nodes {
         let cri = cri_client(node)?;
         let unused = gc::unused_images(&cri).await.with_context(error_context(node))?;
-        let freed: u64 = unused.iter().map(|i| i.size).sum();
+        let freed_bytes: u64 = unused.iter().map(|i| i.size).sum();
         for image in &unused {
             cri.remove_image(&image.id).await.with_context(error_context(node))?;
         }
-        println!("{}: removed {} images, {}", node.name, unused.len(), format_size(freed));
+        println!("{}: removed {} images, {}", node.name, unused.len(), format_size(freed_bytes));
     }
     Ok(())
 }

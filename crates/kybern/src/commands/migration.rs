@@ -35,16 +35,16 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
     // Put temporary files on the data directory's file system, which should have enough space. The data directory
     // itself may not exist yet.
-    let scratch = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-    let mut snapshot = source::open(&args.from_etcd, &credentials, scratch)?;
+    let scratch_dir = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    let mut snapshot = source::open(&args.from_etcd, &credentials, scratch_dir)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
     let imported = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
     print!("{}", imported.report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
-    let objects = imported.report.migrated();
+    let object_count = imported.report.migrated();
     if args.dry_run {
-        println!("\n{objects} objects would be imported; nothing was changed");
+        println!("\n{object_count} objects would be imported; nothing was changed");
     } else {
-        println!("\nimported {objects} objects into {}", args.data_dir.display());
+        println!("\nimported {object_count} objects into {}", args.data_dir.display());
     }
     if !imported.service_cidrs.is_empty() {
         let ranges = imported.service_cidrs.join(",");

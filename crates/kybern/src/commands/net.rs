@@ -26,7 +26,7 @@ pub fn run(command: NetCommand) -> Result<()> {
     }
     match lines.iter().filter(|line| line.starts_with(FAIL)).count() {
         0 => Ok(()),
-        n => bail!("{n} checks failed"),
+        failed_count => bail!("{failed_count} checks failed"),
     }
 }
 
@@ -38,7 +38,8 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     let nodes = list_node_addresses(kubeconfig)?;
     let checked_nodes = with_client(kubeconfig, async |api| Ok(create_test_namespaces(api, &nodes).await))?;
     let shared_checks = common_checks(kubeconfig, outside)?;
-    let plans: Vec<Vec<Check>> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &shared_checks)).collect();
+    let plans: Vec<Vec<Check>> =
+        checked_nodes.iter().map(|node| plan_checks(node, &checked_nodes, &shared_checks)).collect();
     let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
     // If this fails, the agents eventually delete the network namespaces themselves.
     let cleanup = with_client(kubeconfig, async |api| {
@@ -169,8 +170,8 @@ async fn delete_test_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNod
     join_all(
         checked_nodes
             .iter()
-            .filter(|p| p.addresses.is_ok())
-            .map(async |p| get(api, &netcheck_path(&p.node, "end")).await),
+            .filter(|checked| checked.addresses.is_ok())
+            .map(async |checked| get(api, &netcheck_path(&checked.node, "end")).await),
     )
     .await;
 }
@@ -186,7 +187,7 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
         return Vec::new();
     }
     let family_suffix = |address: &SocketAddr| if address.is_ipv6() { " over IPv6" } else { "" };
-    let pods = checked_nodes.iter().flat_map(|target| {
+    let pod_checks = checked_nodes.iter().flat_map(|target| {
         target.addresses.iter().flatten().map(move |address| {
             let (description, query) = (
                 format!("pods of {}{}", target.node, family_suffix(address)),
@@ -200,14 +201,20 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
             }
         })
     });
-    let (own, others): (Vec<_>, Vec<_>) = pods.partition(|c| c.target_node.as_ref() == Some(&source.node));
+    let (same_node_checks, other_node_checks): (Vec<_>, Vec<_>) =
+        pod_checks.partition(|c| c.target_node.as_ref() == Some(&source.node));
     let (name, dns) = &source.dns;
     let dns_check = |address: &SocketAddr| {
         let description = format!("{DNS_PREFIX}{name}{}", family_suffix(address));
         let remedy = "see the log of the node's agent, which answers DNS queries".into();
         Check { description, target_node: None, query: format!("dns,{name},{address}"), remedy }
     };
-    own.into_iter().chain(others).chain(dns.iter().map(dns_check)).chain(shared_checks.iter().cloned()).collect()
+    same_node_checks
+        .into_iter()
+        .chain(other_node_checks)
+        .chain(dns.iter().map(dns_check))
+        .chain(shared_checks.iter().cloned())
+        .collect()
 }
 
 /// Returns one line per check. For a failed check, the line states what failed, why, and how to fix it.
@@ -286,8 +293,9 @@ mod tests {
         ];
         checked_nodes[1].problems.push("pods cannot reach x: ufw".into());
         let remedy = "open it".into();
-        let services = [Check { description: "api".into(), target_node: None, query: "port,x,y".into(), remedy }];
-        let plans: Vec<_> = checked_nodes.iter().map(|p| plan_checks(p, &checked_nodes, &services)).collect();
+        let shared_checks = [Check { description: "api".into(), target_node: None, query: "port,x,y".into(), remedy }];
+        let plans: Vec<_> =
+            checked_nodes.iter().map(|node| plan_checks(node, &checked_nodes, &shared_checks)).collect();
         let queries: Vec<_> = plans[1].iter().map(|c| c.query.as_str()).collect();
         assert_eq!(
             queries,

@@ -48,24 +48,24 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
         check_same_cluster(member.cluster(), path, other.cluster())?;
         check_other_is_not_newer(member.last_entry(), path, other.last_entry())?;
     }
-    let others: Vec<MemberInfo> = member.members().into_iter().filter(|m| m.id != member.id()).collect();
-    if others.is_empty() {
+    let other_members: Vec<MemberInfo> = member.members().into_iter().filter(|m| m.id != member.id()).collect();
+    if other_members.is_empty() {
         bail!("this is the cluster's only server: it needs no recovery; start it again");
     }
     let now = SystemClock::default().now();
     let renew_time = last_renewal(&*member.view(), now);
     println!("{}", describe_data_age(member.last_entry(), renew_time, now));
-    println!("Other servers: {}", join_names(&others));
+    println!("Other servers: {}", join_names(&other_members));
     if member.damage().is_some() {
         println!("The data of this server is damaged: recover another server or restore a snapshot if you can.");
     }
     println!("{WARNING}");
-    let running: Vec<MemberInfo> = others.into_iter().filter(|m| is_running(&m.member.peer)).collect();
-    if !running.is_empty() {
-        println!("These servers are still running: {}. {STILL_RUNNING}", join_names(&running));
+    let running_members: Vec<MemberInfo> = other_members.into_iter().filter(|m| is_running(&m.member.peer)).collect();
+    if !running_members.is_empty() {
+        println!("These servers are still running: {}. {STILL_RUNNING}", join_names(&running_members));
     }
-    if args.yes && !running.is_empty() {
-        bail!("nothing has been changed, because other servers are still running: {}", join_names(&running));
+    if args.yes && !running_members.is_empty() {
+        bail!("nothing has been changed, because other servers are still running: {}", join_names(&running_members));
     }
     if !args.yes && !std::io::stdin().is_terminal() {
         bail!("nothing has been changed; confirm the recovery with --yes");
@@ -99,24 +99,24 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
     addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
-/// Fails if the data in the directory `other` belongs to another cluster. Raft terms and indexes are only comparable
+/// Fails if the data in the directory `other_dir` belongs to another cluster. Raft terms and indexes are only comparable
 /// within a cluster.
-fn check_same_cluster(own_cluster: &str, other: &Path, other_cluster: &str) -> Result<()> {
+fn check_same_cluster(own_cluster: &str, other_dir: &Path, other_cluster: &str) -> Result<()> {
     if other_cluster != own_cluster {
         bail!(
             "{} holds the data of another cluster, {other_cluster} instead of {own_cluster}: \
              compare with another server of this cluster",
-            other.display()
+            other_dir.display()
         );
     }
     Ok(())
 }
 
-fn check_other_is_not_newer(own_position: LogPosition, other: &Path, other_position: LogPosition) -> Result<()> {
+fn check_other_is_not_newer(own_position: LogPosition, other_dir: &Path, other_position: LogPosition) -> Result<()> {
     if other_position > own_position {
         bail!(
             "{} has newer data: its last log entry has term {} and index {}, not term {} and index {}; recover that server instead",
-            other.display(),
+            other_dir.display(),
             other_position.term,
             other_position.index,
             own_position.term,
@@ -127,8 +127,8 @@ fn check_other_is_not_newer(own_position: LogPosition, other: &Path, other_posit
 }
 
 /// Describes how recent the data is.
-fn describe_data_age(last: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
-    let entry = format!("Last log entry: term {}, index {}", last.term, last.index);
+fn describe_data_age(last_entry: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
+    let entry = format!("Last log entry: term {}, index {}", last_entry.term, last_entry.index);
     let Some(renew_time) = renewed else { return entry };
     let age = human_duration(now.as_second() - renew_time.as_second());
     format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(renew_time))
@@ -194,17 +194,17 @@ mod tests {
         let error = check_other_is_not_newer(position(3, 9), Path::new("/b"), position(4, 1)).unwrap_err().to_string();
         assert!(error.contains("/b has newer data"), "{error}");
 
-        let home = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let error = |compare: &[&Path]| {
             let compare = compare.iter().map(|path| path.to_path_buf()).collect();
-            let args = RecoverArgs { data_dir: home.path().to_owned(), compare, yes: true };
+            let args = RecoverArgs { data_dir: dir.path().to_owned(), compare, yes: true };
             run(&args).unwrap_err().to_string()
         };
         assert!(error(&[]).contains("holds no server's data"), "{}", error(&[]));
-        let create = |home: &Path, cluster: &str| {
-            StoreBuilder::create(&home.join("server/store"), 0).unwrap().finish(cluster, 5).unwrap();
+        let create = |dir: &Path, cluster: &str| {
+            StoreBuilder::create(&dir.join("server/store"), 0).unwrap().finish(cluster, 5).unwrap();
         };
-        create(home.path(), "alone");
+        create(dir.path(), "alone");
         assert!(error(&[]).contains("it needs no recovery"), "{}", error(&[]));
         let (copy, foreign) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         create(copy.path(), "alone");

@@ -45,9 +45,9 @@ pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &Servers
 /// Returns the ID of the server with this name or ID. Names can be ambiguous, because a reinstalled server has the same
 /// name as the member that it replaces.
 fn find(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
-    let found: Vec<&ServerEntry> =
+    let matching_servers: Vec<&ServerEntry> =
         servers.iter().filter(|s| s.name == name_or_id || s.id.to_string() == name_or_id).collect();
-    match found[..] {
+    match matching_servers[..] {
         [server] => Ok(server.id),
         [] => bail!("no server is named {name_or_id}; see `kybern server list`"),
         _ => bail!("several servers are named {name_or_id}; use an id from `kybern server list`"),

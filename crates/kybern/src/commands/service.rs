@@ -114,12 +114,12 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
 
 /// Splits text into words as systemd does. Whitespace inside quotes does not separate words.
 fn split_words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let (mut words, mut word, mut open_quote) = (Vec::new(), None::<String>, None);
     for c in text.chars() {
-        match quote {
-            Some(open) if c == open => quote = None,
+        match open_quote {
+            Some(open) if c == open => open_quote = None,
             None if c == '\'' || c == '"' => {
-                quote = Some(c);
+                open_quote = Some(c);
                 word.get_or_insert_default();
             }
             None if c.is_whitespace() => words.extend(word.take()),

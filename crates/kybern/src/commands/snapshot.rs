@@ -57,11 +57,11 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
         }
         SnapshotCommand::Prune { keep, location } => {
             let now = SystemClock::default().now();
-            let deleted = match &location.s3_config {
+            let deleted_names = match &location.s3_config {
                 Some(config) => block_on(open_bucket(config)?.prune(None, keep, now))?,
                 None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
-            for name in deleted {
+            for name in deleted_names {
                 println!("{} is deleted", printable(&name));
             }
         }
@@ -220,14 +220,14 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
         return Ok(format!("{} is complete and undamaged; {hint}{}", describe(&header), quorum_note(&header)));
     };
     let mut reader = SnapshotFile::open(file)?.decrypt(secret)?;
-    let mut keys = 0;
+    let mut key_count = 0;
     while let Some(chunk) = reader.next_chunk()? {
         for row in rows(&chunk) {
             row?;
-            keys += 1;
+            key_count += 1;
         }
     }
-    Ok(format!("{} can be restored: {keys} keys{}", describe(&header), quorum_note(&header)))
+    Ok(format!("{} can be restored: {key_count} keys{}", describe(&header), quorum_note(&header)))
 }
 
 pub(super) fn describe(header: &Header) -> String {
@@ -271,7 +271,7 @@ mod tests {
         let sample = Sample::new(7).await;
         assert!(verify(&sample.path, None).unwrap().contains("complete and undamaged"));
         assert!(verify(&sample.path, Some(&passphrase())).unwrap().ends_with("can be restored: 7 keys"));
-        let wrong = SnapshotSecret::Passphrase(b"something else".into());
-        assert!(verify(&sample.path, Some(&wrong)).is_err());
+        let wrong_passphrase = SnapshotSecret::Passphrase(b"something else".into());
+        assert!(verify(&sample.path, Some(&wrong_passphrase)).is_err());
     }
 }

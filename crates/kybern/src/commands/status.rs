@@ -94,7 +94,7 @@ fn all_pods_started(state: &ClusterState) -> bool {
 /// Returns the lines of the summary.
 fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api.is_empty()).collect();
-    let ready = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
+    let ready_count = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
     let leader = servers.iter().find(|server| server.entry.role == "leads").map(|server| &server.entry.name);
     let leader = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
     let mut versions = BTreeMap::<&str, usize>::new();
@@ -106,7 +106,7 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
         _ => versions.iter().map(|(version, count)| format!("{version} ({count})")).collect::<Vec<_>>().join(", "),
     };
     let total = servers.len();
-    let servers = format!("servers    {ready} of {total} ready{leader}");
+    let servers = format!("servers    {ready_count} of {total} ready{leader}");
     let mut lines = vec![format!("version    {versions}"), servers];
     if state.has_quorum {
         lines.extend(summarize_objects(state));
@@ -126,16 +126,19 @@ fn summarize_objects(state: &ClusterState) -> Vec<String> {
     let ready = nodes.iter().filter(|node| is_ready(node)).count();
     let PodCounts { ready: running, ended, starting, failing } = count_pods(state);
     let claims = state.list("persistentvolumeclaims");
-    let bound = claims.iter().filter(|claim| claim["status"]["phase"] == "Bound").count();
-    let failed = state.manifests.iter().filter(|manifest| !manifest.result.error.is_empty()).count();
+    let bound_claims = claims.iter().filter(|claim| claim["status"]["phase"] == "Bound").count();
+    let failed_manifests = state.manifests.iter().filter(|manifest| !manifest.result.error.is_empty()).count();
     let pods = format_counts(&[(running, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
     let mut lines = vec![format!("nodes      {ready} of {} ready", nodes.len()), format!("pods       {pods}")];
     if !claims.is_empty() {
-        lines.push(format!("volumes    {}", format_counts(&[(bound, "bound"), (claims.len() - bound, "waiting")])));
+        lines.push(format!(
+            "volumes    {}",
+            format_counts(&[(bound_claims, "bound"), (claims.len() - bound_claims, "waiting")])
+        ));
     }
     if !state.manifests.is_empty() {
-        let applied = state.manifests.len() - failed;
-        lines.push(format!("manifests  {}", format_counts(&[(applied, "applied"), (failed, "failed")])));
+        let applied = state.manifests.len() - failed_manifests;
+        lines.push(format!("manifests  {}", format_counts(&[(applied, "applied"), (failed_manifests, "failed")])));
     }
     lines
 }

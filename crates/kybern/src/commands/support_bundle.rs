@@ -143,9 +143,9 @@ async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
         command.args(arguments).env("KUBECONFIG", args.kubeconfig.to_variable());
         files.push((format!("{name}.txt"), read_output(command).await));
     }
-    for (name, line) in SYSTEM_COMMANDS {
-        let mut command = Command::new(line[0]);
-        command.args(&line[1..]);
+    for (name, command_line) in SYSTEM_COMMANDS {
+        let mut command = Command::new(command_line[0]);
+        command.args(&command_line[1..]);
         files.push((format!("machine/{name}.txt"), read_output(command).await));
     }
     files
@@ -212,8 +212,8 @@ mod tests {
     fn secrets_are_redacted_from_the_archive() {
         let archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
         let mut bundle = Bundle { name: "b".into(), time: 1, archive };
-        let map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
-        bundle.add("cluster/configmaps.jsonl", &to_redacted_lines(vec![map])).unwrap();
+        let config_map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
+        bundle.add("cluster/configmaps.jsonl", &to_redacted_lines(vec![config_map])).unwrap();
         bundle.add("log.txt", "joining with --token xyzzy\n").unwrap();
         let archive_bytes = bundle.finish().unwrap();
         let mut archive = tar::Archive::new(GzDecoder::new(&archive_bytes[..]));

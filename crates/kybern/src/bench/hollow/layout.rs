@@ -5,7 +5,7 @@ use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 
 /// Prefix length of a node's pod network.
-const NODE_PREFIX: u8 = 24;
+const NODE_PREFIX_LEN: u8 = 24;
 /// Maximum number of pod addresses per node. The first host address in the /24 belongs to the node itself.
 pub(super) const PODS_PER_NODE: u32 = 253;
 
@@ -22,12 +22,12 @@ impl Layout {
     /// # Errors
     /// Fails if `nodes` is 0 or the range is too small.
     pub(super) fn new(nodes: u32, range: Ipv4Net) -> Result<Self> {
-        let max_nodes = NODE_PREFIX.checked_sub(range.prefix_len()).map_or(0, |bits| 1u64 << bits);
+        let max_nodes = NODE_PREFIX_LEN.checked_sub(range.prefix_len()).map_or(0, |bits| 1u64 << bits);
         if nodes == 0 {
             bail!("--nodes must be at least 1");
         }
         if u64::from(nodes) > max_nodes {
-            bail!("--pod-cidr {range} has room for {max_nodes} nodes with a /{NODE_PREFIX} each, not for {nodes}");
+            bail!("--pod-cidr {range} has room for {max_nodes} nodes with a /{NODE_PREFIX_LEN} each, not for {nodes}");
         }
         Ok(Self { nodes, base_address: u32::from(range.network()) })
     }
@@ -51,7 +51,7 @@ impl Layout {
 
     /// Returns a node's pod network.
     pub(super) fn range(self, node: u32) -> String {
-        format!("{}/{NODE_PREFIX}", Ipv4Addr::from(self.base_address + (node << 8)))
+        format!("{}/{NODE_PREFIX_LEN}", Ipv4Addr::from(self.base_address + (node << 8)))
     }
 
     /// Returns the node's own address.

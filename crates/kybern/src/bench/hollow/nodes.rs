@@ -48,7 +48,7 @@ impl Nodes {
         let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
         let object = self.object(node, &name);
         let response = match self.writer.create(path, &object).await {
-            Err(s) if s.reason == Reason::AlreadyExists => {
+            Err(error) if error.reason == Reason::AlreadyExists => {
                 let status = json!({"status": object["status"]});
                 self.writer
                     .patch(ObjectPath { name: &name, subresource: "status", ..path }, MERGE_PATCH, &status)
@@ -82,11 +82,11 @@ impl Nodes {
 
     /// Spawns tasks that renew every node's Lease until the process is stopped. The renewals are staggered.
     pub(super) fn spawn_lease_renewals(&self, uids: Vec<String>, stop: &CancellationToken) {
-        let step = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
+        let stagger_interval = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
         for (number, uid) in self.layout.numbers().zip(uids) {
             let (writer, clock, stop) = (self.writer.clone(), self.clock.clone(), stop.clone());
             tokio::spawn(async move {
-                if stop.run_until_cancelled(tokio::time::sleep(step * number)).await.is_some() {
+                if stop.run_until_cancelled(tokio::time::sleep(stagger_interval * number)).await.is_some() {
                     lease::run(writer, Layout::name(number), uid, clock, stop).await;
                 }
             });

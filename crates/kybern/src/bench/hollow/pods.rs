@@ -85,13 +85,13 @@ impl PodTable {
 
     /// Call this after the initial events of a watch. Removes the pods that were not among them.
     pub(super) fn finish_relist(&mut self) {
-        let gone: Vec<NamespacedName> = self
+        let deleted_pods: Vec<NamespacedName> = self
             .pods
             .iter()
             .filter(|(_, p)| p.relist_generation != self.relist_generation)
             .map(|(name, _)| name.clone())
             .collect();
-        gone.iter().for_each(|name| self.remove_pod(name));
+        deleted_pods.iter().for_each(|name| self.remove_pod(name));
     }
 
     fn remove_pod(&mut self, name: &NamespacedName) {
@@ -187,21 +187,21 @@ mod tests {
     #[test]
     fn a_pod_is_started_once_and_deleted_once() {
         use EventType::{Added, Deleted, Modified};
-        let (mut t, no_fields) = (table(), || json!({}));
-        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "1", no_fields())), "10.0.1.2");
-        assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
+        let (mut table, no_fields) = (table(), || json!({}));
+        assert_eq!(apply_and_describe(&mut table, Added, pod("a", "1", no_fields())), "10.0.1.2");
+        assert_eq!(apply_and_describe(&mut table, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});
-        assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "delete");
-        assert_eq!(apply_and_describe(&mut t, Modified, pod("a", "1", terminating())), "-");
+        assert_eq!(apply_and_describe(&mut table, Modified, pod("a", "1", terminating())), "delete");
+        assert_eq!(apply_and_describe(&mut table, Modified, pod("a", "1", terminating())), "-");
         assert_eq!(
-            apply_and_describe(&mut t, Added, pod("b", "2", no_fields())),
+            apply_and_describe(&mut table, Added, pod("b", "2", no_fields())),
             "10.0.1.3",
             "a's address is still in use"
         );
-        assert_eq!(apply_and_describe(&mut t, Deleted, pod("a", "1", no_fields())), "-");
-        assert_eq!(apply_and_describe(&mut t, Added, pod("a", "3", no_fields())), "10.0.1.2");
+        assert_eq!(apply_and_describe(&mut table, Deleted, pod("a", "1", no_fields())), "-");
+        assert_eq!(apply_and_describe(&mut table, Added, pod("a", "3", no_fields())), "10.0.1.2");
         assert_eq!(
-            apply_and_describe(&mut t, Added, pod("a", "4", no_fields())),
+            apply_and_describe(&mut table, Added, pod("a", "4", no_fields())),
             "10.0.1.2",
             "a new pod with the same name"
         );
@@ -209,32 +209,35 @@ mod tests {
 
     #[test]
     fn running_pods_keep_their_addresses_and_pods_on_other_nodes_are_ignored() {
-        let mut t = table();
+        let mut table = table();
         let running = json!({"status.phase": "Running", "status.podIP": "10.0.1.2"});
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("a", "1", running)), "-");
+        assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("a", "1", running)), "-");
         assert_eq!(
-            apply_and_describe(&mut t, EventType::Added, pod("b", "2", json!({"spec.hostNetwork": true}))),
+            apply_and_describe(&mut table, EventType::Added, pod("b", "2", json!({"spec.hostNetwork": true}))),
             "10.0.1.1"
         );
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("c", "3", json!({}))), "10.0.1.3");
+        assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("c", "3", json!({}))), "10.0.1.3");
         assert_eq!(
-            apply_and_describe(&mut t, EventType::Added, pod("d", "4", json!({"spec.nodeName": "node-1"}))),
+            apply_and_describe(&mut table, EventType::Added, pod("d", "4", json!({"spec.nodeName": "node-1"}))),
             "-"
         );
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("e", "5", json!({"status.phase": "Failed"}))), "-");
+        assert_eq!(
+            apply_and_describe(&mut table, EventType::Added, pod("e", "5", json!({"status.phase": "Failed"}))),
+            "-"
+        );
     }
 
     #[test]
     fn pods_that_were_deleted_between_two_watches_are_removed() {
-        let mut t = table();
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("a", "1", json!({}))), "10.0.1.2");
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("b", "2", json!({}))), "10.0.1.3");
-        t.start_relist();
+        let mut table = table();
+        assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("a", "1", json!({}))), "10.0.1.2");
+        assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("b", "2", json!({}))), "10.0.1.3");
+        table.start_relist();
         assert_eq!(
-            apply_and_describe(&mut t, EventType::Added, pod("b", "2", json!({"status.phase": "Running"}))),
+            apply_and_describe(&mut table, EventType::Added, pod("b", "2", json!({"status.phase": "Running"}))),
             "-"
         );
-        t.finish_relist();
-        assert_eq!(apply_and_describe(&mut t, EventType::Added, pod("c", "3", json!({}))), "10.0.1.2");
+        table.finish_relist();
+        assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("c", "3", json!({}))), "10.0.1.2");
     }
 }

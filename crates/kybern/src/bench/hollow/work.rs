@@ -62,9 +62,9 @@ async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock
         match attempt(&task, writer, pods, clock).await {
             Ok(()) => return,
             // The pod no longer exists, or was replaced by another pod with the same name.
-            Err(s) if matches!(s.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid) => return,
-            Err(s) => {
-                eprintln!("cannot update a pod: {s}; retrying");
+            Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid) => return,
+            Err(error) => {
+                eprintln!("cannot update a pod: {error}; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -132,11 +132,16 @@ fn running_status(
     to_value(&pod_status(&context))
 }
 
-fn observed_container(uid: &str, c: &Container, has_exited: bool, now: jiff::Timestamp) -> observe::ObservedContainer {
-    let image = c.image.clone().unwrap_or_default();
+fn observed_container(
+    uid: &str,
+    container: &Container,
+    has_exited: bool,
+    now: jiff::Timestamp,
+) -> observe::ObservedContainer {
+    let image = container.image.clone().unwrap_or_default();
     observe::ObservedContainer {
-        id: format!("{uid}-{}", c.name),
-        name: c.name.clone(),
+        id: format!("{uid}-{}", container.name),
+        name: container.name.clone(),
         sandbox: uid.to_owned(),
         state: if has_exited { RuntimeState::Exited } else { RuntimeState::Running },
         started: Some(now),

@@ -26,15 +26,15 @@ pub(super) fn run(netns: &Path) -> Result<()> {
             // Report success at once: the process that reads this output measures how long it took for the rule to
             // apply.
             print_line("there")?;
-            let mut times = Vec::new();
+            let mut latencies = Vec::new();
             for _ in 0..CONNECTIONS {
                 let start = Instant::now();
                 match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
                     Err(e) if e.kind() != io::ErrorKind::TimedOut => return Err(e),
-                    _ => times.push(start.elapsed()),
+                    _ => latencies.push(start.elapsed()),
                 }
             }
-            print_line(&json!({ "p50": quantile(&mut times, 0.5) }).to_string())?;
+            print_line(&json!({ "p50": quantile(&mut latencies, 0.5) }).to_string())?;
         }
         Ok(())
     };

@@ -23,7 +23,7 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
     })?;
     socket.set_read_timeout(Some(RECV_TIMEOUT))?;
     let query = build_query(name);
-    let (start, mut send_times, mut times) =
+    let (start, mut send_times, mut latencies) =
         (Instant::now(), vec![Instant::now(); usize::from(u16::MAX) + 1], Vec::new());
     let send_query = |id: u16, send_times: &mut Vec<Instant>| -> io::Result<()> {
         send_times[usize::from(id)] = Instant::now();
@@ -32,7 +32,7 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
     let (mut next_id, mut in_flight, mut buffer) = (0u16, 0u16, [0; 1500]);
     while start.elapsed() < MEASUREMENT_DURATION {
         let queries_due = rate.map_or(u64::MAX, |r| (start.elapsed().as_secs_f64() * f64::from(r)) as u64);
-        let queries_sent = times.len() as u64 + u64::from(in_flight);
+        let queries_sent = latencies.len() as u64 + u64::from(in_flight);
         if in_flight < MAX_IN_FLIGHT && queries_sent < queries_due {
             send_query(next_id, &mut send_times)?;
             (next_id, in_flight) = (next_id.wrapping_add(1), in_flight + 1);
@@ -44,7 +44,7 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
         }
         match socket.recv(&mut buffer) {
             Ok(_) => {
-                times.push(send_times[usize::from(u16::from_be_bytes([buffer[0], buffer[1]]))].elapsed());
+                latencies.push(send_times[usize::from(u16::from_be_bytes([buffer[0], buffer[1]]))].elapsed());
                 in_flight -= 1;
             }
             // All queries in flight are lost.
@@ -52,10 +52,10 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
             Err(e) => return Err(e.into()),
         }
     }
-    let response_rate = times.len() as f64 / start.elapsed().as_secs_f64();
+    let response_rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
     println!(
         "{}",
-        json!({ "answers": response_rate, "p50": quantile(&mut times, 0.5), "p99": quantile(&mut times, 0.99) })
+        json!({ "answers": response_rate, "p50": quantile(&mut latencies, 0.5), "p99": quantile(&mut latencies, 0.99) })
     );
     Ok(())
 }

@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-const PAGE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 12\r\n\r\nhello there\n";
-const PAGE_BODY: &[u8] = b"hello there\n";
+const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 12\r\n\r\nhello there\n";
+const RESPONSE_BODY: &[u8] = b"hello there\n";
 
 pub(super) fn serve(netns: &Path, address: SocketAddr) -> Result<()> {
     Ok(netns::run_in_async(netns, move || listen(address))?)
@@ -35,7 +35,7 @@ async fn serve_connection(mut stream: TcpStream) -> io::Result<()> {
     let mut request = Vec::new();
     while stream.read_buf(&mut request).await? > 0 {
         if request.ends_with(b"\r\n\r\n") {
-            stream.write_all(PAGE).await?;
+            stream.write_all(RESPONSE).await?;
             request.clear();
         }
     }
@@ -64,7 +64,7 @@ async fn run_client(server: SocketAddr, request: &[u8], start: Instant) -> io::R
     while start.elapsed() < MEASUREMENT_DURATION {
         let sent_at = Instant::now();
         stream.write_all(request).await?;
-        while !response.ends_with(PAGE_BODY) {
+        while !response.ends_with(RESPONSE_BODY) {
             if stream.read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other(format!(
                     "the server closed the connection in the middle of a response: {}",

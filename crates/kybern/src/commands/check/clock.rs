@@ -97,8 +97,8 @@ async fn send_request(address: &str, token: Option<&str>) -> Result<String> {
 
 /// Returns the value of an HTTP response's Date header.
 fn parse_date(response: &str) -> Option<Timestamp> {
-    let mut fields = response.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-    let (_, date) = fields.find(|(name, _)| name.eq_ignore_ascii_case("date"))?;
+    let mut headers = response.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
+    let (_, date) = headers.find(|(name, _)| name.eq_ignore_ascii_case("date"))?;
     jiff::fmt::rfc2822::parse(date.trim()).ok().map(|date| date.timestamp())
 }
 

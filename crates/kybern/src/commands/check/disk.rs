@@ -72,12 +72,12 @@ pub(super) fn check_server_space(data_dir: &Path) -> Finding {
         Ok(disk) => disk,
         Err(e) => return Finding::new(SUBJECT, Outcome::Failed, format!("{}: {e}", directory.display())),
     };
-    let needed = DiskReserve::default().size(disk);
-    let free = format!("{} MB free for the cluster's data", disk.available >> 20);
-    if disk.available > needed {
-        return Finding::new(SUBJECT, Outcome::Passed, free);
+    let needed_bytes = DiskReserve::default().size(disk);
+    let summary = format!("{} MB free for the cluster's data", disk.available >> 20);
+    if disk.available > needed_bytes {
+        return Finding::new(SUBJECT, Outcome::Passed, summary);
     }
-    let text = format!("{free}, the server needs more than {} MB; free some space", needed >> 20);
+    let text = format!("{summary}, the server needs more than {} MB; free some space", needed_bytes >> 20);
     Finding::new(SUBJECT, Outcome::Failed, text)
 }
 
@@ -102,10 +102,11 @@ fn evaluate_node_space(available: u64, total: u64, thresholds: &Thresholds) -> F
     let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let observation = SignalObservation { available: bytes(available), capacity: bytes(total) };
     let observations = BTreeMap::from([Signal::NodeFs, Signal::ImageFs].map(|signal| (signal, observation)));
-    let free = format!("{} MB free for images and volumes", available >> 20);
-    let needed = thresholds_met(&observations, thresholds).iter().map(|shortage| shortage.threshold.value()).max();
-    let Some(needed) = needed else { return Finding::new(SUBJECT, Outcome::Passed, free) };
-    let text = format!("{free}, but pods are evicted below {} MB; free some space", needed >> 20);
+    let summary = format!("{} MB free for images and volumes", available >> 20);
+    let needed_bytes =
+        thresholds_met(&observations, thresholds).iter().map(|shortage| shortage.threshold.value()).max();
+    let Some(needed_bytes) = needed_bytes else { return Finding::new(SUBJECT, Outcome::Passed, summary) };
+    let text = format!("{summary}, but pods are evicted below {} MB; free some space", needed_bytes >> 20);
     Finding::new(SUBJECT, Outcome::Failed, text)
 }
 

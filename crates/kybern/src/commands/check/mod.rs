@@ -37,7 +37,7 @@ pub fn run(args: CheckArgs) -> Result<()> {
     }
     match findings.iter().filter(|finding| finding.outcome == Outcome::Failed).count() {
         0 => Ok(()),
-        failed => bail!("{failed} checks failed"),
+        failed_count => bail!("{failed_count} checks failed"),
     }
 }
 
@@ -122,8 +122,8 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
         disk::check_server_space(&config.data_dir),
         disk::check_speed(&config.data_dir),
     ]);
-    let etcd = config.etcd_listen.map(|address| port(address.port(), "the etcd API", "--etcd-listen"));
-    findings.extend(etcd.as_ref().map(ports::check));
+    let etcd_port = config.etcd_listen.map(|address| port(address.port(), "the etcd API", "--etcd-listen"));
+    findings.extend(etcd_port.as_ref().map(ports::check));
     let machine = PlannedMachine {
         address: config.address.into(),
         pod_cidrs: None,

@@ -56,8 +56,8 @@ pub(super) fn check(port: &Port) -> Finding {
 }
 
 fn try_bind(port: &Port) -> nix::Result<()> {
-    let kind = if port.protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
-    let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    let socket_type = if port.protocol == Protocol::Tcp { SockType::Stream } else { SockType::Datagram };
+    let socket = socket(AddressFamily::Inet, socket_type, SockFlag::SOCK_CLOEXEC, None)?;
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     // Like a real TCP listener, ignore connections in TIME_WAIT. UDP has no such state.
     setsockopt(&socket, sockopt::ReuseAddr, &(port.protocol == Protocol::Tcp))?;
