@@ -134,7 +134,7 @@ impl Rules {
     /// type.
     fn compile_node(schema: &Schema, decl_type: Option<&Arc<DeclType>>) -> Option<Self> {
         let decl_type = decl_type.filter(|_| schema.has_rules)?;
-        let property = |(name, property): &(SmolStr, Schema)| {
+        let compile_property = |(name, property): &(SmolStr, Schema)| {
             let rules = match kybern_cel::decl_type::escape(name) {
                 Some(escaped) => Self::compile_node(property, decl_type.field(&escaped)),
                 // The name cannot be written in CEL, so the rules on ancestors cannot access this field. Its own rules
@@ -148,7 +148,7 @@ impl Rules {
             ty: schema.ty,
             decl_type: Arc::clone(decl_type),
             node_rules: schema.rules.iter().map(|rule| CompiledRule::new(rule, schema, decl_type)).collect(),
-            properties: schema.properties.iter().filter_map(property).collect(),
+            properties: schema.properties.iter().filter_map(compile_property).collect(),
             values: if let AdditionalProperties::Schema(values) = &schema.additional_properties {
                 compile_element(values)
             } else {

@@ -144,7 +144,7 @@ fn check_value(
         Json::Object(object) => check_count(object.len(), checks.properties, "properties", value, path, out),
         Json::List(list) => check_count(list.len(), checks.items, "items", value, path, out),
         _ => {
-            if let Some(number) = number(value) {
+            if let Some(number) = value.as_f64() {
                 check_number(schema, checks, number, value, path, out);
             }
         }
@@ -401,13 +401,13 @@ fn find_duplicate_items(
     path: &Path<'_>,
     out: &mut ValidationErrors,
 ) {
-    let identity = |item: Json<'_>| match list_type {
+    let identity_of = |item: Json<'_>| match list_type {
         Some(ListType::Set) => Some(to_json_text(item)),
         Some(ListType::Map(keys)) => Some(identity(item, keys)),
         _ => None,
     };
     let mut seen = HashSet::new();
-    for (index, identity) in (0..list.len()).filter_map(|index| Some((index, identity(list.item(index)?)?))) {
+    for (index, identity) in (0..list.len()).filter_map(|index| Some((index, identity_of(list.item(index)?)?))) {
         if !seen.contains(&identity) {
             seen.insert(identity);
         } else if !out.is_full() {

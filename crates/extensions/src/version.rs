@@ -50,7 +50,7 @@ impl Version {
         let versions = list(definition, "spec.versions");
         let Some(stored) = versions.iter().find(|version| version["storage"] == true) else { return Vec::new() };
         let stored_name = SmolStr::new(text(stored, "name"));
-        let version = |declared: &Value, stored: Option<Arc<Self>>| {
+        let new_version = |declared: &Value, stored: Option<Arc<Self>>| {
             Arc::new(Self {
                 definition: bytes.clone(),
                 name: text(declared, "name").into(),
@@ -60,14 +60,14 @@ impl Version {
                 node: OnceLock::new(),
             })
         };
-        let stored_version = version(stored, None);
+        let stored_version = new_version(stored, None);
         let served_entries = versions.iter().filter(|declared| declared["served"] == true);
         served_entries
             .map(|declared| match text(declared, "name") == stored_name {
                 true => Arc::clone(&stored_version),
                 false => {
                     let schema_differs = declared.get("schema") != stored.get("schema");
-                    version(declared, schema_differs.then(|| Arc::clone(&stored_version)))
+                    new_version(declared, schema_differs.then(|| Arc::clone(&stored_version)))
                 }
             })
             .collect()
@@ -79,7 +79,7 @@ impl Version {
         let versions = list(definition, "spec.versions");
         let stored = versions.iter().find(|version| version["storage"] == true);
         let stored_name = SmolStr::new(stored.map_or("", |stored| text(stored, "name")));
-        let version = |declared: &Value| {
+        let new_version = |declared: &Value| {
             Arc::new(Self {
                 definition: bytes.clone(),
                 name: text(declared, "name").into(),
@@ -89,7 +89,7 @@ impl Version {
                 node: OnceLock::new(),
             })
         };
-        versions.iter().map(version).collect()
+        versions.iter().map(new_version).collect()
     }
 
     /// Returns the version's name.

@@ -94,8 +94,8 @@ fn rules_of_real_definitions_match_kubernetes() {
             [expected @ ("true" | "false"), cost, new, ref old @ ..] => {
                 let old = old.first().map(|old| parse(old));
                 let found = rule.as_ref().expect("a rule").evaluate(&parse(new), old.as_ref());
-                let is_expected = found.as_ref().is_ok_and(|(passed, found)| {
-                    passed.to_string() == expected && (cost == "-" || cost == found.to_string())
+                let is_expected = found.as_ref().is_ok_and(|(passed, actual_cost)| {
+                    passed.to_string() == expected && (cost == "-" || cost == actual_cost.to_string())
                 });
                 if !is_expected {
                     failures.push(format!("{rule_source}: {new}: got {found:?}, expected {expected} at cost {cost}"));

@@ -133,7 +133,7 @@ fn nested_value(levels: usize) -> Value {
 pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
     for _ in 0..=random.below(4) {
         let index = random.below(count_nodes(tree));
-        if let Some(node) = nth(tree, &mut { index }) {
+        if let Some(node) = nth_node(tree, &mut { index }) {
             mutate_node(node, other, random);
         }
     }
@@ -147,15 +147,15 @@ fn count_nodes(tree: &Value) -> usize {
     }
 }
 
-/// Returns the nth node in preorder.
-fn nth<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
+/// Returns the nth node in preorder. Decrements `n` for each node that it skips.
+fn nth_node<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
     if *n == 0 {
         return Some(tree);
     }
     *n -= 1;
     match tree {
-        Value::Array(items) => items.iter_mut().find_map(|item| nth(item, n)),
-        Value::Object(map) => map.values_mut().find_map(|item| nth(item, n)),
+        Value::Array(items) => items.iter_mut().find_map(|item| nth_node(item, n)),
+        Value::Object(map) => map.values_mut().find_map(|item| nth_node(item, n)),
         _ => None,
     }
 }
@@ -164,7 +164,7 @@ fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
     let subtree_of_other = |random: &mut Random| {
         let mut other = other.clone();
         let index = random.below(count_nodes(&other));
-        nth(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
+        nth_node(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
     };
     match (random.below(4), node) {
         (0, node) => *node = random_value(random),

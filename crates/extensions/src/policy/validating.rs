@@ -74,7 +74,7 @@ impl ValidatingPolicy {
         let (policy, env) = Policy::compile(name, spec);
         // Message expressions cannot use the authorizer.
         let message_env = env.clone().without_variable("authorizer").without_variable("authorizer.requestResource");
-        let validation = |validation: &JsonValue| Validation {
+        let compile_validation = |validation: &JsonValue| Validation {
             expression: Expression::compile(text(validation, "expression"), &env, BOOL),
             message: text(validation, "message").trim().to_owned(),
             message_expression: Some(text(validation, "messageExpression"))
@@ -85,14 +85,14 @@ impl ValidatingPolicy {
                 .unwrap_or(DEFAULT_REASON)
                 .to_owned(),
         };
-        let annotation = |annotation: &JsonValue| {
+        let compile_annotation = |annotation: &JsonValue| {
             let value = Expression::compile(text(annotation, "valueExpression"), &env, STRING_OR_NULL);
             (text(annotation, "key").to_owned(), value)
         };
         Self {
             policy,
-            validations: list(spec, "validations").iter().map(validation).collect(),
-            audit_annotations: list(spec, "auditAnnotations").iter().map(annotation).collect(),
+            validations: list(spec, "validations").iter().map(compile_validation).collect(),
+            audit_annotations: list(spec, "auditAnnotations").iter().map(compile_annotation).collect(),
         }
     }
 

@@ -137,11 +137,11 @@ mod tests {
 
     #[test]
     fn webhook_is_parsed_with_defaults() {
-        let hook = parse_webhooks(&json!({"metadata": {"name": "c"}, "webhooks": [{"name": "a.b.c",
+        let hooks = parse_webhooks(&json!({"metadata": {"name": "c"}, "webhooks": [{"name": "a.b.c",
             "admissionReviewVersions": ["v9", "v1beta1", "v1"], "sideEffects": "None",
             "clientConfig": {"service": {"namespace": "n", "name": "s"}},
             "objectSelector": {"matchLabels": {"a": "b"}}}]}));
-        let hook = &hook[0];
+        let hook = &hooks[0];
         assert_eq!(hook.endpoint.url(), "https://s.n.svc:443/?timeout=10s");
         assert_eq!(hook.review_version, Some("v1beta1"));
         let labelled = json!({"metadata": {"labels": {"a": "b"}}});

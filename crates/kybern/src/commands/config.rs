@@ -15,8 +15,8 @@ pub fn run(command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Show { all, role } => {
             let is_service = role.command.is_empty();
-            for line in command_lines(role)? {
-                let settings = RoleSettings::read(&line)?;
+            for command_line in command_lines(role)? {
+                let settings = RoleSettings::read(&command_line)?;
                 println!("# kybern {}", settings.role);
                 // A systemd service gets its flags from an environment file, so show that file as their origin.
                 let flags_origin = is_service.then(|| service::settings_path(&settings.role).display().to_string());
@@ -26,13 +26,13 @@ pub fn run(command: ConfigCommand) -> Result<()> {
             }
         }
         ConfigCommand::Validate(role) => {
-            for line in command_lines(role)? {
-                println!("{}", validate(&line)?);
+            for command_line in command_lines(role)? {
+                println!("{}", validate(&command_line)?);
             }
         }
         ConfigCommand::Diff(role) => {
-            for line in command_lines(role)? {
-                diff(&RoleSettings::read(&line)?)?.iter().for_each(|line| println!("{line}"));
+            for command_line in command_lines(role)? {
+                diff(&RoleSettings::read(&command_line)?)?.iter().for_each(|line| println!("{line}"));
             }
         }
     }
@@ -59,8 +59,8 @@ fn validate(command_line: &[OsString]) -> Result<String> {
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
 }
 
-/// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `show_defaults` is set.
-/// `flags_origin` is shown as the origin of settings that come from flags.
+/// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `show_defaults` is
+/// set. `flags_origin` is shown as the origin of settings that come from flags.
 fn describe(setting: &Setting, flags_origin: &str, show_defaults: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
     let value = match values.as_slice() {

@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn failures(facts: &HardeningFacts) -> Vec<String> {
-        check_hardening(facts).into_iter().filter_map(|f| f.failure.map(|w| format!("{} {w}", f.id))).collect()
+        check_hardening(facts).into_iter().filter_map(|f| f.failure.map(|text| format!("{} {text}", f.id))).collect()
     }
 
     #[test]

@@ -66,8 +66,9 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
             let keys = load_keys(&data_dir)?;
             println!("{:<10} {:<26} {:<10} FINGERPRINT", "CA", "EXPIRES", "USE");
             for (name, ca) in keys.authorities() {
-                for (i, der) in ca.trusted().iter().enumerate() {
-                    let (expiry, usage) = (pki::validity(der)?.1.to_string(), if i == 0 { "signs" } else { "trusted" });
+                for (index, der) in ca.trusted().iter().enumerate() {
+                    let (expiry, usage) =
+                        (pki::validity(der)?.1.to_string(), if index == 0 { "signs" } else { "trusted" });
                     println!("{name:<10} {expiry:<26} {usage:<10} {}", pki::fingerprint(der));
                 }
             }
@@ -140,7 +141,7 @@ fn access_attributes(verb: &str, resource: &str, namespace: &str, name: &str) ->
 /// Returns the API group and plural name of a resource. `name` is in a form that kubectl accepts: `deployments`,
 /// `deployments.apps`, `deploy` or `Deployment`, or `widgets.example.org` for a custom resource.
 pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
-    let (resource, group) = name.split_once('.').map_or((name, None), |(w, g)| (w, Some(g)));
+    let (resource, group) = name.split_once('.').map_or((name, None), |(resource, group)| (resource, Some(group)));
     let lowercase = resource.to_lowercase();
     let builtin = kybern_api::kinds::table().iter().find(|kind| {
         let has_name =

@@ -152,10 +152,10 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
         for requested in images {
             let full_name = reference::normalise(requested).map(|name| reference::listed_name(&name));
             let is_requested = |n: &String| full_name.as_ref() == Some(n);
-            let matches = node_images.iter().filter(|i| {
-                i.repo_tags.iter().chain(&i.repo_digests).any(is_requested)
-                    || *requested == i.id
-                    || *requested == short_id(&i.id)
+            let matches = node_images.iter().filter(|image| {
+                image.repo_tags.iter().chain(&image.repo_digests).any(is_requested)
+                    || *requested == image.id
+                    || *requested == short_id(&image.id)
             });
             for image in matches {
                 removed_any = true;

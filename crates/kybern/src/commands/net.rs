@@ -98,15 +98,16 @@ fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, Stri
 /// Returns the checks that are the same for every node: connecting to the `kubernetes` Service and to `outside`.
 fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
     let services = list(kubeconfig, &Resource::new("", "v1", "services"))?;
-    let api =
+    let api_service =
         services.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
-    let api = api.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
+    let api_ip =
+        api_service.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
     // The EndpointSlices are only used in the remedy's text. If they cannot be listed, the text shows the default port.
     let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
     let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", describe_api_endpoints(&slices));
     let check =
         |description: String, query: String, remedy: String| Check { description, target_node: None, query, remedy };
-    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api}:443"), api_remedy)];
+    let mut checks = vec![check("the service kubernetes".into(), format!("port,kubernetes,{api_ip}:443"), api_remedy)];
     let outside_remedy = |to| format!("check whether the node itself can reach {to}");
     checks.extend(outside.map(|to| check(format!("{to} outside"), format!("port,outside,{to}"), outside_remedy(to))));
     Ok(checks)
@@ -139,7 +140,7 @@ async fn create_test_namespaces(api: &HttpTransport, nodes: &[(String, String)])
         let name = |v: &Value| format!("kubernetes.default.svc.{}.", text(v, "domain"));
         let dns = response.as_ref().map(|v| (name(v), socket_addresses(&v["dns"], DNS_PORT)));
         let problems = response.as_ref().ok().and_then(|v| v["wrong"].as_array()).into_iter().flatten();
-        let problems = problems.filter_map(|w| w.as_str().map(str::to_owned)).collect();
+        let problems = problems.filter_map(|p| p.as_str().map(str::to_owned)).collect();
         let (addresses, dns) = (addresses.map_err(Clone::clone), dns.unwrap_or_default());
         CheckedNode { node: node.clone(), address: address.clone(), addresses, dns, problems }
     }))
@@ -159,7 +160,7 @@ async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(plan.iter().map(|c| ("check", &c.query)));
         let response = get(api, &format!("{}?{}", netcheck_path(&checked.node, "call"), query.finish())).await?;
-        let errors = response.as_array().into_iter().flatten().map(|w| w.as_str().map(str::to_owned));
+        let errors = response.as_array().into_iter().flatten().map(|e| e.as_str().map(str::to_owned));
         let errors: Vec<_> = errors.collect();
         if errors.len() == plan.len() { Ok(errors) } else { Err("the agent's response is incomplete".into()) }
     }))
@@ -203,7 +204,7 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
     });
     let (same_node_checks, other_node_checks): (Vec<_>, Vec<_>) =
         pod_checks.partition(|c| c.target_node.as_ref() == Some(&source.node));
-    let (name, dns) = &source.dns;
+    let (name, dns_servers) = &source.dns;
     let dns_check = |address: &SocketAddr| {
         let description = format!("{DNS_PREFIX}{name}{}", family_suffix(address));
         let remedy = "see the log of the node's agent, which answers DNS queries".into();
@@ -212,7 +213,7 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
     same_node_checks
         .into_iter()
         .chain(other_node_checks)
-        .chain(dns.iter().map(dns_check))
+        .chain(dns_servers.iter().map(dns_check))
         .chain(shared_checks.iter().cloned())
         .collect()
 }
@@ -257,7 +258,7 @@ fn describe_failure(check: &Check) -> String {
 /// Returns the remedy for a failed check. If the agent on the source or target node found problems, the advice is to
 /// fix those first.
 fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode]) -> String {
-    let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|p| p.node == *to));
+    let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|checked| checked.node == *to));
     match [Some(from), to].into_iter().flatten().find(|checked| !checked.problems.is_empty()) {
         Some(checked) => format!("first fix the other failures on {}", checked.node),
         None => check.remedy.clone(),

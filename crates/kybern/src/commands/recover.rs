@@ -99,8 +99,8 @@ pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
     addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
 
-/// Fails if the data in the directory `other_dir` belongs to another cluster. Raft terms and indexes are only comparable
-/// within a cluster.
+/// Fails if the data in `other_dir` belongs to another cluster. Raft terms and indexes are only comparable within a
+/// cluster.
 fn check_same_cluster(own_cluster: &str, other_dir: &Path, other_cluster: &str) -> Result<()> {
     if other_cluster != own_cluster {
         bail!(

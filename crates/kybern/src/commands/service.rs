@@ -94,7 +94,7 @@ pub fn parse(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<R
 /// `KYBERN_URL`, is turned into that flag.
 fn command_line(role: &str, settings: &str) -> Vec<String> {
     let program = Cli::command();
-    let flag = |variable: &str| {
+    let flag_for_variable = |variable: &str| {
         let mut arguments = program.find_subcommand(role)?.get_arguments();
         arguments.find(|arg| arg.get_env().is_some_and(|name| name == variable))?.get_long()
     };
@@ -103,7 +103,7 @@ fn command_line(role: &str, settings: &str) -> Vec<String> {
         let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
         if name == FLAGS_VARIABLE {
             flags = split_words(value);
-        } else if let Some(flag) = flag(name) {
+        } else if let Some(flag) = flag_for_variable(name) {
             args.push(format!("--{flag}={value}"));
         }
     }

@@ -96,7 +96,7 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api.is_empty()).collect();
     let ready_count = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
     let leader = servers.iter().find(|server| server.entry.role == "leads").map(|server| &server.entry.name);
-    let leader = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
+    let leader_note = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
     let mut versions = BTreeMap::<&str, usize>::new();
     for server in state.servers.iter().filter(|server| !server.entry.version.is_empty()) {
         *versions.entry(&server.entry.version).or_default() += 1;
@@ -106,7 +106,7 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
         _ => versions.iter().map(|(version, count)| format!("{version} ({count})")).collect::<Vec<_>>().join(", "),
     };
     let total = servers.len();
-    let servers = format!("servers    {ready_count} of {total} ready{leader}");
+    let servers = format!("servers    {ready_count} of {total} ready{leader_note}");
     let mut lines = vec![format!("version    {versions}"), servers];
     if state.has_quorum {
         lines.extend(summarize_objects(state));
@@ -123,13 +123,13 @@ fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
 
 fn summarize_objects(state: &ClusterState) -> Vec<String> {
     let nodes = state.list("nodes");
-    let ready = nodes.iter().filter(|node| is_ready(node)).count();
-    let PodCounts { ready: running, ended, starting, failing } = count_pods(state);
+    let ready_nodes = nodes.iter().filter(|node| is_ready(node)).count();
+    let PodCounts { ready, ended, starting, failing } = count_pods(state);
     let claims = state.list("persistentvolumeclaims");
     let bound_claims = claims.iter().filter(|claim| claim["status"]["phase"] == "Bound").count();
     let failed_manifests = state.manifests.iter().filter(|manifest| !manifest.result.error.is_empty()).count();
-    let pods = format_counts(&[(running, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
-    let mut lines = vec![format!("nodes      {ready} of {} ready", nodes.len()), format!("pods       {pods}")];
+    let pods = format_counts(&[(ready, "ready"), (starting, "starting"), (failing, "failing"), (ended, "ended")]);
+    let mut lines = vec![format!("nodes      {ready_nodes} of {} ready", nodes.len()), format!("pods       {pods}")];
     if !claims.is_empty() {
         lines.push(format!(
             "volumes    {}",

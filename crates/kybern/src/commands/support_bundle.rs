@@ -84,7 +84,7 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
     // The content is sensitive even without secrets.
     let file = File::options().create_new(true).write(true).mode(0o600).open(&path).with_context(context)?;
     let archive = Builder::new(GzEncoder::new(file, Compression::default()));
-    let mut bundle = Bundle { name, time: now.as_second(), archive };
+    let mut bundle = Bundle { name, mtime_seconds: now.as_second(), archive };
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         for (file, content) in collect_machine(args).await {
@@ -110,7 +110,7 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
 struct Bundle<W: Write> {
     /// The archive's top-level directory.
     name: String,
-    time: i64,
+    mtime_seconds: i64,
     archive: Builder<GzEncoder<W>>,
 }
 
@@ -123,7 +123,7 @@ impl<W: Write> Bundle<W> {
         let mut header = Header::new_gnu();
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
-        header.set_mtime(u64::try_from(self.time)?);
+        header.set_mtime(u64::try_from(self.mtime_seconds)?);
         Ok(self.archive.append_data(&mut header, format!("{}/{file}", self.name), content.as_bytes())?)
     }
 
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn secrets_are_redacted_from_the_archive() {
         let archive = Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
-        let mut bundle = Bundle { name: "b".into(), time: 1, archive };
+        let mut bundle = Bundle { name: "b".into(), mtime_seconds: 1, archive };
         let config_map = json!({"metadata": {"name": "settings"}, "data": {"key": "xyzzy"}});
         bundle.add("cluster/configmaps.jsonl", &to_redacted_lines(vec![config_map])).unwrap();
         bundle.add("log.txt", "joining with --token xyzzy\n").unwrap();

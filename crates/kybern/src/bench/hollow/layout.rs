@@ -12,7 +12,7 @@ pub(super) const PODS_PER_NODE: u32 = 253;
 /// The number of nodes and their addresses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout {
-    nodes: u32,
+    node_count: u32,
     base_address: u32,
 }
 
@@ -29,12 +29,12 @@ impl Layout {
         if u64::from(nodes) > max_nodes {
             bail!("--pod-cidr {range} has room for {max_nodes} nodes with a /{NODE_PREFIX_LEN} each, not for {nodes}");
         }
-        Ok(Self { nodes, base_address: u32::from(range.network()) })
+        Ok(Self { node_count: nodes, base_address: u32::from(range.network()) })
     }
 
     /// Returns the numbers of all nodes.
     pub(super) fn numbers(self) -> std::ops::Range<u32> {
-        0..self.nodes
+        0..self.node_count
     }
 
     /// Returns a node's name.
@@ -45,12 +45,12 @@ impl Layout {
     /// Returns the number of the simulated node called `name`, or `None` if it is not a simulated node.
     pub(super) fn number(self, name: &str) -> Option<u32> {
         let digits = name.strip_prefix("hollow-")?;
-        let node: u32 = digits.parse().ok().filter(|n| *n < self.nodes)?;
+        let node: u32 = digits.parse().ok().filter(|n| *n < self.node_count)?;
         (digits == node.to_string()).then_some(node)
     }
 
     /// Returns a node's pod network.
-    pub(super) fn range(self, node: u32) -> String {
+    pub(super) fn pod_cidr(self, node: u32) -> String {
         format!("{}/{NODE_PREFIX_LEN}", Ipv4Addr::from(self.base_address + (node << 8)))
     }
 
@@ -83,7 +83,10 @@ mod tests {
             assert_eq!(layout.pod_index(node, &layout.pod_address(node, 252).to_string()), Some(252));
             assert_eq!(layout.pod_index(node, &layout.address(node).to_string()), None);
         }
-        assert_eq!((layout.range(257), layout.address(257).to_string()), ("10.129.1.0/24".into(), "10.129.1.1".into()));
+        assert_eq!(
+            (layout.pod_cidr(257), layout.address(257).to_string()),
+            ("10.129.1.0/24".into(), "10.129.1.1".into())
+        );
         for other in ["hollow-1000", "hollow-01", "hollow-", "node-1"] {
             assert_eq!(layout.number(other), None, "{other}");
         }

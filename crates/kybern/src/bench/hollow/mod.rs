@@ -56,9 +56,9 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         let Some(uids) = registered.transpose().context("cannot register the nodes")? else { return Ok(()) };
         println!("{} nodes are registered after {:.2} s", args.nodes, start.elapsed().as_secs_f64());
         hollow_nodes.spawn_lease_renewals(uids, &stop);
-        let (queue, work) = mpsc::channel(QUEUE_CAPACITY);
+        let (queue, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
         // Abort the remaining tasks when this function returns: without a server, they would retry forever.
-        let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(work, writer, clock)));
+        let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(queue_receiver, writer, clock)));
         stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
         Ok(())
     })

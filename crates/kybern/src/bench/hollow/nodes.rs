@@ -61,14 +61,14 @@ impl Nodes {
     }
 
     fn object(&self, node: u32, name: &str) -> Value {
-        let (range, resources) = (self.layout.range(node), resources(&CAPACITY, self.max_pods));
+        let (pod_cidr, resources) = (self.layout.pod_cidr(node), resources(&CAPACITY, self.max_pods));
         json!({
             "kind": "Node", "apiVersion": "v1",
             "metadata": {"name": name, "labels": {
                 "kubernetes.io/hostname": name, "kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64",
                 "kybern.io/hollow": "true", (kybern_api::ingress::NODE_LABEL): "false",
             }},
-            "spec": {"podCIDR": range, "podCIDRs": [range]},
+            "spec": {"podCIDR": pod_cidr, "podCIDRs": [pod_cidr]},
             "status": {
                 "addresses": [
                     {"type": "InternalIP", "address": self.layout.address(node)},

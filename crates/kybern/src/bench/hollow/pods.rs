@@ -34,7 +34,7 @@ struct KnownPod {
     uid: SmolStr,
     node: u32,
     /// The index of the pod's address on its node. `None` for pods that use the host network.
-    pod_index: Option<u32>,
+    address_index: Option<u32>,
     terminating: bool,
     relist_generation: u32,
 }
@@ -95,7 +95,7 @@ impl PodTable {
     }
 
     fn remove_pod(&mut self, name: &NamespacedName) {
-        if let Some(KnownPod { node, pod_index: Some(index), .. }) = self.pods.remove(name) {
+        if let Some(KnownPod { node, address_index: Some(index), .. }) = self.pods.remove(name) {
             self.used_addresses[node as usize].release(index);
         }
     }
@@ -135,11 +135,11 @@ impl PodTable {
         let uid = object.metadata.uid.clone();
         self.pods.insert(
             name,
-            KnownPod { uid, node, pod_index: index, terminating: false, relist_generation: self.relist_generation },
+            KnownPod { uid, node, address_index: index, terminating: false, relist_generation: self.relist_generation },
         );
         let node_address = self.layout.address(node);
         let address = index.map_or(node_address, |index| self.layout.pod_address(node, index));
-        (!is_running).then_some(PodTask::ReportRunning { object, node: node_address, address })
+        (!is_running).then_some(PodTask::ReportRunning { object, node_address, address })
     }
 
     /// Returns a task that deletes a terminating pod immediately, since it has no containers to stop. Returns `None` if
@@ -147,7 +147,8 @@ impl PodTable {
     fn terminate_pod(&mut self, name: NamespacedName, node: u32, object: &Object) -> Option<PodTask> {
         let uid = object.metadata.uid.clone();
         let relist_generation = self.relist_generation;
-        let new_entry = || KnownPod { uid: uid.clone(), node, pod_index: None, terminating: false, relist_generation };
+        let new_entry =
+            || KnownPod { uid: uid.clone(), node, address_index: None, terminating: false, relist_generation };
         let known_pod = self.pods.entry(name.clone()).or_insert_with(new_entry);
         known_pod.relist_generation = relist_generation;
         (!std::mem::replace(&mut known_pod.terminating, true)).then_some(PodTask::Delete { name, uid })
@@ -169,7 +170,7 @@ mod tests {
         codec::parse_object(pod.to_string().as_bytes()).unwrap()
     }
 
-    fn table() -> PodTable {
+    fn new_table() -> PodTable {
         let mut table = PodTable::new(Layout::new(2, "10.0.0.0/16".parse().unwrap()).unwrap());
         table.start_relist();
         table
@@ -187,7 +188,7 @@ mod tests {
     #[test]
     fn a_pod_is_started_once_and_deleted_once() {
         use EventType::{Added, Deleted, Modified};
-        let (mut table, no_fields) = (table(), || json!({}));
+        let (mut table, no_fields) = (new_table(), || json!({}));
         assert_eq!(apply_and_describe(&mut table, Added, pod("a", "1", no_fields())), "10.0.1.2");
         assert_eq!(apply_and_describe(&mut table, Modified, pod("a", "1", json!({"status.phase": "Running"}))), "-");
         let terminating = || json!({"metadata.deletionTimestamp": "2026-01-01T00:00:00Z"});
@@ -209,7 +210,7 @@ mod tests {
 
     #[test]
     fn running_pods_keep_their_addresses_and_pods_on_other_nodes_are_ignored() {
-        let mut table = table();
+        let mut table = new_table();
         let running = json!({"status.phase": "Running", "status.podIP": "10.0.1.2"});
         assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("a", "1", running)), "-");
         assert_eq!(
@@ -229,7 +230,7 @@ mod tests {
 
     #[test]
     fn pods_that_were_deleted_between_two_watches_are_removed() {
-        let mut table = table();
+        let mut table = new_table();
         assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("a", "1", json!({}))), "10.0.1.2");
         assert_eq!(apply_and_describe(&mut table, EventType::Added, pod("b", "2", json!({}))), "10.0.1.3");
         table.start_relist();

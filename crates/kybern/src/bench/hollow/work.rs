@@ -35,7 +35,7 @@ pub(super) enum PodTask {
         /// The pod.
         object: Object,
         /// The address of the pod's node.
-        node: Ipv4Addr,
+        node_address: Ipv4Addr,
         /// The pod's address.
         address: Ipv4Addr,
     },
@@ -73,11 +73,11 @@ async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock
 
 async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
     match task {
-        PodTask::ReportRunning { object, node, address } => {
+        PodTask::ReportRunning { object, node_address, address } => {
             let internal_error = |e: serde_json::Error| Status::internal(e.to_string());
             let pod: Pod = object.deserialize().map_err(internal_error)?;
             let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(internal_error)?;
-            let new = running_status(&pod, *node, *address, clock).map_err(internal_error)?;
+            let new = running_status(&pod, *node_address, *address, clock).map_err(internal_error)?;
             let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
             let patch = json!({"metadata": {"uid": object.metadata.uid}, "status": diff});
             let metadata = &object.metadata;

@@ -99,8 +99,8 @@ pub(super) fn check_node_space(data_dir: &Path, thresholds: &[String]) -> Findin
 }
 
 fn evaluate_node_space(available: u64, total: u64, thresholds: &Thresholds) -> Finding {
-    let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-    let observation = SignalObservation { available: bytes(available), capacity: bytes(total) };
+    let to_i64 = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let observation = SignalObservation { available: to_i64(available), capacity: to_i64(total) };
     let observations = BTreeMap::from([Signal::NodeFs, Signal::ImageFs].map(|signal| (signal, observation)));
     let summary = format!("{} MB free for images and volumes", available >> 20);
     let needed_bytes =

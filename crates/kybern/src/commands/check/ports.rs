@@ -83,12 +83,12 @@ fn find_listeners(table: &str, port: u16) -> Vec<String> {
     let has_port = |address: &str, port: u16| {
         address.rsplit_once(':').is_some_and(|(_, digits)| u16::from_str_radix(digits, 16) == Ok(port))
     };
-    let socket = |line: &str| {
+    let parse_listener = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (local, peer, inode) = (fields.get(1)?, fields.get(2)?, fields.get(9)?);
         (has_port(local, port) && has_port(peer, 0)).then(|| format!("socket:[{inode}]"))
     };
-    table.lines().skip(1).filter_map(socket).collect()
+    table.lines().skip(1).filter_map(parse_listener).collect()
 }
 
 fn has_socket(pid: u32, sockets: &[String]) -> bool {
