@@ -117,9 +117,8 @@ impl Strategy for CustomResource {
         let finalizers = |obj| list(obj, "metadata.finalizers").iter().filter_map(Value::as_str);
         let old_finalizers: Vec<&str> = old.into_iter().flat_map(finalizers).collect();
         let is_unqualified = |name: &&str| !name.contains('/') && !["orphan", "foregroundDeletion"].contains(name);
-        let new_unqualified_finalizers =
-            finalizers(obj).filter(|name| is_unqualified(name) && !old_finalizers.contains(name));
-        new_unqualified_finalizers.map(|name| {
+        let new_finalizers = finalizers(obj).filter(|name| is_unqualified(name) && !old_finalizers.contains(name));
+        new_finalizers.map(|name| {
             format!(
                 "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name including a path (/) to avoid \
                  accidental conflicts with other finalizer writers"

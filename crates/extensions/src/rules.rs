@@ -193,8 +193,9 @@ impl Rules {
             warning_bytes: 0,
             outcome: RulesOutcome::default(),
         };
+        let parent_unchanged = false;
         // The result can be ignored: if a limit was reached, the outcome already contains an error.
-        _ = evaluation.evaluate_tree(self, object, old, false, path);
+        _ = evaluation.evaluate_tree(self, object, old, parent_unchanged, path);
         evaluation.outcome
     }
 }

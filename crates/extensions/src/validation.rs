@@ -17,6 +17,10 @@ use std::fmt;
 /// Validation stops once an object's errors reach this total size in bytes. Without a limit, every item in a list could
 /// add an error with a long path.
 pub(crate) const MAX_ERROR_TEXT: usize = 1 << 20;
+/// Marks an error that prevents the evaluation of the object's CEL rules.
+const BLOCKS_RULES: bool = true;
+/// Marks an error after which the object's CEL rules can still be evaluated.
+const ALLOWS_RULES: bool = false;
 
 /// The validation errors for an object.
 #[derive(Debug)]
@@ -115,15 +119,10 @@ fn check_type(schema: &Schema, value: Json<'_>, path: &Path<'_>, out: &mut Valid
                 format_args!("{actual_type:?}"),
                 format_args!("{path} in body must be of type {expected}: {actual_type:?}"),
             ),
-            true,
+            BLOCKS_RULES,
         );
     }
     is_valid
-}
-
-/// Returns a number as a double, for comparison with the schema's bounds.
-fn number(value: Json<'_>) -> Option<f64> {
-    value.as_f64()
 }
 
 fn check_value(
@@ -137,7 +136,7 @@ fn check_value(
         && !values.iter().any(|allowed| Json::from(allowed).equals(value))
     {
         let allowed: Vec<_> = values.iter().map(|allowed| DisplayValue(Json::from(allowed)).to_string()).collect();
-        out.add(path.unsupported(DisplayValue(value), &allowed), true);
+        out.add(path.unsupported(DisplayValue(value), &allowed), BLOCKS_RULES);
     }
     match value {
         Json::String(text) => check_string(checks, text, path, out),
@@ -160,17 +159,17 @@ fn check_string(checks: &ValueValidation, text: &str, path: &Path<'_>, out: &mut
     let value = Json::String(text);
     let length = text.chars().count() as u64;
     if let Some(max) = checks.length.max.filter(|max| length > *max) {
-        out.add(path.too_long(max), true);
+        out.add(path.too_long(max), BLOCKS_RULES);
     }
     if let Some(min) = checks.length.min.filter(|min| length < *min) {
-        out.add(invalid_in_body(path, value, format_args!("should be at least {min} chars long")), false);
+        out.add(invalid_in_body(path, value, format_args!("should be at least {min} chars long")), ALLOWS_RULES);
     }
     if let Some(pattern) = checks.pattern.as_ref().filter(|pattern| !pattern.matches(text)) {
-        out.add(invalid_in_body(path, value, format_args!("should match '{}'", pattern.source())), false);
+        out.add(invalid_in_body(path, value, format_args!("should match '{}'", pattern.source())), ALLOWS_RULES);
     }
     if let Some(format) = checks.format.as_ref().filter(|format| !formats::matches(format, text)) {
         let name = if *format == "datetime" { "date-time" } else { format };
-        out.add(invalid_in_body(path, value, format_args!("must be of type {name}: {text:?}")), false);
+        out.add(invalid_in_body(path, value, format_args!("must be of type {name}: {text:?}")), ALLOWS_RULES);
     }
 }
 
@@ -183,10 +182,10 @@ fn check_count(
     out: &mut ValidationErrors,
 ) {
     if let Some(max) = bounds.max.filter(|max| count as u64 > *max) {
-        out.add(path.too_many(count, max), true);
+        out.add(path.too_many(count, max), BLOCKS_RULES);
     }
     if let Some(min) = bounds.min.filter(|min| (count as u64) < *min) {
-        out.add(invalid_in_body(path, value, format_args!("should have at least {min} {noun}")), false);
+        out.add(invalid_in_body(path, value, format_args!("should have at least {min} {noun}")), ALLOWS_RULES);
     }
 }
 
@@ -202,18 +201,18 @@ fn check_number(
         && (number < min || is_exclusive && number <= min)
     {
         let or_equal = if is_exclusive { "" } else { " or equal to" };
-        out.add(invalid_in_body(path, value, format_args!("should be greater than{or_equal} {min}")), false);
+        out.add(invalid_in_body(path, value, format_args!("should be greater than{or_equal} {min}")), ALLOWS_RULES);
     }
     if let Some((max, is_exclusive)) = checks.maximum
         && (number > max || is_exclusive && number >= max)
     {
         let or_equal = if is_exclusive { "" } else { " or equal to" };
-        out.add(invalid_in_body(path, value, format_args!("should be less than{or_equal} {max}")), false);
+        out.add(invalid_in_body(path, value, format_args!("should be less than{or_equal} {max}")), ALLOWS_RULES);
     }
     if let Some(factor) = checks.multiple_of
         && violates_multiple_of(number, factor)
     {
-        out.add(invalid_in_body(path, value, format_args!("should be a multiple of {factor}")), false);
+        out.add(invalid_in_body(path, value, format_args!("should be a multiple of {factor}")), ALLOWS_RULES);
     }
     let (min, max) = match checks.format.as_deref() {
         Some("int32") => (f64::from(i32::MIN), f64::from(i32::MAX)),
@@ -223,7 +222,7 @@ fn check_number(
     if number < min || number > max {
         let (ty, format) = (schema.ty.map_or("", Type::name), checks.format.as_deref().unwrap_or_default());
         let text = format!("Checked value must be of type {ty} with format {format} in {path}");
-        out.add(path.invalid(DisplayValue(value), text), false);
+        out.add(path.invalid(DisplayValue(value), text), ALLOWS_RULES);
     }
 }
 
@@ -247,7 +246,7 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
     if let [first, ..] = &checks.any_of[..]
         && !checks.any_of.iter().any(passes)
     {
-        out.add(error("must validate at least one schema (anyOf)"), false);
+        out.add(error("must validate at least one schema (anyOf)"), ALLOWS_RULES);
         validate(first, value, None, path, out);
     }
     if let [first, ..] = &checks.one_of[..] {
@@ -258,14 +257,14 @@ fn check_combinations(checks: &ValueValidation, value: Json<'_>, path: &Path<'_>
             _ => Some(format!("Found {valid_count} valid alternatives")),
         };
         if let Some(mismatch_detail) = mismatch_detail {
-            out.add(error(&format!("must validate one and only one schema (oneOf). {mismatch_detail}")), false);
+            out.add(error(&format!("must validate one and only one schema (oneOf). {mismatch_detail}")), ALLOWS_RULES);
         }
         if valid_count == 0 {
             validate(first, value, None, path, out);
         }
     }
     if checks.not.as_deref().is_some_and(passes) {
-        out.add(error("must not validate the schema (not)"), false);
+        out.add(error("must not validate the schema (not)"), ALLOWS_RULES);
     }
 }
 
@@ -279,7 +278,7 @@ fn check_all_of(schemas: &[Schema], value: Json<'_>, path: &Path<'_>, out: &mut 
     if valid_count < schemas.len() {
         let suffix = if valid_count == 0 { ". None validated" } else { "" };
         let text = format!("{:?} must validate all the schemas (allOf){suffix}", path.to_string());
-        out.add(path.invalid_without_value(text), false);
+        out.add(path.invalid_without_value(text), ALLOWS_RULES);
     }
 }
 
@@ -293,7 +292,7 @@ fn check_fields(
     let required = schema.value_validation().map_or(&[][..], |checks| &checks.required);
     for name in required.iter().filter(|name| object.field(name).is_none()) {
         if !out.is_full() {
-            out.add(path.field(name).required(""), true);
+            out.add(path.field(name).required(""), BLOCKS_RULES);
         }
     }
     for (name, value) in object.fields() {
@@ -411,7 +410,7 @@ fn find_duplicate_items(
         if !seen.contains(&identity) {
             seen.insert(identity);
         } else if !out.is_full() {
-            out.add(path.index(index).duplicate(identity), false);
+            out.add(path.index(index).duplicate(identity), ALLOWS_RULES);
         }
     }
 }

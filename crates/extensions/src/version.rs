@@ -14,6 +14,9 @@ use smol_str::SmolStr;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+/// A version's schema describes a whole resource, which has `apiVersion`, `kind` and `metadata`.
+const IS_RESOURCE: bool = true;
+
 /// One version of a custom resource, with the stored CustomResourceDefinition that declares it.
 pub struct Version {
     /// The definition's JSON, shared with the watch cache. It is parsed on demand, since most definitions in a cluster
@@ -109,7 +112,7 @@ impl Version {
             let schema = declared.pointer("/schema/openAPIV3Schema").map(Schema::parse);
             // A definition from an old cluster may lack a schema, in which case all fields are kept.
             let schema = schema.unwrap_or_else(|| Schema { preserve_unknown_fields: true, ..Schema::default() });
-            CompiledSchema { rules: Rules::compile(&schema, true), schema }
+            CompiledSchema { rules: Rules::compile(&schema, IS_RESOURCE), schema }
         })
     }
 
@@ -124,10 +127,10 @@ impl Version {
 
 impl CustomVersion for Version {
     fn node(&self) -> &SchemaNode {
-        self.node.get_or_init(|| schema_node(&self.compiled().schema, true))
+        self.node.get_or_init(|| schema_node(&self.compiled().schema, IS_RESOURCE))
     }
     fn prune(&self, obj: &mut Value, report: &mut dyn FnMut(&str)) {
-        prune(&self.compiled().schema, obj, true, report);
+        prune(&self.compiled().schema, obj, IS_RESOURCE, report);
     }
     fn set_defaults(&self, obj: &mut Value) {
         set_defaults(&self.compiled().schema, obj);

@@ -81,7 +81,7 @@ impl TestedRule {
 fn rules_of_real_definitions_match_kubernetes() {
     let (mut schema, mut rule, mut rule_source) = (Value::Null, None, "");
     let mut failures = Vec::new();
-    let parse = |rule_source: &str| serde_json::from_str::<Value>(rule_source).expect(rule_source);
+    let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {

@@ -166,6 +166,7 @@ fn shape(result: &str) -> String {
 /// Returns the resident memory of this process in bytes.
 fn resident_memory() -> u64 {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    // The second field is the number of resident pages, which have 4 KiB each.
     statm.split_whitespace().nth(1).and_then(|n| n.parse::<u64>().ok()).unwrap_or_default() * 4096
 }
 

@@ -132,8 +132,8 @@ fn nested_value(levels: usize) -> Value {
 /// Applies one to four mutations to a JSON value. Parts of `other` may be spliced in.
 pub fn tree(tree: &mut Value, other: &Value, random: &mut Random) {
     for _ in 0..=random.below(4) {
-        let index = random.below(count_nodes(tree));
-        if let Some(node) = nth_node(tree, &mut { index }) {
+        let mut index = random.below(count_nodes(tree));
+        if let Some(node) = nth_node(tree, &mut index) {
             mutate_node(node, other, random);
         }
     }
@@ -163,8 +163,8 @@ fn nth_node<'t>(tree: &'t mut Value, n: &mut usize) -> Option<&'t mut Value> {
 fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
     let subtree_of_other = |random: &mut Random| {
         let mut other = other.clone();
-        let index = random.below(count_nodes(&other));
-        nth_node(&mut other, &mut { index }).map(Value::take).unwrap_or_default()
+        let mut index = random.below(count_nodes(&other));
+        nth_node(&mut other, &mut index).map(Value::take).unwrap_or_default()
     };
     match (random.below(4), node) {
         (0, node) => *node = random_value(random),

@@ -97,6 +97,7 @@ pub fn parse_webhooks(configuration: &Value) -> Vec<WebhookSpec> {
 impl WebhookSpec {
     fn parse(configuration: &str, hook: &Value) -> Self {
         let seconds = hook["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECONDS);
+        let has_params = false;
         Self {
             configuration: configuration.to_owned(),
             name: text(hook, "name").to_owned(),
@@ -106,7 +107,7 @@ impl WebhookSpec {
             matches: MatchResources::parse(hook, "rules"),
             reinvoke_if_needed: hook["reinvocationPolicy"] == "IfNeeded",
             supports_dry_run: matches!(text(hook, "sideEffects"), "None" | "NoneOnDryRun"),
-            conditions: Conditions::parse(list(hook, "matchConditions"), false),
+            conditions: Conditions::parse(list(hook, "matchConditions"), has_params),
         }
     }
 }

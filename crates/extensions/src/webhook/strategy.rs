@@ -104,7 +104,8 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     for (index, rule) in list(hook, "rules").iter().enumerate() {
         check_rule(rule, &rules_path.index(index), causes);
     }
-    check_conditions(list(hook, "matchConditions"), false, &path.field("matchConditions"), causes);
+    let has_params = false;
+    check_conditions(list(hook, "matchConditions"), has_params, &path.field("matchConditions"), causes);
 }
 
 fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {

@@ -56,9 +56,10 @@ async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
     let sandboxes = sandboxes?;
     let rate = sandboxes.len() as f64 / start.elapsed().as_secs_f64();
     stream::iter(&sandboxes).map(|s| client.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
-    let step_median = |i: usize| median_millis(sequential_times.iter().map(|step_times| step_times[i]).collect());
+    let median = |i: usize| median_millis(sequential_times.iter().map(|step_times| step_times[i]).collect());
     let total = median_millis(sequential_times.iter().map(|step_times| step_times.iter().sum()).collect());
-    let results = json!({ "sandbox": step_median(0), "create": step_median(1), "start": step_median(2), "whole": total, "rate": rate });
+    let results =
+        json!({ "sandbox": median(0), "create": median(1), "start": median(2), "whole": total, "rate": rate });
     println!("{results}");
     Ok(())
 }

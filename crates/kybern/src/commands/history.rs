@@ -109,13 +109,13 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
 
 /// Appends an item from the API server's history response. The item must be older than all of `states`.
 fn add_state(states: &mut Vec<PastState>, item: &Value) {
-    let revision = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
+    let revision: u64 = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
     let until = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
     let event_type = tree::text(item, "type");
     let object = (event_type != "DELETED").then(|| item["object"].clone());
     states.push(PastState { revision, until, object });
     if event_type == "ADDED" {
-        let before = u64::saturating_sub(revision, 1);
+        let before = revision.saturating_sub(1);
         states.push(PastState { revision: before, until: before, object: None });
     }
 }
@@ -249,16 +249,34 @@ mod tests {
             add_state(&mut recent, &item);
         }
         let states = merge(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
+        const ABSENT: u64 = 0;
+        const UNKNOWN: u64 = 1;
+        // Returns the revision of the snapshot that has the object, or else the object's resource version.
         let find = |revision| match find_revision(&states, revision) {
             Ok(object) => {
                 let version = tree::text(object, "metadata.resourceVersion").parse().ok();
                 object["from"].as_u64().or(version).unwrap()
             }
-            Err(error) if error.to_string().contains("did not exist") => 0,
-            Err(_) => 1,
+            Err(error) if error.to_string().contains("did not exist") => ABSENT,
+            Err(_) => UNKNOWN,
         };
-        let cases = [(99, 50), (50, 50), (49, 40), (40, 40), (39, 0), (30, 0), (29, 20), (20, 20), (19, 1), (15, 15)];
-        for (revision, expected) in cases.into_iter().chain([(10, 15), (9, 1), (6, 6), (4, 1)]) {
+        let cases = [
+            (99, 50),
+            (50, 50),
+            (49, 40),
+            (40, 40),
+            (39, ABSENT),
+            (30, ABSENT),
+            (29, 20),
+            (20, 20),
+            (19, UNKNOWN),
+            (15, 15),
+            (10, 15),
+            (9, UNKNOWN),
+            (6, 6),
+            (4, UNKNOWN),
+        ];
+        for (revision, expected) in cases {
             assert_eq!(find(revision), expected, "{revision}");
         }
     }

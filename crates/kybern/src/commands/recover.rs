@@ -137,8 +137,9 @@ fn describe_data_age(last_entry: LogPosition, renewed: Option<Timestamp>, now: T
 /// Returns the time of the latest Lease renewal. Nodes renew their Leases constantly, so this time shows how old the
 /// data is.
 fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
-    let keys = Keys::new("coordination.k8s.io", "leases", true);
-    let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), 0);
+    let (namespaced, no_limit) = (true, 0);
+    let keys = Keys::new("coordination.k8s.io", "leases", namespaced);
+    let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), no_limit);
     let renew_times = leases.iter().filter_map(|row| {
         let lease: Value = serde_json::from_slice(&row.value).ok()?;
         time::parse(lease["spec"]["renewTime"].as_str()?)

@@ -62,11 +62,13 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
 
 /// Returns a query for a name's IPv4 address, without the leading transaction ID.
 fn build_query(name: &str) -> Vec<u8> {
+    // The header: the flag "recursion desired", one question, and no records.
     let mut out = vec![1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.').filter(|l| !l.is_empty()) {
         out.push(u8::try_from(label.len()).unwrap_or(63));
         out.extend(label.bytes());
     }
+    // The end of the name, type A and class IN.
     out.extend([0, 0, 1, 0, 1]);
     out
 }
