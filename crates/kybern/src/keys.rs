@@ -40,8 +40,8 @@ fn load_with_envelope(data_dir: &Path) -> Result<Option<(ClusterKeys, Option<Env
     let error_context = || format!("cannot use the keys in {}", dir.display());
     let stored = ClusterKeys::load(&dir).map_err(|error| match error {
         Error::Read { .. } => anyhow!(error).context(error_context()),
-        damage => anyhow!(
-            "keys.json in {} is damaged ({damage}); copy it from another server, or restore a snapshot",
+        damage_error => anyhow!(
+            "keys.json in {} is damaged ({damage_error}); copy it from another server, or restore a snapshot",
             dir.display()
         ),
     });
@@ -107,9 +107,9 @@ impl KeyStore {
     /// # Errors
     /// Fails if the service or the file system returns an error.
     pub async fn encrypt(&self, kms: &Kms) -> Result<()> {
-        let id = kms.key_id().await?;
+        let current_key_id = kms.key_id().await?;
         let is_current = |stored_envelope: &Envelope| {
-            stored_envelope.wrapped.endpoint == kms.endpoint() && stored_envelope.wrapped.key_id == id
+            stored_envelope.wrapped.endpoint == kms.endpoint() && stored_envelope.wrapped.key_id == current_key_id
         };
         if self.saved.lock().envelope.as_ref().is_some_and(is_current) {
             return Ok(());

@@ -32,8 +32,11 @@ impl Kms {
         if !endpoint.starts_with("unix:///") {
             bail!("{endpoint}: must have the form unix:///PATH, with the path of the service's socket");
         }
-        let channel = Endpoint::from_shared(endpoint.to_owned())?.timeout(timeout).connect_timeout(timeout);
-        Ok(Self { endpoint: endpoint.to_owned(), client: KeyManagementServiceClient::new(channel.connect_lazy()) })
+        let channel_endpoint = Endpoint::from_shared(endpoint.to_owned())?.timeout(timeout).connect_timeout(timeout);
+        Ok(Self {
+            endpoint: endpoint.to_owned(),
+            client: KeyManagementServiceClient::new(channel_endpoint.connect_lazy()),
+        })
     }
 
     /// Returns the service's address.

@@ -119,9 +119,9 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     if !update_config(&mut config, keys, now)? {
         return Ok(false);
     }
-    let mode = std::fs::metadata(path)?.permissions();
+    let permissions = std::fs::metadata(path)?.permissions();
     write_private(path, serde_saphyr::to_string(&config)?.as_bytes(), false)?;
-    std::fs::set_permissions(path, mode)?;
+    std::fs::set_permissions(path, permissions)?;
     tracing::info!(path = %path.display(), "renewed the kubeconfig");
     Ok(true)
 }
@@ -167,8 +167,9 @@ fn current_cluster(config: &mut Value) -> Option<(Value, &mut Value)> {
 
 /// Returns true if one of the certificates in `pem` is a current or former server CA of this cluster.
 fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
-    let is_cluster_ca =
-        |c: &rustls::pki_types::CertificateDer<'_>| keys.is_current_or_former_server_ca(&pki::fingerprint(c));
+    let is_cluster_ca = |certificate: &rustls::pki_types::CertificateDer<'_>| {
+        keys.is_current_or_former_server_ca(&pki::fingerprint(certificate))
+    };
     pki::certificates(pem).is_ok_and(|list| list.iter().any(is_cluster_ca))
 }
 
@@ -194,11 +195,12 @@ fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Resu
 
 /// Returns true if a certificate must be replaced. The last certificate of its chain is the CA that signed it.
 fn needs_renewal(chain: &str, keys: &ClusterKeys, now: Timestamp) -> bool {
-    let Ok(list) = pki::certificates(chain) else { return false };
-    let signed_by_current_ca = list.last().is_some_and(|ca| ca == keys.client_ca.der());
-    let validity = list.first().and_then(|leaf| pki::validity(leaf).ok());
-    // `now` is before `from` if the clock has been set back since the certificate was issued.
-    !signed_by_current_ca || validity.is_some_and(|(from, until)| now < from || renew_at(from, until) <= now)
+    let Ok(certificates) = pki::certificates(chain) else { return false };
+    let signed_by_current_ca = certificates.last().is_some_and(|ca| ca == keys.client_ca.der());
+    let validity = certificates.first().and_then(|leaf| pki::validity(leaf).ok());
+    // `now` is before `not_before` if the clock has been set back since the certificate was issued.
+    !signed_by_current_ca
+        || validity.is_some_and(|(not_before, not_after)| now < not_before || renew_at(not_before, not_after) <= now)
 }
 
 fn named_entry<'a>(config: &'a mut Value, list: &str, name: &str) -> Option<&'a mut Value> {
@@ -266,9 +268,11 @@ mod tests {
     fn only_the_kubeconfig_of_a_previous_cluster_at_this_address_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
-        let (keys, other) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
+        let (keys, other_keys) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
         retire_previous(&path, "https://h:1", &keys).expect("a missing file is not an error");
-        for (owner, address, is_kept) in [(&keys, "h:1", true), (&other, "elsewhere:1", true), (&other, "h:1", false)] {
+        for (owner, address, is_kept) in
+            [(&keys, "h:1", true), (&other_keys, "elsewhere:1", true), (&other_keys, "h:1", false)]
+        {
             create(&path, "c", &format!("https://{address}"), owner, at(0)).unwrap();
             retire_previous(&path, "https://h:1", &keys).unwrap();
             assert_eq!(path.exists(), is_kept, "{address}");
@@ -287,8 +291,8 @@ mod tests {
         let (a, b) = (a.display(), b.display());
         assert_eq!(server(&format!("{a}:{b}")).unwrap(), "https://a:1");
         assert_eq!(server(&format!("/nonexistent:{b}:")).unwrap(), "https://b:1");
-        let missing = format!("{:#}", server("/nonexistent:/neither").unwrap_err());
-        assert!(missing.contains("/nonexistent"), "{missing}");
+        let error = format!("{:#}", server("/nonexistent:/neither").unwrap_err());
+        assert!(error.contains("/nonexistent"), "{error}");
         assert_eq!("".parse(), Ok(KubeconfigPaths(vec![DEFAULT_PATH.into()])), "an empty KUBECONFIG counts as unset");
     }
 
@@ -296,8 +300,8 @@ mod tests {
     fn other_clusters_and_other_entries_are_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
-        let (keys, other) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
-        create(&path, "c", "https://h:1", &other, at(0)).unwrap();
+        let (keys, other_keys) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
+        create(&path, "c", "https://h:1", &other_keys, at(0)).unwrap();
         let before = std::fs::read_to_string(&path).unwrap();
         assert!(!renew(&path, &keys, at(5 * YEAR)).unwrap(), "the file belongs to another cluster");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), before);

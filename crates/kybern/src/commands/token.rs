@@ -44,14 +44,14 @@ fn list(kubeconfig: &KubeconfigPaths) -> Result<Vec<TokenInfo>> {
 fn delete(tokens: &[String], kubeconfig: &KubeconfigPaths) -> Result<()> {
     // Ignore errors: the list is only needed for a warning, and a user may be allowed to delete Secrets but not to list
     // them.
-    let existing = list(kubeconfig).unwrap_or_default();
+    let existing_tokens = list(kubeconfig).unwrap_or_default();
     for token in tokens {
         let id = token_id(token);
         let name = format!("{SECRET_PREFIX}{id}");
-        let result = send(kubeconfig, &target(name), Write::Delete(Bytes::new()));
+        let result = send(kubeconfig, &secret_target(name), Write::Delete(Bytes::new()));
         result.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
         println!("deleted token {id}");
-        if let Some(flag) = existing.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
+        if let Some(flag) = existing_tokens.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
             eprintln!(
                 "warning: the first server recreates token {id} as long as its {flag} is set to this token; to revoke \
                  it permanently, remove the setting, restart that server, and check `kybern token list`"
@@ -70,7 +70,7 @@ fn create(role: &str, ttl: &str, data_dir: &Path, kubeconfig: &KubeconfigPaths) 
     let expires = expiry(SystemClock::default().now(), ttl)?;
     let token = JoinToken::generate(load_keys(data_dir)?.server_ca.der())?;
     let secret = token.to_secret(role, Some(expires), "created by kybern token create");
-    let result = send(kubeconfig, &target(String::new()), Write::Create(secret.to_string().into()));
+    let result = send(kubeconfig, &secret_target(String::new()), Write::Create(secret.to_string().into()));
     result.context("cannot create the token")?;
     println!("{token}");
     Ok(())
@@ -80,7 +80,7 @@ fn secrets() -> Resource {
     Resource::new("", "v1", "secrets")
 }
 
-fn target(name: String) -> Target {
+fn secret_target(name: String) -> Target {
     let (resource, namespace) = (secrets(), NAMESPACE.to_owned());
     Target { resource, namespace, name, subresource: String::new(), query: Vec::new(), term: 0 }
 }
@@ -103,7 +103,7 @@ struct TokenInfo {
 impl TokenInfo {
     /// Reads a Secret. Returns `None` if it is not a join token.
     fn from_secret(secret: &Value) -> Option<Self> {
-        let text = |key: &str| {
+        let decode_field = |key: &str| {
             let bytes = STANDARD.decode(secret["data"][key].as_str()?).ok()?;
             // Descriptions may contain control characters, which a terminal would interpret.
             Some(String::from_utf8(bytes).ok()?.replace(char::is_control, ""))
@@ -111,20 +111,25 @@ impl TokenInfo {
         if secret["type"] != SECRET_TYPE {
             return None;
         }
-        let groups = text("auth-extra-groups").unwrap_or_default();
+        let groups = decode_field("auth-extra-groups").unwrap_or_default();
         let has_role = |role: &Role| groups.split(',').any(|group| group == role.group());
         let role = match [Role::Server, Role::Agent].into_iter().find(has_role) {
             Some(Role::Server) => "server",
             Some(Role::Agent) => "agent",
             None => "other",
         };
-        let expires = match text("expiration") {
+        let expires = match decode_field("expiration") {
             Some(expiration) => {
                 expiration.split_once('.').map_or(expiration.clone(), |(seconds, _)| format!("{seconds}Z"))
             }
             None => NEVER.to_owned(),
         };
-        Some(Self { id: text("token-id")?, role, expires, description: text("description").unwrap_or_default() })
+        Some(Self {
+            id: decode_field("token-id")?,
+            role,
+            expires,
+            description: decode_field("description").unwrap_or_default(),
+        })
     }
 
     /// If this token was configured with a flag on the first server, returns that flag. Such tokens can be recognised

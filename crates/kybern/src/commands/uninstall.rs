@@ -24,9 +24,9 @@ use std::process::Command;
 /// The directories that may contain systemd units.
 const UNIT_DIRS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 /// The list of installed files that `install.sh` writes, relative to the installation prefix (the parent of `bin`).
-const FILE_LIST: &str = "share/kybern/files";
+const INSTALLED_FILES_LIST: &str = "share/kybern/files";
 /// A directory with this name is assumed to contain only Kybern's files.
-const OWN_DIR: &str = "kybern";
+const KYBERN_DIR_NAME: &str = "kybern";
 /// The subdirectory of the default data and run directories that holds the dev clusters.
 const DEV_DIR: &str = "dev";
 
@@ -124,12 +124,12 @@ fn stop_services() {
 
 /// Fails if a server or an agent is still running. Processes in other PID namespaces are ignored.
 fn check_stopped() -> Result<()> {
-    let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
-    let own_namespace = namespace(Path::new("/proc/self"));
+    let pid_namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
+    let own_namespace = pid_namespace(Path::new("/proc/self"));
     for entry in fs::read_dir("/proc")?.flatten() {
-        let Ok(command) = fs::read(entry.path().join("cmdline")) else { continue };
-        if let Some(role) = find_role(&command)
-            && namespace(&entry.path()) == own_namespace
+        let Ok(command_line) = fs::read(entry.path().join("cmdline")) else { continue };
+        if let Some(role) = find_role(&command_line)
+            && pid_namespace(&entry.path()) == own_namespace
         {
             let pid = entry.file_name();
             bail!(
@@ -141,12 +141,12 @@ fn check_stopped() -> Result<()> {
     Ok(())
 }
 
-/// Returns the role (`server` or `agent`) that a process runs, if any. `command` is its /proc/PID/cmdline.
-fn find_role(command: &[u8]) -> Option<&'static str> {
-    let mut words = command.split(|byte| *byte == 0);
+/// Returns the role (`server` or `agent`) that a process runs, if any. `command_line` is its /proc/PID/cmdline.
+fn find_role(command_line: &[u8]) -> Option<&'static str> {
+    let mut words = command_line.split(|byte| *byte == 0);
     let program = words.next()?.rsplit(|byte| *byte == b'/').next()?;
-    let word = words.next().filter(|_| program == b"kybern")?;
-    ROLES.into_iter().find(|role| role.as_bytes() == word).filter(|_| !is_server_subcommand(command))
+    let subcommand = words.next().filter(|_| program == b"kybern")?;
+    ROLES.into_iter().find(|role| role.as_bytes() == subcommand).filter(|_| !is_server_subcommand(command_line))
 }
 
 /// Returns true for a command line such as `kybern server list`, which does not run a server.
@@ -161,8 +161,8 @@ async fn remove_node(node: &AgentConfig) -> Result<()> {
     let paths = Paths::new(&node.data_dir, &node.run_dir).with_kubelet_dir(&node.kubelet_root_dir);
     teardown(&paths, &format!("/{}", node.cgroup_root.trim_matches('/'))).await?;
     cni::unpublish_network(&paths.cni())?;
-    let dns: Vec<IpAddr> = node.service_cidr.addresses_at(SERVICE_IP_INDEX).collect();
-    remove_network(&dns).await.context("cannot remove the pod network")
+    let dns_addresses: Vec<IpAddr> = node.service_cidr.addresses_at(SERVICE_IP_INDEX).collect();
+    remove_network(&dns_addresses).await.context("cannot remove the pod network")
 }
 
 /// Removes a directory and its content. For a symbolic link, removes both the link and its target.
@@ -182,7 +182,7 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
-    let is_kybern_only = directory.file_name().is_some_and(|name| name == OWN_DIR);
+    let is_kybern_only = directory.file_name().is_some_and(|name| name == KYBERN_DIR_NAME);
     let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
     let mut created_names = own_entries(directory);
     if is_run_dir {
@@ -208,8 +208,8 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
         let is_directory = fs::symlink_metadata(&entry).is_ok_and(|metadata| metadata.is_dir());
         check_removal(&entry, if is_directory { fs::remove_dir_all(&entry) } else { fs::remove_file(&entry) })?;
     }
-    for foreign in role_entries.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
-        println!("{} is still there: Kybern did not create it", foreign.display());
+    for foreign_entry in role_entries.iter().map(|name| directory.join(name)).filter(|entry| entry.exists()) {
+        println!("{} is still there: Kybern did not create it", foreign_entry.display());
     }
     // These calls fail, as intended, if a directory still contains other files or is a mount point.
     let _ = fs::remove_dir(directory.join(DEV_DIR));
@@ -236,9 +236,9 @@ fn remove_program() -> Result<()> {
         if !purge_status.success() {
             bail!("the data was removed, but not the package; run `apt-get purge kybern`");
         }
-        remove_staged(&program)?;
-    } else if let Some(list) = file_list(&program) {
-        remove_listed(&list)?;
+        remove_staged_file(&program)?;
+    } else if let Some(list) = find_installed_files_list(&program) {
+        remove_listed_files(&list)?;
         let _ = Command::new("systemctl").arg("daemon-reload").output();
     } else {
         println!("the program itself is still there: {}", program.display());
@@ -247,24 +247,24 @@ fn remove_program() -> Result<()> {
     Ok(())
 }
 
-fn file_list(program: &Path) -> Option<PathBuf> {
-    let list = program.parent()?.parent()?.join(FILE_LIST);
+fn find_installed_files_list(program: &Path) -> Option<PathBuf> {
+    let list = program.parent()?.parent()?.join(INSTALLED_FILES_LIST);
     list.is_file().then_some(list)
 }
 
 /// Removes the files that are named in the file `list`, and then `list` itself and its directory.
-fn remove_listed(list: &Path) -> Result<()> {
+fn remove_listed_files(list: &Path) -> Result<()> {
     let files = fs::read_to_string(list).with_context(|| format!("cannot read {}", list.display()))?;
     for file in files.lines().map(Path::new).filter(|file| file.is_absolute()) {
         check_removal(file, fs::remove_file(file))?;
-        remove_staged(file)?;
+        remove_staged_file(file)?;
     }
     check_removal(list, fs::remove_file(list))?;
     list.parent().map_or(Ok(()), |directory| check_removal(directory, fs::remove_dir(directory)))
 }
 
 /// Removes the `.new` file that an upgrade leaves behind if a power failure interrupts it.
-fn remove_staged(file: &Path) -> Result<()> {
+fn remove_staged_file(file: &Path) -> Result<()> {
     let staged = PathBuf::from(format!("{}.new", file.display()));
     check_removal(&staged, fs::remove_file(&staged))
 }
@@ -274,7 +274,7 @@ mod tests {
     use super::*;
     use crate::config::data_dir::record_own_entries;
 
-    fn create(directory: &Path, files: &[&str]) {
+    fn create_files(directory: &Path, files: &[&str]) {
         for file in files.iter().map(|file| directory.join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "").unwrap();
@@ -295,18 +295,18 @@ mod tests {
     fn foreign_entries_are_kept_even_if_kybern_uses_the_same_names() {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
-        create(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
+        create_files(&data, &["images/photo.jpg", "logs/web.log", "snapshots/monday"]);
         assert_eq!(remove_and_list(&data), "images logs snapshots", "Kybern has never run");
-        create(&data, &["server/manifests/web.yaml"]);
+        create_files(&data, &["server/manifests/web.yaml"]);
         // Simulate two starts of Kybern. The second one changes nothing.
         for _ in 0..2 {
             record_own_entries("server", &data).unwrap();
             record_own_entries("agent", &data).unwrap();
-            create(&data, &["server/store/log", "agent/server-ca.crt", "storage/volume", "containerd/meta.db"]);
+            create_files(&data, &["server/store/log", "agent/server-ca.crt", "storage/volume", "containerd/meta.db"]);
         }
         assert_eq!(remove_and_list(&data), "images logs snapshots");
         record_own_entries("server", &data).unwrap();
-        create(&data, &["server/store/log", "storage/backup"]);
+        create_files(&data, &["server/store/log", "storage/backup"]);
         assert_eq!(remove_and_list(&data), "images logs snapshots storage", "only agents create storage");
     }
 
@@ -314,16 +314,16 @@ mod tests {
     fn foreign_entries_in_a_shared_run_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
         let run_dir = home.path().join("run");
-        let foreign = ["containerd/containerd.sock", "cni/dhcp.sock"];
-        create(&run_dir, &foreign);
+        let foreign_files = ["containerd/containerd.sock", "cni/dhcp.sock"];
+        create_files(&run_dir, &foreign_files);
         for has_agent_run in [false, true] {
             if has_agent_run {
                 RUN_ENTRIES.record(&run_dir).unwrap();
-                create(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
+                create_files(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
             }
             remove_directory(&run_dir, true).unwrap();
-            assert!(foreign.iter().all(|file| run_dir.join(file).exists()));
-            assert_eq!(fs::read_dir(&run_dir).unwrap().count(), foreign.len());
+            assert!(foreign_files.iter().all(|file| run_dir.join(file).exists()));
+            assert_eq!(fs::read_dir(&run_dir).unwrap().count(), foreign_files.len());
         }
     }
 
@@ -332,7 +332,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let data = home.path().join("data");
         for is_upgraded in [false, true] {
-            create(&data, &["server/store/log", "agent/server-ca.crt", "images/web.tar", "logs/pod", "pki/node.pem"]);
+            create_files(
+                &data,
+                &["server/store/log", "agent/server-ca.crt", "images/web.tar", "logs/pod", "pki/node.pem"],
+            );
             if is_upgraded {
                 record_own_entries("server", &data).unwrap();
                 record_own_entries("agent", &data).unwrap();
@@ -356,36 +359,37 @@ mod tests {
     #[test]
     fn foreign_files_in_a_shared_directory_are_kept() {
         let home = tempfile::tempdir().unwrap();
-        let (own, shared) = (home.path().join("kybern"), home.path().join("data"));
-        for directory in [&own, &shared] {
+        let (kybern_dir, shared_dir) = (home.path().join("kybern"), home.path().join("data"));
+        for directory in [&kybern_dir, &shared_dir] {
             fs::create_dir_all(directory.join("server/store")).unwrap();
-            create(directory, &["agent/server-ca.crt", "images.json"]);
+            create_files(directory, &["agent/server-ca.crt", "images.json"]);
             fs::write(directory.join("photo.jpg"), "").unwrap();
         }
         // The second time, there is nothing left to remove.
         for _ in 0..2 {
-            remove_directory(&own, false).unwrap();
-            remove_directory(&shared, false).unwrap();
+            remove_directory(&kybern_dir, false).unwrap();
+            remove_directory(&shared_dir, false).unwrap();
         }
-        assert!(!own.exists());
-        let remaining: Vec<_> = fs::read_dir(&shared).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert!(!kybern_dir.exists());
+        let remaining: Vec<_> = fs::read_dir(&shared_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(remaining, ["photo.jpg"]);
     }
 
     #[test]
     fn data_behind_symbolic_links_is_removed() {
         let home = tempfile::tempdir().unwrap();
-        let (link, own, shared) = (home.path().join("link"), home.path().join("disk/kybern"), home.path().join("disk"));
-        for target in [&own, &shared] {
+        let (link, kybern_dir, shared_dir) =
+            (home.path().join("link"), home.path().join("disk/kybern"), home.path().join("disk"));
+        for target in [&kybern_dir, &shared_dir] {
             for directory in ["server/store", "snapshots"] {
                 fs::create_dir_all(target.join(directory)).unwrap();
             }
-            fs::write(shared.join("photo.jpg"), "").unwrap();
+            fs::write(shared_dir.join("photo.jpg"), "").unwrap();
             std::os::unix::fs::symlink(target, &link).unwrap();
             remove_directory(&link, false).unwrap();
             assert!(fs::symlink_metadata(&link).is_err(), "the link is gone");
             assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
-            assert_eq!(fs::read_dir(&shared).unwrap().count(), 1, "only the photo is left");
+            assert_eq!(fs::read_dir(&shared_dir).unwrap().count(), 1, "only the photo is left");
         }
         std::os::unix::fs::symlink("/nonexistent", &link).unwrap();
         remove_directory(&link, false).unwrap();
@@ -396,17 +400,17 @@ mod tests {
     fn installed_files_are_removed() {
         let home = tempfile::tempdir().unwrap();
         let program = home.path().join("bin/kybern");
-        assert_eq!(file_list(&program), None);
+        assert_eq!(find_installed_files_list(&program), None);
         for directory in ["bin", "share/kybern"] {
             fs::create_dir_all(home.path().join(directory)).unwrap();
         }
         fs::write(&program, "").unwrap();
         fs::write(home.path().join("bin/kybern.new"), "").unwrap();
         fs::write(home.path().join("share/other"), "").unwrap();
-        let list = home.path().join(FILE_LIST);
+        let list = home.path().join(INSTALLED_FILES_LIST);
         fs::write(&list, format!("{}\n{}\nshare/other\n", program.display(), home.path().join("gone").display()))
             .unwrap();
-        remove_listed(&file_list(&program).unwrap()).unwrap();
+        remove_listed_files(&find_installed_files_list(&program).unwrap()).unwrap();
         let is_empty = |directory: &str| fs::read_dir(home.path().join(directory)).unwrap().next().is_none();
         assert!(is_empty("bin") && !home.path().join("share/kybern").exists() && !is_empty("share"));
     }

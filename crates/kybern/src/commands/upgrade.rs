@@ -204,21 +204,22 @@ impl Upgrade {
         loop {
             let mut hosts = self.find_servers().await?;
             hosts.extend_from_slice(&nodes);
-            let Some(next) = next_host(&hosts, &self.release.version)? else { break };
-            println!("upgrading {} to {}", next.describe(), self.release.version);
-            self.upgrade_host(next).await.with_context(|| next.describe())?;
-            let upgraded = nodes.iter_mut().filter(|node| next.role == HostRole::Node && node.name == next.name);
-            upgraded.for_each(|node| node.is_done = true);
+            let Some(host) = next_host(&hosts, &self.release.version)? else { break };
+            println!("upgrading {} to {}", host.describe(), self.release.version);
+            self.upgrade_host(host).await.with_context(|| host.describe())?;
+            let upgraded_nodes = nodes.iter_mut().filter(|node| host.role == HostRole::Node && node.name == host.name);
+            upgraded_nodes.for_each(|node| node.is_done = true);
         }
         if no_rollback_pending(&nodes) {
             self.raise_feature_level().await?;
         }
-        let remaining = nodes.iter().filter(|node| !node.is_done);
-        let remaining: Vec<String> = remaining.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
-        if !remaining.is_empty() {
+        let remaining_nodes = nodes.iter().filter(|node| !node.is_done);
+        let remaining_nodes: Vec<String> =
+            remaining_nodes.map(|node| format!("{} ({})", node.describe(), node.problem)).collect();
+        if !remaining_nodes.is_empty() {
             bail!(
                 "these nodes still have the old version: {}; run the command again once they are up",
-                remaining.join(", ")
+                remaining_nodes.join(", ")
             );
         }
         println!("all servers and nodes have version {}", self.release.version);
@@ -305,11 +306,11 @@ impl Upgrade {
         while offset < content.len() {
             let chunk = &content[offset..content.len().min(offset + PART_SIZE)];
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
-            let uploaded = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
-            if uploaded == offset {
+            let uploaded_bytes = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
+            if uploaded_bytes == offset {
                 bail!("it did not store the uploaded data");
             }
-            offset = uploaded;
+            offset = uploaded_bytes;
         }
         Ok(())
     }
@@ -385,15 +386,15 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
 }
 
 /// Fails unless the node's agent has reported Ready since the agent started. Until then, the Node still has the status
-/// that the old agent reported. `started` is the agent's start time, as a Unix timestamp in seconds.
-fn check_ready_since(node: &Value, started: i64) -> Result<()> {
+/// that the old agent reported. `agent_start_time` is the agent's start time, as a Unix timestamp in seconds.
+fn check_ready_since(node: &Value, agent_start_time: i64) -> Result<()> {
     if !is_ready(node) {
         bail!("it is not Ready");
     }
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready");
     let heartbeat_time = ready.and_then(|ready| ready["lastHeartbeatTime"].as_str()?.parse::<Timestamp>().ok());
-    if heartbeat_time.is_none_or(|heartbeat_time| heartbeat_time.as_second() < started) {
+    if heartbeat_time.is_none_or(|heartbeat_time| heartbeat_time.as_second() < agent_start_time) {
         bail!("it has not reported its status since its restart");
     }
     Ok(())

@@ -76,10 +76,10 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
             IpAddr::V6(_) => bail!("this machine has no IPv4 address; set one with --node-ip"),
         };
     };
-    let (first, second) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
+    let (ipv4, ipv6) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
     let context = || format!("--node-ip {node_ip}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
-    let second = second.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
-    Ok((first.trim().parse().with_context(context)?, second))
+    let ipv6 = ipv6.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
+    Ok((ipv4.trim().parse().with_context(context)?, ipv6))
 }
 
 pub(super) fn validate_vip(vip: Option<IpAddr>, node_ip: Ipv4Addr) -> Result<Option<IpAddr>> {

@@ -54,8 +54,8 @@ pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
             Some(component) => components.push(component),
             None => {
                 let known_names = COMPONENTS_BY_NAME.map(|(known_name, _)| known_name);
-                let similar = suggestion::closest(name, known_names).map(|name| format!("; did you mean {name}?"));
-                bail!("--disable {name}: must be one of {}{}", known_names.join(", "), similar.unwrap_or_default());
+                let hint = suggestion::closest(name, known_names).map(|name| format!("; did you mean {name}?"));
+                bail!("--disable {name}: must be one of {}{}", known_names.join(", "), hint.unwrap_or_default());
             }
         }
     }
@@ -87,8 +87,8 @@ pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
 }
 
 /// Returns the components for which a manifests directory has a file such as `traefik.yaml.skip`.
-pub(super) fn skipped_components(manifests: &Path) -> Vec<Component> {
-    let entries = std::fs::read_dir(manifests).into_iter().flatten().flatten();
+pub(super) fn skipped_components(manifests_dir: &Path) -> Vec<Component> {
+    let entries = std::fs::read_dir(manifests_dir).into_iter().flatten().flatten();
     let component = |file: std::fs::DirEntry| {
         let name = file.file_name().into_string().ok()?;
         let (component, _) = name.strip_suffix(SKIP_SUFFIX)?.rsplit_once('.')?;

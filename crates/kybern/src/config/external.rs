@@ -115,11 +115,11 @@ mod tests {
             error_text(with_webhook_ttl("-1s")).contains("negative")
                 && error_text(with_webhook_ttl("soon")).contains("must be a duration")
         );
-        let missing = ServerArgs {
+        let with_missing_file = ServerArgs {
             authentication_token_webhook_config_file: Some("/nonexistent".into()),
             ..ServerArgs::default()
         };
-        assert!(error_text(missing).contains("no such file"));
+        assert!(error_text(with_missing_file).contains("no such file"));
     }
 
     #[test]

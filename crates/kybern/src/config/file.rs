@@ -24,12 +24,12 @@ pub(super) struct ConfigFile {
 
 /// Returns the valid keys of the configuration file.
 pub fn file_keys() -> &'static [&'static str] {
-    static ROLES: LazyLock<[Command; 2]> = LazyLock::new(|| {
+    static ROLE_COMMANDS: LazyLock<[Command; 2]> = LazyLock::new(|| {
         [ServerArgs::augment_args(Command::new("server")), AgentArgs::augment_args(Command::new("agent"))]
     });
     static KEYS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
         let mut keys: Vec<&'static str> = Vec::new();
-        for key in ROLES.iter().flat_map(Command::get_arguments).filter_map(Arg::get_long) {
+        for key in ROLE_COMMANDS.iter().flat_map(Command::get_arguments).filter_map(Arg::get_long) {
             if key != "config" && !keys.contains(&key) {
                 keys.push(key);
             }

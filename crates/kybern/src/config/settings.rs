@@ -179,14 +179,14 @@ pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord
     let reloadable_keys =
         RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();
     let keys: BTreeSet<&String> = running.0.keys().chain(configured.0.keys()).collect();
-    let changed = keys.into_iter().filter(|key| running.0.get(*key) != configured.0.get(*key));
+    let changed_keys = keys.into_iter().filter(|key| running.0.get(*key) != configured.0.get(*key));
     let change = |key: &String| SettingChange {
         key: key.clone(),
         from: running.0.get(key).cloned(),
         to: configured.0.get(key).cloned(),
         is_reloadable: reloadable_keys.contains(&key.as_str()),
     };
-    changed.map(change).collect()
+    changed_keys.map(change).collect()
 }
 
 /// Returns the settings in effect after a reload: the configured values of reloadable keys, and the running values of
@@ -211,8 +211,8 @@ fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> O
         Some(ValueSource::EnvVariable) => Source::Variable,
         _ => Source::Default,
     };
-    let raw = matches.get_raw(id).into_iter().flatten().filter(|_| flag_source != Source::Default);
-    let mut values: Vec<String> = raw.map(|value| value.to_string_lossy().into_owned()).collect();
+    let raw_values = matches.get_raw(id).into_iter().flatten().filter(|_| flag_source != Source::Default);
+    let mut values: Vec<String> = raw_values.map(|value| value.to_string_lossy().into_owned()).collect();
     let is_list = matches!(arg.get_action(), ArgAction::Append);
     let mut source = flag_source;
     if let Some(value) = file.get(key).filter(|_| is_list || flag_source == Source::Default) {

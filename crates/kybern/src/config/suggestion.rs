@@ -8,9 +8,9 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     if word.len() > MAX_LENGTH {
         return None;
     }
-    let limit = (word.chars().count() / 3).max(1);
+    let max_distance = (word.chars().count() / 3).max(1);
     let distances = candidates.into_iter().map(|candidate| (distance(word, candidate), candidate));
-    distances.filter(|(distance, _)| *distance <= limit).min().map(|(_, candidate)| candidate)
+    distances.filter(|(distance, _)| *distance <= max_distance).min().map(|(_, candidate)| candidate)
 }
 
 /// Returns the edit distance: the number of insertions, deletions, substitutions and swaps of adjacent characters that
@@ -18,11 +18,11 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     let mut rows: Vec<Vec<usize>> = vec![(0..=to.len()).collect()];
-    for (i, a) in from.iter().enumerate() {
+    for (i, from_char) in from.iter().enumerate() {
         let mut row = vec![i + 1];
-        for (j, b) in to.iter().enumerate() {
-            let mut cost = (rows[i][j] + usize::from(a != b)).min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *a == to[j - 1] && from[i - 1] == *b {
+        for (j, to_char) in to.iter().enumerate() {
+            let mut cost = (rows[i][j] + usize::from(from_char != to_char)).min(rows[i][j + 1] + 1).min(row[j] + 1);
+            if i > 0 && j > 0 && *from_char == to[j - 1] && from[i - 1] == *to_char {
                 cost = cost.min(rows[i - 1][j - 1] + 1);
             }
             row.push(cost);

@@ -21,14 +21,14 @@ fn config_file_configures_logging_and_tracing() {
     std::fs::write(&path, "server: https://a:6443\ntoken: t\ndebug: true\notlp-endpoint: http://file:4317\n").unwrap();
     let node_ip = Some("10.0.0.1".to_owned());
     let args = ServerArgs { config: path.clone(), node_ip: node_ip.clone(), ..ServerArgs::default() };
-    let flag = Some("http://flag:4317".to_owned());
-    let with_flag = ServerConfig::resolve(ServerArgs { otlp_endpoint: flag.clone(), ..args.clone() });
+    let flag_endpoint = Some("http://flag:4317".to_owned());
+    let with_flag = ServerConfig::resolve(ServerArgs { otlp_endpoint: flag_endpoint.clone(), ..args.clone() });
     let server = ServerConfig::resolve(args);
     let agent = AgentConfig::resolve(AgentArgs { config: path.clone(), node_ip, ..AgentArgs::default() });
     std::fs::remove_file(&path).unwrap();
     let expected = TelemetryConfig { debug: true, otlp_endpoint: Some("http://file:4317".into()) };
     assert_eq!((server.unwrap().telemetry, agent.unwrap().telemetry), (expected.clone(), expected));
-    assert_eq!(with_flag.unwrap().telemetry.otlp_endpoint, flag);
+    assert_eq!(with_flag.unwrap().telemetry.otlp_endpoint, flag_endpoint);
 }
 
 #[test]
@@ -64,13 +64,13 @@ fn resource_manager_policies_come_from_flags_and_file() {
             ..cpu_args
         })
     };
-    let (policies, invalid) = (with_cpu_policy("static"), with_cpu_policy("fast"));
+    let (policies, invalid_result) = (with_cpu_policy("static"), with_cpu_policy("fast"));
     std::fs::remove_file(&path).unwrap();
     let policies = policies.unwrap().resource_managers;
     assert!(policies.static_cpus && policies.full_cores && !policies.static_memory);
     assert_eq!(policies.topology, TopologyPolicy::Restricted);
     assert_eq!(policies.reserved_memory[&0]["memory"], 1 << 30);
-    assert_eq!(invalid.unwrap_err().to_string(), "--cpu-manager-policy fast: must be one of none, static");
+    assert_eq!(invalid_result.unwrap_err().to_string(), "--cpu-manager-policy fast: must be one of none, static");
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn errors_name_the_flag_and_the_remedy() {
 #[test]
 fn invalid_scheduler_configuration_is_rejected_with_its_field_path() {
     let path = std::env::temp_dir().join(format!("kybern-scheduler-{}.yaml", std::process::id()));
-    let text = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
-    std::fs::write(&path, format!("{text}profiles: [{{schedulerName: packer}}]\n")).unwrap();
+    let header = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
+    std::fs::write(&path, format!("{header}profiles: [{{schedulerName: packer}}]\n")).unwrap();
     let args = || ServerArgs { kube_scheduler_config: Some(path.clone()), ..ServerArgs::default() };
     assert_ne!(server(args()).unwrap().scheduler, kybern_scheduler::Settings::default());
-    std::fs::write(&path, format!("{text}profiles: [{{percentageOfNodesToScore: 400}}]\n")).unwrap();
+    std::fs::write(&path, format!("{header}profiles: [{{percentageOfNodesToScore: 400}}]\n")).unwrap();
     let error = format!("{:#}", server(args()).unwrap_err());
     std::fs::remove_file(&path).unwrap();
     assert!(error.contains("profiles[0].percentageOfNodesToScore: Invalid value: 400"), "{error}");

@@ -77,10 +77,11 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
     dir.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
         .filter(|pid| *pid != own_pid)
         .filter(|pid| {
-            let proc = PathBuf::from(format!("/proc/{pid}"));
-            let read =
-                |file: &str| std::fs::read(proc.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-            std::fs::metadata(proc.join("ns/net")).is_ok_and(|metadata| netns_inodes.contains(&metadata.ino()))
+            let process_dir = PathBuf::from(format!("/proc/{pid}"));
+            let read = |file: &str| {
+                std::fs::read(process_dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            };
+            std::fs::metadata(process_dir.join("ns/net")).is_ok_and(|metadata| netns_inodes.contains(&metadata.ino()))
                 || read("cmdline").is_ok_and(|content| is_cluster_command(cluster, &content))
                 || read("cgroup").is_ok_and(|content| content.contains(&cgroup))
         })
@@ -91,10 +92,10 @@ fn find_processes(cluster: &Cluster) -> Vec<Pid> {
 /// Returns true if a command line (as in /proc) runs the cluster's daemon, one of its servers or agents, or the
 /// container runtime of one of its nodes. Other programs, such as kubectl or an editor, may have the cluster's files as
 /// arguments too, and must not match.
-fn is_cluster_command(cluster: &Cluster, command: &str) -> bool {
+fn is_cluster_command(cluster: &Cluster, command_line: &str) -> bool {
     let directories = [cluster.run_dir(), cluster.dir()];
     let is_cluster_path = |argument: &str| directories.iter().any(|dir| Path::new(argument).starts_with(dir));
-    let words: Vec<&str> = command.split_terminator('\0').collect();
+    let words: Vec<&str> = command_line.split_terminator('\0').collect();
     match words.as_slice() {
         [_, "dev", "daemon", "--name", name] => *name == cluster.name,
         [_, "server" | "agent", "--data-dir", data_dir, ..] => is_cluster_path(data_dir),

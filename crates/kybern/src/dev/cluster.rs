@@ -251,12 +251,12 @@ mod tests {
 
     #[test]
     fn clusters_have_separate_addresses() {
-        let a = Cluster::plan("dev", 3, 2, &[]).unwrap();
-        let b = Cluster::plan("two", 1, 1, std::slice::from_ref(&a)).unwrap();
-        assert_eq!(a.hosts.len(), 5);
-        assert_eq!(a.host("node-2").unwrap().address.to_string(), "10.89.0.22");
-        assert_eq!(b.host("server-1").unwrap().address.to_string(), "10.89.1.11");
-        assert_ne!(a.api_port, b.api_port);
+        let first = Cluster::plan("dev", 3, 2, &[]).unwrap();
+        let second = Cluster::plan("two", 1, 1, std::slice::from_ref(&first)).unwrap();
+        assert_eq!(first.hosts.len(), 5);
+        assert_eq!(first.host("node-2").unwrap().address.to_string(), "10.89.0.22");
+        assert_eq!(second.host("server-1").unwrap().address.to_string(), "10.89.1.11");
+        assert_ne!(first.api_port, second.api_port);
     }
 
     #[test]
@@ -265,7 +265,7 @@ mod tests {
             assert!(Cluster::plan(name, 3, 2, &[]).is_err(), "{name}");
         }
         assert!(Cluster::plan("dev", 0, 2, &[]).is_err());
-        let e = Cluster::plan("dev", 1, 0, &[]).unwrap().host("node-1").unwrap_err().to_string();
-        assert!(e.contains("server-1"), "{e}");
+        let error = Cluster::plan("dev", 1, 0, &[]).unwrap().host("node-1").unwrap_err().to_string();
+        assert!(error.contains("server-1"), "{error}");
     }
 }

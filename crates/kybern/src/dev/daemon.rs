@@ -104,11 +104,13 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let failures = Arc::<Failures>::default();
     let mut tasks = tokio::task::JoinSet::new();
     for host in &cluster.hosts {
-        let (tx, rx) = mpsc::channel::<HostCommand>(4);
-        hosts.insert(host.name.clone(), tx);
+        let (command_sender, command_receiver) = mpsc::channel::<HostCommand>(4);
+        hosts.insert(host.name.clone(), command_sender);
         let (host_cluster, host_spec) = (cluster.clone(), host.clone());
         let start_program: StartProgram = Box::new(move |offset| host::spawn(&host_cluster, &host_spec, offset));
-        tasks.spawn(HostRunner::new(&host.name, start_program, rx, failures.clone(), cancel.clone()).run());
+        tasks.spawn(
+            HostRunner::new(&host.name, start_program, command_receiver, failures.clone(), cancel.clone()).run(),
+        );
     }
     let hosts = Arc::new(hosts);
     let node_port_cluster = cluster.clone();
@@ -144,9 +146,9 @@ async fn serve(
     failures: Arc<Failures>,
     cancel: CancellationToken,
 ) {
-    let (read, mut write) = stream.into_split();
+    let (reader, mut writer) = stream.into_split();
     let mut line = String::new();
-    if BufReader::new(read).read_line(&mut line).await.is_err() {
+    if BufReader::new(reader).read_line(&mut line).await.is_err() {
         return;
     }
     let mut response = match serde_json::from_str::<Request>(&line) {
@@ -156,7 +158,7 @@ async fn serve(
     response.failures = failures.recent_counts();
     if let Ok(mut text) = serde_json::to_vec(&response) {
         text.push(b'\n');
-        let _ = write.write_all(&text).await;
+        let _ = writer.write_all(&text).await;
     }
 }
 
@@ -170,12 +172,12 @@ async fn handle_request(
         cancel.cancel();
         return response;
     }
-    for (name, tx) in hosts
+    for (name, command_sender) in hosts
         .iter()
         .filter(|(host_name, _)| request.host.as_ref().is_none_or(|requested_host| requested_host == *host_name))
     {
         let (reply, pid_receiver) = oneshot::channel();
-        if tx.send((request.op, request.clock_offset.clone(), reply)).await.is_ok() {
+        if command_sender.send((request.op, request.clock_offset.clone(), reply)).await.is_ok() {
             response.hosts.insert(name.clone(), pid_receiver.await.unwrap_or(0));
         }
     }
@@ -304,13 +306,13 @@ pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Resu
     let stream = UnixStream::connect(cluster.daemon_socket())
         .await
         .with_context(|| format!("cluster {} is not running; start it with `kybern dev create`", cluster.name))?;
-    let (read, mut write) = stream.into_split();
+    let (reader, mut writer) = stream.into_split();
     let clock_offset = std::env::var(clock::OFFSET_VARIABLE).ok();
     let mut text = serde_json::to_vec(&Request { op, host: host.map(str::to_owned), clock_offset })?;
     text.push(b'\n');
-    write.write_all(&text).await?;
+    writer.write_all(&text).await?;
     let mut line = String::new();
-    BufReader::new(read).read_line(&mut line).await?;
+    BufReader::new(reader).read_line(&mut line).await?;
     let response: Response = serde_json::from_str(&line).context("the daemon exited before it responded")?;
     if response.error.is_empty() { Ok(response) } else { Err(anyhow!(response.error)) }
 }

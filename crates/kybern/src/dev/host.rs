@@ -15,26 +15,26 @@ use tokio::process::{Child, Command};
 pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     let first_server_address = cluster.servers().next().map(|h| h.address.to_string()).unwrap_or_default();
     let mut args: Vec<String> = Vec::new();
-    let mut flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
-    flag("data-dir", cluster.host_dir(host).display().to_string());
-    flag("node-name", host.name.clone());
+    let mut add_flag = |name: &str, value: String| args.extend([format!("--{name}"), value]);
+    add_flag("data-dir", cluster.host_dir(host).display().to_string());
+    add_flag("node-name", host.name.clone());
     let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
-    flag("node-ip", format!("{}{ipv6}", host.address));
+    add_flag("node-ip", format!("{}{ipv6}", host.address));
     if cluster.extra.dual_stack {
-        flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
-        flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
+        add_flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
+        add_flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
     }
     let is_first_server = cluster.servers().next() == Some(host);
     if !is_first_server {
-        flag("server", format!("https://{first_server_address}:{}", defaults::API_PORT));
+        add_flag("server", format!("https://{first_server_address}:{}", defaults::API_PORT));
     }
     match host.role {
         Role::Server => {
-            flag("token", cluster.server_token.clone());
-            flag("agent-token", cluster.agent_token.clone());
-            flag("tls-san", "127.0.0.1".into());
-            flag("vip", cluster.vip().to_string());
-            flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
+            add_flag("token", cluster.server_token.clone());
+            add_flag("agent-token", cluster.agent_token.clone());
+            add_flag("tls-san", "127.0.0.1".into());
+            add_flag("vip", cluster.vip().to_string());
+            add_flag("write-kubeconfig", cluster.host_dir(host).join("kybern.yaml").display().to_string());
             args.insert(0, "server".into());
             if is_first_server {
                 args.push("--cluster-init".into());
@@ -42,18 +42,18 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             args.extend_from_slice(&cluster.extra.server);
         }
         Role::Node => {
-            flag("token", cluster.agent_token.clone());
-            flag("run-dir", cluster.host_run_dir(host).display().to_string());
+            add_flag("token", cluster.agent_token.clone());
+            add_flag("run-dir", cluster.host_run_dir(host).display().to_string());
             // All hosts share this machine's file system, but each node needs its own plugin directory.
-            flag("kubelet-root-dir", cluster.kubelet_dir(host).display().to_string());
-            flag("cgroup-root", cluster.cgroup(host));
+            add_flag("kubelet-root-dir", cluster.kubelet_dir(host).display().to_string());
+            add_flag("cgroup-root", cluster.cgroup(host));
             // The hosts have no access to other networks: queries to outside servers could only time out.
-            flag("upstream-dns", "none".into());
+            add_flag("upstream-dns", "none".into());
             // The disk is shared with the rest of the machine, so high disk usage must neither evict pods nor remove
             // images that were imported from archives.
-            flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
-            flag("image-gc-high-threshold", "100".into());
-            flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
+            add_flag("eviction-hard", "memory.available<100Mi,nodefs.available<1Gi,nodefs.inodesFree<1%".into());
+            add_flag("image-gc-high-threshold", "100".into());
+            add_flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
             args.insert(0, "agent".into());
             args.extend_from_slice(&cluster.extra.node);
         }
@@ -72,9 +72,9 @@ pub fn spawn(cluster: &Cluster, host: &Host, clock_offset: Option<&str>) -> Resu
     std::fs::create_dir_all(cluster.host_run_dir(host))?;
     let log = std::fs::File::options().create(true).append(true).open(dir.join("kybern.log"))?;
     // `kybern upgrade` installs each host's new binary at this path.
-    let installed = dir.join("kybern");
-    let mut command = Command::new(newer_binary(&installed, &std::env::current_exe()?));
-    command.env(PROGRAM_VARIABLE, installed);
+    let installed_binary = dir.join("kybern");
+    let mut command = Command::new(newer_binary(&installed_binary, &std::env::current_exe()?));
+    command.env(PROGRAM_VARIABLE, installed_binary);
     if let Some(offset) = clock_offset {
         command.env(clock::OFFSET_VARIABLE, offset);
     }

@@ -84,13 +84,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_dead_server_is_skipped() {
-        let live = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let live_server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         // The socket is bound but does not listen, so connections are refused and no other test gets its port.
-        let dead = tokio::net::TcpSocket::new_v4().unwrap();
-        dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let targets = vec![dead.local_addr().unwrap(), live.local_addr().unwrap()];
+        let dead_server = tokio::net::TcpSocket::new_v4().unwrap();
+        dead_server.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let targets = vec![dead_server.local_addr().unwrap(), live_server.local_addr().unwrap()];
         tokio::spawn(async move {
-            while let Ok((mut stream, _)) = live.accept().await {
+            while let Ok((mut stream, _)) = live_server.accept().await {
                 let _ = stream.write_all(b"hi").await;
             }
         });

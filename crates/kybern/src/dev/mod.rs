@@ -111,15 +111,15 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
     preflight(nodes)?;
     let started = tokio::time::Instant::now();
     let cluster = match Cluster::load(name)? {
-        Some(existing) => {
-            if (existing.servers().count(), existing.nodes().count()) != (servers, nodes) {
+        Some(existing_cluster) => {
+            if (existing_cluster.servers().count(), existing_cluster.nodes().count()) != (servers, nodes) {
                 bail!("cluster {name} has a different size; delete it first with `kybern dev delete --name {name}`");
             }
-            if extra != DevExtraArgs::default() && existing.extra != extra {
+            if extra != DevExtraArgs::default() && existing_cluster.extra != extra {
                 bail!("cluster {name} has different arguments; delete it first with `kybern dev delete --name {name}`");
             }
-            credentials::renew(&existing)?;
-            existing
+            credentials::renew(&existing_cluster)?;
+            existing_cluster
         }
         None => {
             let mut new_cluster = Cluster::plan(name, servers, nodes, &Cluster::all())?;
@@ -151,8 +151,8 @@ fn preflight(nodes: usize) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("kybern dev needs root for network namespaces and containers; run it with sudo");
     }
-    let required: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
-    for (program, package) in required.iter().filter(|_| nodes > 0) {
+    let required_programs: &[(&str, &str)] = &[("nft", "nftables"), ("containerd", "containerd"), ("runc", "runc")];
+    for (program, package) in required_programs.iter().filter(|_| nodes > 0) {
         if !is_on_path(program) {
             bail!("{program} is missing; install it with `apt-get install {package}`");
         }
@@ -237,7 +237,7 @@ pub fn cluster_names() -> Vec<String> {
 fn list() -> Result<()> {
     let runtime = runtime()?;
     for cluster in Cluster::all() {
-        let state = runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).unwrap_or_default();
+        let response = runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).unwrap_or_default();
         println!(
             "{}  api https://127.0.0.1:{}  kubeconfig {}",
             cluster.name,
@@ -245,7 +245,7 @@ fn list() -> Result<()> {
             cluster.kubeconfig().display()
         );
         for host in &cluster.hosts {
-            let pid = state.hosts.get(&host.name).copied().unwrap_or(0);
+            let pid = response.hosts.get(&host.name).copied().unwrap_or(0);
             let role = if host.role == Role::Server { "server" } else { "node" };
             let status = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
             println!("  {:<10} {:<6} {:<12} {status}", host.name, role, host.address);

@@ -17,10 +17,10 @@ const MTU: u32 = 1500;
 /// # Errors
 /// Fails if the kernel returns an error. Root is required.
 pub fn up(cluster: &Cluster) -> Result<()> {
-    let bridge = cluster.bridge_netns();
-    netns::create(&bridge).context("cannot create a network namespace (root is needed)")?;
+    let bridge_netns = cluster.bridge_netns();
+    netns::create(&bridge_netns).context("cannot create a network namespace (root is needed)")?;
     let gateway = cluster.gateway();
-    in_netns(&bridge, move || async move {
+    in_netns(&bridge_netns, move || async move {
         let links = Links::open()?;
         links.set_up("lo").await?;
         links.add_bridge(BRIDGE).await?;
@@ -86,14 +86,14 @@ fn port_name(host: &str) -> String {
 /// link connects the real machine.
 fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let port = port_name(name);
-    let bridge = cluster.bridge_netns();
+    let bridge_netns = cluster.bridge_netns();
     let host_link = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
     let port_to_find = port.clone();
-    if in_netns(&bridge, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
+    if in_netns(&bridge_netns, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
         make_link(cluster, &port, host, &host_link)?;
     }
     let port_to_enable = port.clone();
-    in_netns(&bridge, move || async move {
+    in_netns(&bridge_netns, move || async move {
         let links = Links::open()?;
         links.set_master(&port_to_enable, BRIDGE).await?;
         links.set_up(&port_to_enable).await
@@ -117,7 +117,7 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
         Some(h) => netns::path(&cluster.netns(h)),
         None => "/proc/self/ns/net".into(),
     };
-    let (port, temporary, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
+    let (port, temporary_name, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
     // The path is opened on a thread that has entered the bridge's namespace, so refer to the machine's namespace
     // through this process's PID.
     let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
@@ -125,8 +125,8 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
         if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };
     in_netns(&cluster.bridge_netns(), move || async move {
         let links = Links::open()?;
-        links.add_veth(&port, &temporary, MTU).await?;
-        links.rename(&temporary, &host_link).await?;
+        links.add_veth(&port, &temporary_name, MTU).await?;
+        links.rename(&temporary_name, &host_link).await?;
         links.move_to(&host_link, &target_netns).await
     })
 }
@@ -198,8 +198,8 @@ mod tests {
     fn hosts_reach_each_other_unless_one_is_disconnected() {
         let mut cluster = Cluster::plan("unettest", 1, 1, &[]).unwrap();
         cluster.subnet = 250;
-        for (i, h) in cluster.hosts.iter_mut().enumerate() {
-            h.address = Ipv4Addr::new(10, 89, 250, 11 + i as u8);
+        for (i, host) in cluster.hosts.iter_mut().enumerate() {
+            host.address = Ipv4Addr::new(10, 89, 250, 11 + i as u8);
         }
         up(&cluster).unwrap();
         up(&cluster).unwrap();
@@ -207,13 +207,13 @@ mod tests {
         let address = SocketAddr::from((server.address, 7000));
         let listener =
             netns::run_in(&netns::path(&cluster.netns(&server)), move || TcpListener::bind(address)).unwrap();
-        let from = cluster.netns(&node);
-        let connects_before_cut = can_connect(&from, address);
+        let node_netns = cluster.netns(&node);
+        let connects_before_cut = can_connect(&node_netns, address);
         let machine_connects = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
         cut(&cluster, &node).unwrap();
-        let connects_during_cut = can_connect(&from, address);
+        let connects_during_cut = can_connect(&node_netns, address);
         heal(&cluster, &node).unwrap();
-        let connects_after_heal = can_connect(&from, address);
+        let connects_after_heal = can_connect(&node_netns, address);
         drop(listener);
         down(&cluster).unwrap();
         down(&cluster).unwrap();

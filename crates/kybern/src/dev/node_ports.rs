@@ -47,14 +47,14 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     let nodes: Vec<Ipv4Addr> = cluster.nodes().map(|h| h.address).collect();
     let mut listeners: BTreeMap<u16, CancellationToken> = BTreeMap::new();
     while let Some(Some(_)) = cancel.run_until_cancelled(deltas.recv()).await {
-        let desired = tcp_node_ports(&services.store());
+        let desired_ports = tcp_node_ports(&services.store());
         listeners.retain(|port, listener| {
-            desired.contains(port) || {
+            desired_ports.contains(port) || {
                 listener.cancel();
                 false
             }
         });
-        for port in desired {
+        for port in desired_ports {
             if !listeners.contains_key(&port)
                 && let Some(listener) = listen(port, &nodes, &cancel).await
             {

@@ -56,7 +56,7 @@ pub async fn wait(cluster: &Cluster, started: Instant) -> Result<()> {
     Ok(())
 }
 
-async fn with_timeout<T>(cluster: &Cluster, hosts: &str, work: impl Future<Output = T>) -> Result<T> {
+async fn with_timeout<T>(cluster: &Cluster, description: &str, work: impl Future<Output = T>) -> Result<T> {
     let result = tokio::select! {
         output = tokio::time::timeout(READY_TIMEOUT, work) => output,
         host = wait_for_crash_loop(cluster) => {
@@ -68,7 +68,7 @@ async fn with_timeout<T>(cluster: &Cluster, hosts: &str, work: impl Future<Outpu
         Ok(output) => Ok(output),
         Err(_) => {
             bail!(
-                "{hosts} are not ready after {} s; see {}/*/kybern.log",
+                "{description} are not ready after {} s; see {}/*/kybern.log",
                 READY_TIMEOUT.as_secs(),
                 cluster.dir().display()
             )

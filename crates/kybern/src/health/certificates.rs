@@ -45,20 +45,20 @@ mod tests {
 
     #[test]
     fn expired_and_expiring_certificates_are_reported() {
-        let created: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-        let keys = pki::ClusterKeys::create(created).unwrap();
+        let created_at: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
+        let keys = pki::ClusterKeys::create(created_at).unwrap();
         let (authority, day) = (&keys.server_ca, SignedDuration::from_hours(24));
         let metadata = json!({"namespace": "shop", "name": "tls"});
         let secret = |pem: String| json!({"metadata": metadata, "data": {"tls.crt": STANDARD.encode(pem)}});
         let (long_lived, short_lived) =
-            (authority.certificate_pem(), keys.client_certificate("web", &[], created, day).unwrap());
+            (authority.certificate_pem(), keys.client_certificate("web", &[], created_at, day).unwrap());
         let broken = json!({"metadata": metadata, "data": {"tls.crt": "?"}});
         for (certificate, now, expected) in [
-            (&long_lived, created, ""),
+            (&long_lived, created_at, ""),
             (&long_lived, authority.not_after() - day, "Secret shop/tls has a certificate that expires at"),
             (&long_lived, authority.not_after() + day, "has a certificate that has expired at"),
-            (&short_lived.chain, created + day / 2, ""),
-            (&short_lived.chain, created + day * 9 / 10, "has a certificate that expires at"),
+            (&short_lived.chain, created_at + day / 2, ""),
+            (&short_lived.chain, created_at + day * 9 / 10, "has a certificate that expires at"),
         ] {
             let objects = [("secrets", vec![secret(certificate.clone()), broken.clone()])].into();
             let problem =

@@ -14,9 +14,10 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = state.list("apiservices").iter().filter_map(check_api_service).collect();
     for (plural, kind) in WEBHOOK_CONFIGURATION_KINDS {
         for configuration in state.list(plural) {
-            let blocking = items(&configuration["webhooks"]).iter().find_map(|webhook| unready_service(webhook, state));
+            let blocking_service =
+                items(&configuration["webhooks"]).iter().find_map(|webhook| unready_service(webhook, state));
             let subject = format!("{kind} {}", text(&configuration["metadata"]["name"]));
-            problems.extend(blocking.map(|service| {
+            problems.extend(blocking_service.map(|service| {
                 Problem::new(
                     subject,
                     format!("blocks requests, because the Service {service} has no ready pods"),

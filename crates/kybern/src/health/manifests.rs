@@ -8,14 +8,14 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     for record in &state.manifests {
         let subject = format!("manifest {}", record.file);
-        let Some(current) = record.newest_copy(&servers) else { continue };
+        let Some(newest_copy) = record.newest_copy(&servers) else { continue };
         if !record.result.error.is_empty() {
             let cause = format!("cannot be applied: {}", shorten(&record.result.error));
-            problems.push(Problem::new(&subject, cause, format!("correct the file on {}", current.server)));
+            problems.push(Problem::new(&subject, cause, format!("correct the file on {}", newest_copy.server)));
         }
-        let outdated = record.outdated_servers(&servers);
-        if !outdated.is_empty() {
-            let cause = format!("on {} differs from the copy on {}", outdated.join(", "), current.server);
+        let outdated_servers = record.outdated_servers(&servers);
+        if !outdated_servers.is_empty() {
+            let cause = format!("on {} differs from the copy on {}", outdated_servers.join(", "), newest_copy.server);
             problems.push(Problem::new(&subject, cause, "the newest file is applied; remove or replace the others"));
         }
     }

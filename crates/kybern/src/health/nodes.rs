@@ -48,8 +48,8 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
         }];
     }
     let has_condition = |name: &str| condition(node, name).is_some_and(|found| found["status"] == "True");
-    let pressures = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_condition(name));
-    let mut problems: Vec<Problem> = pressures.map(|(_, cause, remedy)| problem(cause, remedy)).collect();
+    let problem_conditions = PROBLEM_CONDITIONS.iter().filter(|(name, ..)| has_condition(name));
+    let mut problems: Vec<Problem> = problem_conditions.map(|(_, cause, remedy)| problem(cause, remedy)).collect();
     if let Some(seconds) = clock_seconds_ahead(name, state) {
         let cause = format!("has a clock that is {seconds} s ahead of the servers'");
         problems.push(problem(&cause, "synchronise it, for example with `timedatectl set-ntp true`"));
@@ -65,8 +65,8 @@ fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
     let servers = state.servers.iter().filter(|server| !server.entry.api.is_empty() && server.problem.is_empty());
     let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset).max()?;
-    let ahead = renew_time.as_millisecond() - server_time;
-    (ahead > MAX_CLOCK_OFFSET).then_some(ahead / 1_000)
+    let ahead_ms = renew_time.as_millisecond() - server_time;
+    (ahead_ms > MAX_CLOCK_OFFSET).then_some(ahead_ms / 1_000)
 }
 
 #[cfg(test)]
@@ -101,8 +101,11 @@ mod tests {
             (&[("Ready", "True"), ("DiskPressure", "True")], now, "node n is out of disk space"),
             (&[("Ready", "True")], "2026-01-01T00:01:01Z", "has a clock that is 60 s ahead"),
         ] {
-            let found = single_problem_text(&find_problems(&state(conditions, renew_time)));
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
+            let problem = single_problem_text(&find_problems(&state(conditions, renew_time)));
+            assert!(
+                problem.contains(expected) && problem.is_empty() == expected.is_empty(),
+                "{problem}, not {expected}"
+            );
         }
     }
 }

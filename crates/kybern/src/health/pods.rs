@@ -87,13 +87,13 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     for pod in state.list("pods") {
         let PodState::Failing { cause, remedy } = check_pod(pod, state) else { continue };
         match problems.iter_mut().find(|(problem, _)| problem.cause == cause) {
-            Some((_, others)) => *others += 1,
+            Some((_, other_pod_count)) => *other_pod_count += 1,
             None => problems.push((Problem::new(format!("pod {}", qualified_name(pod)), cause, remedy), 0)),
         }
     }
-    let merge = |(mut problem, others): (Problem, usize)| {
-        if others > 0 {
-            problem.subject += &format!(" (and {others} more)");
+    let merge = |(mut problem, other_pod_count): (Problem, usize)| {
+        if other_pod_count > 0 {
+            problem.subject += &format!(" (and {other_pod_count} more)");
         }
         problem
     };
@@ -108,8 +108,12 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])) {
         return PodState::Ended;
     }
-    if let Some(deadline) = time(&pod["metadata"]["deletionTimestamp"]) {
-        return if deadline > state.now - GRACE_PERIOD { PodState::Ended } else { explain_deletion(pod, state) };
+    if let Some(deletion_deadline) = time(&pod["metadata"]["deletionTimestamp"]) {
+        return if deletion_deadline > state.now - GRACE_PERIOD {
+            PodState::Ended
+        } else {
+            explain_deletion(pod, state)
+        };
     }
     if let Some(scheduled) = condition(pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False") {
         return explain_scheduling(pod, text(&scheduled["message"]), state);
@@ -262,8 +266,8 @@ mod tests {
 
     #[test]
     fn containers_that_do_not_run_are_explained() {
-        let status = |state: Value, last: Value| {
-            let status = json!({"name": "main", "image": "web:1", "state": state, "lastState": last});
+        let status = |state: Value, last_state: Value| {
+            let status = json!({"name": "main", "image": "web:1", "state": state, "lastState": last_state});
             json!({"containerStatuses": [status]})
         };
         let waiting = |reason: &str, message: &str| json!({"waiting": {"reason": reason, "message": message}});
@@ -277,8 +281,8 @@ mod tests {
             (status(waiting("CreateContainerConfigError", "no Secret"), json!({})), "cannot start its container main"),
             (status(waiting("ContainerCreating", ""), json!({})), "pod shop/web is not ready; see `kubectl"),
         ] {
-            let found = explain(vec![pod("good", status)]);
-            assert!(found.contains(expected), "{found}, not {expected}");
+            let problem = explain(vec![pod("good", status)]);
+            assert!(problem.contains(expected), "{problem}, not {expected}");
         }
     }
 
@@ -286,23 +290,26 @@ mod tests {
     fn unscheduled_pods_are_explained() {
         let waiting =
             |message: &str| json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": message}]});
-        let cpu = "0/2 nodes are available: 2 Insufficient cpu. preemption: 0/2 nodes are available.";
-        let found = explain(vec![pod("", waiting(cpu))]);
+        let cpu_message = "0/2 nodes are available: 2 Insufficient cpu. preemption: 0/2 nodes are available.";
+        let problem = explain(vec![pod("", waiting(cpu_message))]);
         let expected = "waits for a node: 0/2 nodes are available: 2 Insufficient cpu; lower the requests";
-        assert!(found.contains(expected), "{found}");
+        assert!(problem.contains(expected), "{problem}");
         for (claim, expected) in [("data", "which waits for the StorageClass x"), ("none", "which does not exist")] {
             let mut pod = pod("", waiting("pod has unbound immediate PersistentVolumeClaims"));
             pod["spec"]["volumes"] = json!([{"persistentVolumeClaim": {"claimName": claim}}]);
-            let found = explain(vec![pod]);
-            assert!(found.contains(expected) && found.contains(claim), "{found}");
+            let problem = explain(vec![pod]);
+            assert!(problem.contains(expected) && problem.contains(claim), "{problem}");
         }
     }
 
     #[test]
     fn pods_on_an_unready_node_are_reported_as_one_problem() {
         let not_ready = || json!({"conditions": [{"type": "Ready", "status": "False"}]});
-        let found = explain(vec![pod("lost", not_ready()), pod("lost", not_ready())]);
-        assert!(found.starts_with("pod shop/web (and 1 more) runs on the node lost, which is not Ready"), "{found}");
+        let problem = explain(vec![pod("lost", not_ready()), pod("lost", not_ready())]);
+        assert!(
+            problem.starts_with("pod shop/web (and 1 more) runs on the node lost, which is not Ready"),
+            "{problem}"
+        );
         let mut deleted = pod("lost", json!({}));
         deleted["metadata"]["deletionTimestamp"] = "2026-01-01T00:30:00Z".into();
         assert!(explain(vec![deleted.clone()]).contains("cannot terminate, because its node lost is not Ready"));

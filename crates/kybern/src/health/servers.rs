@@ -10,12 +10,13 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
         // A server that is still joining has no vote, so it does not count towards the quorum.
-        let voting = || state.servers.iter().filter(|server| server.entry.role != "joins");
-        let (voters, failed) = (voting().count(), voting().filter(|server| !server.problem.is_empty()).count());
+        let voting_servers = || state.servers.iter().filter(|server| server.entry.role != "joins");
+        let (voters, failed_voters) =
+            (voting_servers().count(), voting_servers().filter(|server| !server.problem.is_empty()).count());
         let majority = voters / 2 + 1;
         problems.push(Problem::new(
             "the cluster",
-            format!("is not available: {failed} of its {voters} servers are not working"),
+            format!("is not available: {failed_voters} of its {voters} servers are not working"),
             format!("start at least {majority} of them; if they are lost for good, see `kybern server recover`"),
         ));
     }
@@ -27,8 +28,8 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
 /// Reports servers whose data differs when it is unknown which copy is damaged. The administrator then has to compare
 /// the servers' snapshots.
 fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
-    let differing = servers.iter().filter(|server| server.entry.disk == DIFFERS);
-    let names: Vec<&str> = differing.map(|server| server.entry.name.as_str()).collect();
+    let differing_servers = servers.iter().filter(|server| server.entry.disk == DIFFERS);
+    let names: Vec<&str> = differing_servers.map(|server| server.entry.name.as_str()).collect();
     let remedy = "start all servers; if it persists, save a snapshot on each with `kybern snapshot save --local FILE`, \
                   compare them with `kybern snapshot diff FILE --to FILE`, and remove the server with the wrong data";
     let problem = || {
@@ -116,8 +117,8 @@ mod tests {
             (ServerState { clock_offset: 61_000, ..b.clone() }, "server b has a clock that is 61 s ahead"),
             (ServerState { entry: incomplete, ..ServerState::default() }, "server w has a log that is too short"),
         ] {
-            let found = explain(vec![a.clone(), other]);
-            assert!(found.contains(expected), "{found}, not {expected}");
+            let problem = explain(vec![a.clone(), other]);
+            assert!(problem.contains(expected), "{problem}, not {expected}");
         }
     }
 
@@ -127,9 +128,9 @@ mod tests {
             let state = server(name, "votes");
             ServerState { entry: ServerEntry { disk: DIFFERS.into(), ..state.entry }, ..ServerState::default() }
         };
-        let found = explain(vec![differs("a"), differs("b"), server("w", "witness")]);
-        assert!(found.starts_with("the servers a and b have different data"), "{found}");
-        assert!(found.contains("`kybern snapshot diff "), "{found}");
+        let problem = explain(vec![differs("a"), differs("b"), server("w", "witness")]);
+        assert!(problem.starts_with("the servers a and b have different data"), "{problem}");
+        assert!(problem.contains("`kybern snapshot diff "), "{problem}");
     }
 
     #[test]
@@ -137,8 +138,8 @@ mod tests {
         let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes") };
         let joining = ServerState { problem: lost.problem.clone(), ..server("d", "joins") };
         let servers = vec![server("a", "votes"), lost.clone(), lost, joining];
-        let found = find_problems(&ClusterState { servers, ..ClusterState::default() });
+        let problems = find_problems(&ClusterState { servers, ..ClusterState::default() });
         let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
-        assert!(found[0].to_string().starts_with(expected), "{}", found[0]);
+        assert!(problems[0].to_string().starts_with(expected), "{}", problems[0]);
     }
 }

@@ -99,12 +99,12 @@ impl ClusterState {
 
     /// Reads the last log line of failed containers. Errors are ignored: a missing log only shortens the explanation.
     async fn load_logs(&mut self, api: &HttpTransport) {
-        let failed = self.list("pods").iter().flat_map(|pod| {
+        let failed_containers = self.list("pods").iter().flat_map(|pod| {
             let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
-            let failed = statuses.into_iter().flatten().filter(|status| last_failure(status).is_some());
-            failed.map(move |status| (pod, text(&status["name"])))
+            let failed_containers = statuses.into_iter().flatten().filter(|status| last_failure(status).is_some());
+            failed_containers.map(move |status| (pod, text(&status["name"])))
         });
-        let lines = join_all(failed.take(MAX_LOGS).map(async |(pod, container)| {
+        let lines = join_all(failed_containers.take(MAX_LOGS).map(async |(pod, container)| {
             let path = format!(
                 "/api/v1/namespaces/{}/pods/{}/log?container={container}&previous=true&tailLines=5",
                 text(&pod["metadata"]["namespace"]),
@@ -195,9 +195,9 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
 /// Turns a `/readyz` response into a message such as `is not ready: the checks store, disk fail`. Returns None if the
 /// response lists no failed check.
 fn describe_failed_checks(response: &str) -> Option<String> {
-    let failed = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
-    let failed: Vec<&str> = failed.collect();
-    (!failed.is_empty()).then(|| format!("is not ready: the checks {} fail", failed.join(", ")))
+    let failed_checks = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
+    let failed_checks: Vec<&str> = failed_checks.collect();
+    (!failed_checks.is_empty()).then(|| format!("is not ready: the checks {} fail", failed_checks.join(", ")))
 }
 
 #[cfg(test)]
@@ -216,14 +216,14 @@ mod tests {
     fn container_has_failed_if_it_exited_with_an_error_and_is_not_running() {
         let terminated = json!({"terminated": {"exitCode": 1}});
         let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-        for (state, last, has_failed) in [
+        for (state, last_state, has_failed) in [
             (&waiting, &terminated, true),
             (&terminated, &json!({}), true),
             (&json!({"running": {}}), &terminated, false),
             (&waiting, &json!({"terminated": {"exitCode": 0}}), false),
             (&waiting, &json!({}), false),
         ] {
-            let status = json!({"state": state, "lastState": last});
+            let status = json!({"state": state, "lastState": last_state});
             assert_eq!(last_failure(&status).is_some(), has_failed, "{status}");
         }
     }

@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn each_claim_problem_is_explained() {
         let class = |name: &str, mode: &str| json!({"metadata": {"name": name}, "provisioner": "example.org", "volumeBindingMode": mode});
-        let created = "2026-01-01T00:00:00Z";
+        let created_at = "2026-01-01T00:00:00Z";
         for (spec, phase, warning, expected) in [
             (json!({}), "Bound", "", ""),
             (json!({}), "Lost", "", "volume claim shop/data has lost its volume; restore"),
@@ -75,19 +75,22 @@ mod tests {
             (json!({"storageClassName": "late"}), "Pending", "no space.", "has no volume: no space; fix the cause"),
             (json!({"storageClassName": "now"}), "Pending", "", "waits for the provisioner example.org"),
         ] {
-            let metadata = json!({"namespace": "shop", "name": "data", "uid": "u", "creationTimestamp": created});
+            let metadata = json!({"namespace": "shop", "name": "data", "uid": "u", "creationTimestamp": created_at});
             let claim = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}});
             let event = json!({"involvedObject": {"uid": "u"}, "message": warning});
             let events = if warning.is_empty() { Vec::new() } else { vec![event] };
             let classes = vec![class("late", "WaitForFirstConsumer"), class("now", "Immediate")];
             let objects = [("persistentvolumeclaims", vec![claim]), ("storageclasses", classes), ("events", events)];
             let now = "2026-01-01T01:00:00Z".parse().unwrap();
-            let found = single_problem_text(&find_problems(&ClusterState {
+            let problem = single_problem_text(&find_problems(&ClusterState {
                 now,
                 objects: objects.into(),
                 ..ClusterState::default()
             }));
-            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found}, not {expected}");
+            assert!(
+                problem.contains(expected) && problem.is_empty() == expected.is_empty(),
+                "{problem}, not {expected}"
+            );
         }
     }
 }

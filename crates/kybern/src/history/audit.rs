@@ -36,14 +36,14 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
             let latest = changes[..index].iter().rev().find_map(Change::unix_time).unwrap_or(i64::MAX);
             let change = &mut changes[index];
             let is_match = |write: &usize| writes[*write].matches(change, (earliest, latest));
-            let matching: Vec<usize> = (0..writes.len()).filter(is_match).collect();
-            if let [only_match] = matching[..] {
+            let matching_indexes: Vec<usize> = (0..writes.len()).filter(is_match).collect();
+            if let [only_match] = matching_indexes[..] {
                 let write = writes.remove(only_match);
                 (change.user, change.audit_id) = (Some(write.user), Some(write.id));
                 if !has_time {
                     change.time = write.time;
                 }
-            } else if let [first, others @ ..] = &matching[..]
+            } else if let [first, others @ ..] = &matching_indexes[..]
                 && others.iter().all(|other| writes[*other].user == writes[*first].user)
             {
                 change.user = Some(writes[*first].user.clone());
@@ -114,11 +114,11 @@ fn field_manager(uri: &str, user_agent: &str) -> String {
 /// Returns the paths of the log and of its rotated files, such as `audit-2026-01-02T03-04-05.678.log` next to
 /// `audit.log`.
 fn log_files(log: &Path) -> Vec<PathBuf> {
-    let stem = log.file_stem().unwrap_or_default().to_string_lossy().into_owned() + "-";
+    let rotated_prefix = log.file_stem().unwrap_or_default().to_string_lossy().into_owned() + "-";
     let siblings = log.parent().and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
     let is_rotated = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        path.extension() == log.extension() && name.starts_with(&stem)
+        path.extension() == log.extension() && name.starts_with(&rotated_prefix)
     };
     siblings.map(|entry| entry.path()).filter(is_rotated).chain([log.to_owned()]).collect()
 }
@@ -161,8 +161,8 @@ mod tests {
     fn users_are_found_in_all_files_of_the_audit_log() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("audit.log");
-        let old = event("1", "anna", "patch", ("a", 1)) + &event("2", "anna", "patch", ("b", 2));
-        std::fs::write(dir.path().join("audit-2026-01-01T00-00-02.000.log"), old).unwrap();
+        let rotated_events = event("1", "anna", "patch", ("a", 1)) + &event("2", "anna", "patch", ("b", 2));
+        std::fs::write(dir.path().join("audit-2026-01-01T00-00-02.000.log"), rotated_events).unwrap();
         let same_user = event("3", "ben", "patch", ("a", 3)) + &event("4", "ben", "patch", ("a", 3));
         let ambiguous = event("5", "ben", "patch", ("a", 4)) + &event("6", "eve", "patch", ("a", 4));
         std::fs::write(&log, same_user + &ambiguous + "torn {\n" + &event("7", "eve", "delete", ("a", 5))).unwrap();

@@ -62,8 +62,8 @@ fn compare(path: String, old: Option<&Value>, new: Option<&Value>, changes: &mut
 /// Compares the items of two lists, pairing them by the field `key`.
 fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), changes: &mut Vec<FieldChange>) {
     let position = |items: &[Value], id: &Value| items.iter().position(|item| item[key] == *id);
-    let added = new.iter().filter(|item| position(old, &item[key]).is_none());
-    for item in old.iter().chain(added) {
+    let added_items = new.iter().filter(|item| position(old, &item[key]).is_none());
+    for item in old.iter().chain(added_items) {
         let id = &item[key];
         let before = position(old, id).map(|index| &old[index]);
         let after = position(new, id).map(|index| &new[index]);

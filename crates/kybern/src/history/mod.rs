@@ -123,16 +123,16 @@ pub fn changes(states: &[PastState], is_secret: bool) -> Vec<Change> {
 
 fn change_between(older: &PastState, newer: &PastState, is_secret: bool) -> Option<Change> {
     let revision = Some(newer.revision);
-    let created = |object: &Value| {
+    let creation = |object: &Value| {
         let change = Change::new(revision, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
         change.written_by(writers(None, object, true))
     };
     match (&older.object, &newer.object) {
         (None, None) => None,
-        (None, Some(new)) => Some(created(new)),
+        (None, Some(new)) => Some(creation(new)),
         (Some(_), None) => Some(Change::new(revision, ChangeKind::Deleted, "")),
         (Some(old), Some(new)) if tree::text(old, "metadata.uid") != tree::text(new, "metadata.uid") => {
-            Some(created(new))
+            Some(creation(new))
         }
         (Some(old), Some(new)) => {
             let fields = changed_fields(old, new, is_secret);
@@ -156,9 +156,9 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
             (entry.manager.clone(), entry.operation, entry.subresource.clone(), entry.api_version.clone())
         };
         old_entries.iter().find(|old| identity(old) == identity(entry)).is_none_or(|old| {
-            let mut added = entry.fields.clone();
-            added.subtract(&old.fields);
-            old.time != entry.time || !added.is_empty()
+            let mut added_fields = entry.fields.clone();
+            added_fields.subtract(&old.fields);
+            old.time != entry.time || !added_fields.is_empty()
         })
     };
     let writer_entries: Vec<_> = entries.iter().filter(has_written).cloned().collect();
@@ -180,8 +180,8 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
             leaf_paths(&entry.fields).into_iter().map(|path| FieldChange { path, old: None, new: None }).collect();
         Change { fields, ..Change::new(None, ChangeKind::Updated, "") }.written_by(vec![entry])
     });
-    let created = Change::new(None, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
-    updates.chain([created]).collect()
+    let creation = Change::new(None, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
+    updates.chain([creation]).collect()
 }
 
 /// Returns the paths of the leaf fields in a set.

@@ -124,18 +124,18 @@ fn add_limit_range(range: &Value, samples: &mut ObjectSamples<'_>) {
 }
 
 fn add_certificate_request(request: &Value, samples: &mut ObjectSamples<'_>) {
-    let signer = [("signer_name", text(&request["spec"]["signerName"]))];
+    let signer_labels = [("signer_name", text(&request["spec"]["signerName"]))];
     if let Some(created) = to_number(&request["metadata"]["creationTimestamp"]) {
-        samples.add("kube_certificatesigningrequest_created", &signer, created);
+        samples.add("kube_certificatesigningrequest_created", &signer_labels, created);
     }
     let conditions = items(&request["status"]["conditions"]);
-    for (name, label) in [("Approved", "approved"), ("Denied", "denied"), ("Failed", "failed")] {
-        let count = conditions.iter().filter(|condition| condition["type"] == name).count();
-        let labels = [signer[0], ("condition", label)];
+    for (condition_type, label) in [("Approved", "approved"), ("Denied", "denied"), ("Failed", "failed")] {
+        let count = conditions.iter().filter(|condition| condition["type"] == condition_type).count();
+        let labels = [signer_labels[0], ("condition", label)];
         samples.add("kube_certificatesigningrequest_condition", &labels, count as f64);
     }
     let length = STANDARD.decode(text(&request["status"]["certificate"])).map_or(0, |certificate| certificate.len());
-    samples.add("kube_certificatesigningrequest_cert_length", &signer, length as f64);
+    samples.add("kube_certificatesigningrequest_cert_length", &signer_labels, length as f64);
 }
 
 #[cfg(test)]

@@ -78,9 +78,9 @@ fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
             let (service, resource) = (&path["backend"]["service"], &path["backend"]["resource"]);
             let port = service["port"]["name"].as_str().map(str::to_owned);
             let port = port.unwrap_or_else(|| service["port"]["number"].to_string());
-            let route =
+            let route_labels =
                 [("host", text(&rule["host"])), ("path", text(&path["path"])), ("path_type", text(&path["pathType"]))];
-            let backend = if service.is_null() {
+            let backend_labels = if service.is_null() {
                 vec![
                     ("resource_api_group", text(&resource["apiGroup"])),
                     ("resource_kind", text(&resource["kind"])),
@@ -89,7 +89,7 @@ fn add_ingress(ingress: &Value, samples: &mut ObjectSamples<'_>) {
             } else {
                 vec![("service_name", text(&service["name"])), ("service_port", port.as_str())]
             };
-            samples.add_info("kube_ingress_path", &[&route[..], &backend].concat());
+            samples.add_info("kube_ingress_path", &[&route_labels[..], &backend_labels].concat());
         }
     }
     for tls in items(&spec["tls"]) {

@@ -131,10 +131,10 @@ fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut Objec
     if let Some(reason) = state["waiting"]["reason"].as_str() {
         samples.add_info(metrics.waiting_reason, &[container[0], ("reason", reason)]);
     }
-    if let Some(started) =
+    if let Some(started_at) =
         to_number(&state["running"]["startedAt"]).filter(|_| metrics.status_field == "containerStatuses")
     {
-        samples.add("kube_pod_container_state_started", &container, started);
+        samples.add("kube_pod_container_state_started", &container, started_at);
     }
     if let Some(reason) = status["lastState"]["terminated"]["reason"].as_str() {
         let labels = [container[0], ("reason", reason)];
@@ -170,8 +170,8 @@ mod tests {
     fn pod_metrics_include_state_and_resources() {
         let resources = json!({"requests": {"cpu": "250m", "nvidia.com/gpu": 1}, "limits": {"memory": "1Ki"}});
         let state = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-        let last = json!({"terminated": {"reason": "OOMKilled"}});
-        let container = json!({"name": "c", "state": state, "lastState": last, "restartCount": 3});
+        let last_state = json!({"terminated": {"reason": "OOMKilled"}});
+        let container = json!({"name": "c", "state": state, "lastState": last_state, "restartCount": 3});
         let pod = json!({
             "metadata": {"namespace": "a", "name": "b", "ownerReferences": [
                 {"kind": "ReplicaSet", "name": "r", "controller": true}]},

@@ -160,11 +160,11 @@ fn add_deployment(object: &Value, samples: &mut ObjectSamples<'_>) {
         samples.add_condition("kube_deployment_status_condition", &labels, "status", status);
     }
     let replicas = object["spec"]["replicas"].as_f64().unwrap_or(1.0);
-    let update = &object["spec"]["strategy"]["rollingUpdate"];
-    if let Some(value) = resolve_int_or_percent(&update["maxUnavailable"], replicas, f64::floor) {
+    let rolling_update = &object["spec"]["strategy"]["rollingUpdate"];
+    if let Some(value) = resolve_int_or_percent(&rolling_update["maxUnavailable"], replicas, f64::floor) {
         samples.add("kube_deployment_spec_strategy_rollingupdate_max_unavailable", &[], value);
     }
-    if let Some(value) = resolve_int_or_percent(&update["maxSurge"], replicas, f64::ceil) {
+    if let Some(value) = resolve_int_or_percent(&rolling_update["maxSurge"], replicas, f64::ceil) {
         samples.add("kube_deployment_spec_strategy_rollingupdate_max_surge", &[], value);
     }
 }
@@ -179,8 +179,8 @@ fn resolve_int_or_percent(value: &Value, replicas: f64, round: fn(f64) -> f64) -
 
 fn add_stateful_set(object: &Value, samples: &mut ObjectSamples<'_>) {
     let status = &object["status"];
-    let current = text(&status["currentRevision"]);
-    samples.add_info("kube_statefulset_status_current_revision", &[("revision", current)]);
+    let current_revision = text(&status["currentRevision"]);
+    samples.add_info("kube_statefulset_status_current_revision", &[("revision", current_revision)]);
     samples.add_info("kube_statefulset_status_update_revision", &[("revision", text(&status["updateRevision"]))]);
     let policy = &object["spec"]["persistentVolumeClaimRetentionPolicy"];
     if !policy.is_null() {
@@ -203,8 +203,8 @@ fn add_job(object: &Value, samples: &mut ObjectSamples<'_>) {
     }
     let failure = conditions.iter().find(|condition| condition["type"] == "Failed" && condition["status"] == "True");
     let reason = failure.map(|failure| text(&failure["reason"])).unwrap_or_default();
-    let failed = object["status"]["failed"].as_f64().unwrap_or_default();
-    samples.add("kube_job_status_failed", &[("reason", reason)], failed);
+    let failed_pods = object["status"]["failed"].as_f64().unwrap_or_default();
+    samples.add("kube_job_status_failed", &[("reason", reason)], failed_pods);
 }
 
 fn add_cron_job(object: &Value, samples: &mut ObjectSamples<'_>) {
@@ -213,8 +213,8 @@ fn add_cron_job(object: &Value, samples: &mut ObjectSamples<'_>) {
     let policy = text(&spec["concurrencyPolicy"]);
     let labels = [("schedule", schedule), ("concurrency_policy", policy), ("timezone", timezone)];
     samples.add_info("kube_cronjob_info", &labels);
-    let active = items(&object["status"]["active"]).len();
-    samples.add("kube_cronjob_status_active", &[], active as f64);
+    let active_jobs = items(&object["status"]["active"]).len();
+    samples.add("kube_cronjob_status_active", &[], active_jobs as f64);
     if spec["suspend"] != true
         && let Some(next) = next_schedule(object, schedule, timezone)
     {
@@ -224,8 +224,8 @@ fn add_cron_job(object: &Value, samples: &mut ObjectSamples<'_>) {
 
 /// Returns the first scheduled time after the last run, or after the creation if the CronJob has never run.
 fn next_schedule(object: &Value, schedule: &str, zone: &str) -> Option<Timestamp> {
-    let last = object["status"]["lastScheduleTime"].as_str();
-    let after = last.or_else(|| object["metadata"]["creationTimestamp"].as_str())?.parse().ok()?;
+    let last_schedule_time = object["status"]["lastScheduleTime"].as_str();
+    let after = last_schedule_time.or_else(|| object["metadata"]["creationTimestamp"].as_str())?.parse().ok()?;
     Schedule::parse(schedule).ok()?.next(after, &cron::time_zone(zone).ok()?)
 }
 

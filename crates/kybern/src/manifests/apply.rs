@@ -91,7 +91,7 @@ impl Applier<'_> {
 
     async fn wait_for_kind(&self, id: &ObjectId, deadline: Instant) -> Result<ServedKind> {
         let mut kinds = self.custom_kinds.clone();
-        let wait = async {
+        let served_kind = async {
             loop {
                 let custom_kinds = kinds.borrow_and_update().clone();
                 if let Some(kind) = find_kind(id, &custom_kinds) {
@@ -103,7 +103,7 @@ impl Applier<'_> {
             }
         };
         let unknown_kind = || anyhow!("no matches for kind \"{}\" in version \"{}\"", id.kind, id.api_version);
-        tokio::time::timeout_at(deadline, wait).await.map_err(|_| unknown_kind())
+        tokio::time::timeout_at(deadline, served_kind).await.map_err(|_| unknown_kind())
     }
 
     /// Deletes those of `objects` that the manifest `file` created. Continues after an error.
