@@ -148,7 +148,7 @@ pub mod testing {
 
     struct State {
         ring: KeyRing,
-        key: Mutex<String>,
+        key_id: Mutex<String>,
         health: Mutex<String>,
     }
 
@@ -158,7 +158,7 @@ pub mod testing {
             let path = dir.join("kms.sock");
             let listener = UnixListener::bind(&path).unwrap();
             let ring = KeyRing::create().unwrap();
-            let state = Arc::new(State { ring, key: Mutex::new("key-1".into()), health: Mutex::new("ok".into()) });
+            let state = Arc::new(State { ring, key_id: Mutex::new("key-1".into()), health: Mutex::new("ok".into()) });
             let service = KeyManagementServiceServer::from_arc(state.clone());
             let server = tonic::transport::Server::builder().add_service(service);
             let server = tokio::spawn(async move {
@@ -173,8 +173,8 @@ pub mod testing {
         }
 
         /// Changes the ID of the key that is used for encryption.
-        pub fn set_key_id(&self, key: &str) {
-            *self.state.key.lock() = key.into();
+        pub fn set_key_id(&self, key_id: &str) {
+            *self.state.key_id.lock() = key_id.into();
         }
 
         /// Sets the reported health.
@@ -192,12 +192,12 @@ pub mod testing {
     #[tonic::async_trait]
     impl KeyManagementService for State {
         async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-            let (healthz, key_id) = (self.health.lock().clone(), self.key.lock().clone());
+            let (healthz, key_id) = (self.health.lock().clone(), self.key_id.lock().clone());
             Ok(Response::new(StatusResponse { version: "v2".into(), healthz, key_id }))
         }
 
         async fn encrypt(&self, request: Request<EncryptRequest>) -> Result<Response<EncryptResponse>, Status> {
-            let key_id = self.key.lock().clone();
+            let key_id = self.key_id.lock().clone();
             let sealed = self.ring.seal(&request.into_inner().plaintext, key_id.as_bytes());
             let ciphertext = sealed.map_err(|e| Status::internal(e.to_string()))?.into();
             let annotations = [("kms.example".to_owned(), bytes::Bytes::from_static(b"\x00echo this"))].into();

@@ -386,7 +386,7 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
 }
 
 /// Fails unless the node's agent has reported Ready since the agent started. Until then, the Node still has the status
-/// that the old agent reported. `agent_start_time` is the agent's start time, as a Unix timestamp in seconds.
+/// that the old agent reported. `agent_start_time` is a Unix timestamp in seconds.
 fn check_ready_since(node: &Value, agent_start_time: i64) -> Result<()> {
     if !is_ready(node) {
         bail!("it is not Ready");

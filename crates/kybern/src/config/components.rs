@@ -50,7 +50,7 @@ pub const SKIP_SUFFIX: &str = ".skip";
 pub(super) fn parse_components(names: &[String]) -> Result<Vec<Component>> {
     let mut components = Vec::new();
     for name in names.iter().filter(|name| NAMES_WITHOUT_EFFECT.iter().all(|(known_name, _)| known_name != name)) {
-        match find(name) {
+        match find_component(name) {
             Some(component) => components.push(component),
             None => {
                 let known_names = COMPONENTS_BY_NAME.map(|(known_name, _)| known_name);
@@ -70,8 +70,8 @@ pub(super) fn split_components_and_manifests(
     has_manifest: impl Fn(&str) -> bool,
 ) -> (Vec<String>, Vec<String>) {
     names.into_iter().partition(|name: &String| {
-        let is_known =
-            find(name).is_some() || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
+        let is_known = find_component(name).is_some()
+            || NAMES_WITHOUT_EFFECT.iter().any(|(known_name, _)| *known_name == name.as_str());
         let is_similar = suggestion::closest(name, COMPONENTS_BY_NAME.map(|(known_name, _)| known_name)).is_some();
         is_known || (is_similar && !has_manifest(name))
     })
@@ -80,8 +80,8 @@ pub(super) fn split_components_and_manifests(
 /// Returns a warning for each of `names` that is listed in `NAMES_WITHOUT_EFFECT`.
 pub(super) fn component_warnings(names: &[String]) -> Vec<String> {
     let warning = |name: &String| {
-        let (_, warning) = NAMES_WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
-        Some(format!("--disable {name} has no effect: {warning}"))
+        let (_, reason) = NAMES_WITHOUT_EFFECT.iter().find(|(known_name, _)| known_name == name)?;
+        Some(format!("--disable {name} has no effect: {reason}"))
     };
     names.iter().filter_map(warning).collect()
 }
@@ -91,13 +91,13 @@ pub(super) fn skipped_components(manifests_dir: &Path) -> Vec<Component> {
     let entries = std::fs::read_dir(manifests_dir).into_iter().flatten().flatten();
     let component = |file: std::fs::DirEntry| {
         let name = file.file_name().into_string().ok()?;
-        let (component, _) = name.strip_suffix(SKIP_SUFFIX)?.rsplit_once('.')?;
-        find(component)
+        let (component_name, _) = name.strip_suffix(SKIP_SUFFIX)?.rsplit_once('.')?;
+        find_component(component_name)
     };
     entries.filter_map(component).collect()
 }
 
-fn find(name: &str) -> Option<Component> {
+fn find_component(name: &str) -> Option<Component> {
     COMPONENTS_BY_NAME.iter().find(|(known_name, _)| *known_name == name).map(|(_, component)| *component)
 }
 

@@ -69,13 +69,13 @@ fn parse(text: &str) -> Result<EncryptionProvider> {
     if config.api_version != "apiserver.config.k8s.io/v1" || config.kind != "EncryptionConfiguration" {
         bail!("must be EncryptionConfiguration of apiserver.config.k8s.io/v1");
     }
-    let [resources] = config.resources.as_slice() else { bail!("resources: must have one entry") };
-    if resources.resources != ["secrets"] {
+    let [entry] = config.resources.as_slice() else { bail!("resources: must have one entry") };
+    if entry.resources != ["secrets"] {
         bail!("resources[0].resources: must be [secrets]");
     }
     // Only the first provider is used. Kubernetes uses the others for decryption, but they are not needed here, because
     // the stored keys record which service encrypted them.
-    match resources.providers.first() {
+    match entry.providers.first() {
         Some(ProviderConfiguration { kms: Some(service), identity: None }) => service.provider(),
         Some(ProviderConfiguration { kms: None, identity: Some(_) }) => Ok(EncryptionProvider::Identity),
         _ => bail!("resources[0].providers[0]: must be kms or identity"),

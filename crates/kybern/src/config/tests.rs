@@ -153,7 +153,8 @@ fn kubeconfig_mode_must_be_octal_and_readable_by_the_owner() {
 
 #[test]
 fn a_node_has_an_ipv4_address_and_may_have_an_ipv6_one() {
-    let parse_node_ip = |text: &str| own_addresses(Some(text.into())).ok().map(|(a, b)| (a.to_string(), b.is_some()));
+    let parse_node_ip =
+        |text: &str| own_addresses(Some(text.into())).ok().map(|(v4, v6)| (v4.to_string(), v6.is_some()));
     assert_eq!(parse_node_ip("10.0.0.1"), Some(("10.0.0.1".into(), false)));
     assert_eq!(parse_node_ip("10.0.0.1,fd00::1"), Some(("10.0.0.1".into(), true)));
     assert_eq!(

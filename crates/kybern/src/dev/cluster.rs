@@ -73,7 +73,7 @@ impl Cluster {
             bail!("a dev cluster has 1 to 9 servers and at most 100 nodes");
         }
         let subnet = (0..=255)
-            .find(|s| other_clusters.iter().all(|o| o.subnet != *s))
+            .find(|subnet| other_clusters.iter().all(|other| other.subnet != *subnet))
             .context("no free network is left for another dev cluster; delete one with `kybern dev delete`")?;
         let api_port = defaults::API_PORT + u16::from(subnet);
         let host = |role, name_prefix: &str, i: usize, first_host_number: usize| Host {

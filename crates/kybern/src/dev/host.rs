@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_host_runs_the_newest_program() {
         let dir = tempfile::tempdir().unwrap();
-        let [installed, current] = ["installed", "own"].map(|name| dir.path().join(name));
+        let [installed, current] = ["installed", "current"].map(|name| dir.path().join(name));
         let write = |program: &Path, seconds| {
             let file = std::fs::File::create(program).unwrap();
             file.set_modified(UNIX_EPOCH + Duration::from_secs(seconds)).unwrap();

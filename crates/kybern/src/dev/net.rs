@@ -103,7 +103,7 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let ipv6 = cluster.ipv6_address(address);
     let configure = move || configure(host_link, address, ipv6, gateway);
     match host {
-        Some(h) => in_netns(&cluster.netns(h), configure),
+        Some(host) => in_netns(&cluster.netns(host), configure),
         None => {
             in_machine_netns(configure)?;
             forbid_forwarding(&cluster.machine_link())
@@ -114,7 +114,7 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
 /// Creates a veth pair in the bridge's namespace, and moves one end to the host.
 fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str) -> Result<()> {
     let target = match host {
-        Some(h) => netns::path(&cluster.netns(h)),
+        Some(host) => netns::path(&cluster.netns(host)),
         None => "/proc/self/ns/net".into(),
     };
     let (port, temporary_name, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());

@@ -69,7 +69,7 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
 /// uses the port.
 async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Option<CancellationToken> {
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
-        Ok(l) => l,
+        Ok(listener) => listener,
         Err(e) => {
             tracing::warn!(port, "cannot forward the node port from 127.0.0.1: {e}");
             return None;

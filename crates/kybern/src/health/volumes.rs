@@ -71,15 +71,15 @@ mod tests {
             (json!({}), "Pending", "", "names no StorageClass"),
             (json!({"storageClassName": ""}), "Pending", "", "waits for a PersistentVolume that fits"),
             (json!({"storageClassName": "none"}), "Pending", "", "the StorageClass none, which does not exist"),
-            (json!({"storageClassName": "late"}), "Pending", "", ""),
-            (json!({"storageClassName": "late"}), "Pending", "no space.", "has no volume: no space; fix the cause"),
-            (json!({"storageClassName": "now"}), "Pending", "", "waits for the provisioner example.org"),
+            (json!({"storageClassName": "delayed"}), "Pending", "", ""),
+            (json!({"storageClassName": "delayed"}), "Pending", "no space.", "has no volume: no space; fix the cause"),
+            (json!({"storageClassName": "immediate"}), "Pending", "", "waits for the provisioner example.org"),
         ] {
             let metadata = json!({"namespace": "shop", "name": "data", "uid": "u", "creationTimestamp": created_at});
             let claim = json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}});
             let event = json!({"involvedObject": {"uid": "u"}, "message": warning});
             let events = if warning.is_empty() { Vec::new() } else { vec![event] };
-            let classes = vec![class("late", "WaitForFirstConsumer"), class("now", "Immediate")];
+            let classes = vec![class("delayed", "WaitForFirstConsumer"), class("immediate", "Immediate")];
             let objects = [("persistentvolumeclaims", vec![claim]), ("storageclasses", classes), ("events", events)];
             let now = "2026-01-01T01:00:00Z".parse().unwrap();
             let problem = single_problem_text(&find_problems(&ClusterState {

@@ -35,7 +35,7 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
             let earliest = changes[index + 1..].iter().find_map(Change::unix_time).unwrap_or(i64::MIN);
             let latest = changes[..index].iter().rev().find_map(Change::unix_time).unwrap_or(i64::MAX);
             let change = &mut changes[index];
-            let is_match = |write: &usize| writes[*write].matches(change, (earliest, latest));
+            let is_match = |write_index: &usize| writes[*write_index].matches(change, (earliest, latest));
             let matching_indexes: Vec<usize> = (0..writes.len()).filter(is_match).collect();
             if let [only_match] = matching_indexes[..] {
                 let write = writes.remove(only_match);

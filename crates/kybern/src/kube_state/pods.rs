@@ -114,10 +114,10 @@ fn add_pod_info(pod: &Value, samples: &mut ObjectSamples<'_>) {
 }
 
 fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut ObjectSamples<'_>) {
-    let container = [("container", text(&status["name"]))];
+    let container_labels = [("container", text(&status["name"]))];
     let state = &status["state"];
     let info_labels = [
-        container[0],
+        container_labels[0],
         ("image", text(&status["image"])),
         ("image_id", text(&status["imageID"])),
         ("container_id", text(&status["containerID"])),
@@ -126,22 +126,22 @@ fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut Objec
     for (metric, field) in
         [(metrics.waiting, "waiting"), (metrics.running, "running"), (metrics.terminated, "terminated")]
     {
-        samples.add(metric, &container, if state[field].is_null() { 0.0 } else { 1.0 });
+        samples.add(metric, &container_labels, if state[field].is_null() { 0.0 } else { 1.0 });
     }
     if let Some(reason) = state["waiting"]["reason"].as_str() {
-        samples.add_info(metrics.waiting_reason, &[container[0], ("reason", reason)]);
+        samples.add_info(metrics.waiting_reason, &[container_labels[0], ("reason", reason)]);
     }
     if let Some(started_at) =
         to_number(&state["running"]["startedAt"]).filter(|_| metrics.status_field == "containerStatuses")
     {
-        samples.add("kube_pod_container_state_started", &container, started_at);
+        samples.add("kube_pod_container_state_started", &container_labels, started_at);
     }
     if let Some(reason) = status["lastState"]["terminated"]["reason"].as_str() {
-        let labels = [container[0], ("reason", reason)];
+        let labels = [container_labels[0], ("reason", reason)];
         samples.add_info("kube_pod_container_status_last_terminated_reason", &labels);
     }
-    samples.add(metrics.ready, &container, to_number(&status["ready"]).unwrap_or_default());
-    samples.add(metrics.restarts, &container, to_number(&status["restartCount"]).unwrap_or_default());
+    samples.add(metrics.ready, &container_labels, to_number(&status["ready"]).unwrap_or_default());
+    samples.add(metrics.restarts, &container_labels, to_number(&status["restartCount"]).unwrap_or_default());
 }
 
 fn add_volumes(pod: &Value, samples: &mut ObjectSamples<'_>) {

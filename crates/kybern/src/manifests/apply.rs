@@ -256,15 +256,15 @@ mod tests {
     #[tokio::test]
     async fn only_objects_that_came_from_the_file_are_pruned() {
         let test_server = TestServer::start().await;
-        assert_eq!(test_server.call("POST", CONFIG_MAPS, &objects::config_map("users", "1")).await.code, 201);
+        assert_eq!(test_server.call("POST", CONFIG_MAPS, &objects::config_map("preexisting", "1")).await.code, 201);
         let manifest = |name: &str| CONFIG_MAP.replace("NAME", name);
-        apply(&test_server, &[manifest("own"), manifest("users")].join("---\n")).await.unwrap();
-        let changed = test_server.call("GET", &format!("{CONFIG_MAPS}/users"), &Value::Null).await.json();
+        apply(&test_server, &[manifest("created"), manifest("preexisting")].join("---\n")).await.unwrap();
+        let changed = test_server.call("GET", &format!("{CONFIG_MAPS}/preexisting"), &Value::Null).await.json();
         assert_eq!(changed["data"]["key"], "2", "an existing object is changed");
-        prune(&test_server, "other.yaml", &["own", "users", "none"]).await;
-        assert_eq!(names(&test_server).await, ["own", "users"]);
-        prune(&test_server, "a.yaml", &["own", "users", "none"]).await;
-        assert_eq!(names(&test_server).await, ["users"]);
+        prune(&test_server, "other.yaml", &["created", "preexisting", "missing"]).await;
+        assert_eq!(names(&test_server).await, ["created", "preexisting"]);
+        prune(&test_server, "a.yaml", &["created", "preexisting", "missing"]).await;
+        assert_eq!(names(&test_server).await, ["preexisting"]);
     }
 
     #[tokio::test]
