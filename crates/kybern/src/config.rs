@@ -243,7 +243,8 @@ impl AgentConfig {
     /// # Errors
     /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve(args: AgentArgs) -> Result<Self> {
-        Self::from_args(args, true)
+        let needs_server = true;
+        Self::from_args(args, needs_server)
     }
 
     /// Like `resolve`, but for a machine that may not have joined a cluster yet: `--server` is optional, and `server`
@@ -252,7 +253,8 @@ impl AgentConfig {
     /// # Errors
     /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve_unjoined(args: AgentArgs) -> Result<Self> {
-        Self::from_args(args, false)
+        let needs_server = false;
+        Self::from_args(args, needs_server)
     }
 
     fn from_args(args: AgentArgs, needs_server: bool) -> Result<Self> {
@@ -344,7 +346,7 @@ fn parse_pairs(flag: &str, expected_format: &str, values: &[String]) -> Result<V
     values.iter().map(parse).collect()
 }
 
-/// Parses a file mode such as `600` or `0640`.
+/// Parses a file mode such as `600` or `0640`. The mode must allow the owner to read the file.
 fn parse_file_mode(text: String) -> Result<u32> {
     match u32::from_str_radix(&text, 8) {
         Ok(mode) if mode <= 0o777 && mode & 0o400 != 0 => Ok(mode),
@@ -360,6 +362,7 @@ fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<C
     Ok(disabled)
 }
 
+/// Returns the high and the low threshold. By default, the low one is at least 5 percentage points below the high one.
 fn image_gc_thresholds(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
     let high = high.unwrap_or(defaults::IMAGE_GC_HIGH);
     let low = low.unwrap_or(high.saturating_sub(5).min(defaults::IMAGE_GC_LOW));

@@ -120,7 +120,8 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
         return Ok(false);
     }
     let permissions = std::fs::metadata(path)?.permissions();
-    write_private(path, serde_saphyr::to_string(&config)?.as_bytes(), false)?;
+    let restrict_dir = false;
+    write_private(path, serde_saphyr::to_string(&config)?.as_bytes(), restrict_dir)?;
     std::fs::set_permissions(path, permissions)?;
     tracing::info!(path = %path.display(), "renewed the kubeconfig");
     Ok(true)

@@ -119,6 +119,7 @@ impl TokenInfo {
             None => "other",
         };
         let expires = match decode_field("expiration") {
+            // Drop the fractional seconds.
             Some(expiration) => {
                 expiration.split_once('.').map_or(expiration.clone(), |(seconds, _)| format!("{seconds}Z"))
             }

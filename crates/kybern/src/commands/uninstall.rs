@@ -65,7 +65,8 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
         remove_directory(directory, is_run_dir)?;
     }
-    remove_directory(Path::new(service::CONFIG_DIR), false)?;
+    let is_run_dir = false;
+    remove_directory(Path::new(service::CONFIG_DIR), is_run_dir)?;
     remove_program()
 }
 

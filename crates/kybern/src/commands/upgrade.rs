@@ -73,6 +73,7 @@ impl Release {
         }
         let (path, content) = (path.canonicalize()?, Bytes::from(std::fs::read(path)?));
         let hash = FileHash::of(&content);
+        // A .deb file is an `ar` archive, and a program is an ELF file. Both are recognised by their first bytes.
         let is_package = content.starts_with(b"!<arch>\n");
         if !is_package && !content.starts_with(b"\x7fELF") {
             bail!("--to {to}: must be a program, a .deb file, or a version of the package");

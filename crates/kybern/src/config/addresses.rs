@@ -57,7 +57,8 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     if name.len() > max_len {
         bail!("{origin} {name}: must have at most {max_len} characters; choose another with --node-name");
     }
-    if !names::subdomain(&name).is_empty() {
+    let validation_errors = names::subdomain(&name);
+    if !validation_errors.is_empty() {
         bail!(
             "{origin} {name:?}: must consist of letters, digits, '-' and '.', with a letter or digit at both ends and next to each '.'; choose another with --node-name"
         );

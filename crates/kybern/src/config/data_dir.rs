@@ -110,7 +110,8 @@ impl RoleEntries {
         let is_owned =
             |name: &&str| fs::symlink_metadata(directory.join(name)).is_err() || is_precreated_server_dir(name);
         let owned_names: Vec<&str> = self.names.iter().copied().filter(is_owned).collect();
-        Ok(write_private(&record, owned_names.join("\n").as_bytes(), false)?)
+        let restrict_dir = false;
+        Ok(write_private(&record, owned_names.join("\n").as_bytes(), restrict_dir)?)
     }
 }
 

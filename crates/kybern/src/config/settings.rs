@@ -148,9 +148,10 @@ impl RoleSettings {
     /// Records the settings that this process uses. Without the record, `kybern config diff` has nothing to compare.
     pub fn save_record(&self, record: &SettingsRecord) {
         let path = self.role_dir().join(RECORD_FILE);
+        let restrict_dir = false;
         let result = serde_json::to_vec(record)
             .map_err(anyhow::Error::from)
-            .and_then(|record| Ok(write_private(&path, &record, false)?));
+            .and_then(|record| Ok(write_private(&path, &record, restrict_dir)?));
         if let Err(error) = result {
             tracing::warn!("cannot record the settings: {error:#}");
         }

@@ -17,6 +17,7 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
 /// turn one word into the other.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
+    // `rows[i][j]` is the distance between the first `i` characters of `from` and the first `j` characters of `to`.
     let mut rows: Vec<Vec<usize>> = vec![(0..=to.len()).collect()];
     for (i, from_char) in from.iter().enumerate() {
         let mut row = vec![i + 1];

@@ -141,7 +141,8 @@ impl Cluster {
     pub fn save(&self) -> Result<()> {
         std::fs::create_dir_all(self.dir())?;
         let path = self.dir().join("cluster.json");
-        Ok(kybern_authn::pki::write_private(&path, &serde_json::to_vec_pretty(self)?, false)?)
+        let restrict_dir = false;
+        Ok(kybern_authn::pki::write_private(&path, &serde_json::to_vec_pretty(self)?, restrict_dir)?)
     }
 
     /// Returns a host by name.

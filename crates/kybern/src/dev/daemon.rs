@@ -234,6 +234,7 @@ impl HostRunner {
                 };
                 self.should_run = op == Op::Start;
                 self.clock_offset = new_offset.or(self.clock_offset.take());
+                // A stopped program is reported with PID 0.
                 let _ = reply.send(0);
                 continue;
             }

@@ -9,12 +9,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for connecting to a server, after which the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Size in bytes of the buffer for each direction of a connection.
+const COPY_BUFFER_SIZE: usize = 64 << 10;
 
 /// Distributes connections over the targets (round robin).
 #[derive(Debug)]
@@ -71,7 +74,7 @@ async fn accept_connections(listener: &TcpListener, balancer: &Arc<Balancer>, ca
             let _ = server.set_nodelay(true);
             tokio::select! {
                 () = cancel.cancelled() => {}
-                _ = tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, 64 << 10, 64 << 10) => {}
+                _ = copy_bidirectional_with_sizes(&mut client, &mut server, COPY_BUFFER_SIZE, COPY_BUFFER_SIZE) => {}
             }
         }));
     }

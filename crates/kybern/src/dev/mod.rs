@@ -63,7 +63,8 @@ pub fn run(command: DevCommand) -> Result<()> {
 }
 
 fn runtime() -> Result<AsyncRuntime> {
-    Ok(AsyncRuntime::multi_thread(2)?)
+    let worker_threads = 2;
+    Ok(AsyncRuntime::multi_thread(worker_threads)?)
 }
 
 fn with_host(args: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {

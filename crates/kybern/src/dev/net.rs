@@ -144,8 +144,9 @@ async fn configure(
         links.add_address(&link, IpAddr::V6(ipv6), 64).await?;
     }
     links.set_up(&link).await?;
+    let (default_route, onlink) = (ipnet::Ipv4Net::default(), false);
     match gateway {
-        Some(gateway) => links.add_route(ipnet::Ipv4Net::default().into(), Some(gateway.into()), &link, false).await,
+        Some(gateway) => links.add_route(default_route.into(), Some(gateway.into()), &link, onlink).await,
         None => Ok(()),
     }
 }

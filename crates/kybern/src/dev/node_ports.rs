@@ -49,10 +49,11 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
     while let Some(Some(_)) = cancel.run_until_cancelled(deltas.recv()).await {
         let desired_ports = tcp_node_ports(&services.store());
         listeners.retain(|port, listener| {
-            desired_ports.contains(port) || {
+            let is_desired = desired_ports.contains(port);
+            if !is_desired {
                 listener.cancel();
-                false
             }
+            is_desired
         });
         for port in desired_ports {
             if !listeners.contains_key(&port)

@@ -75,7 +75,8 @@ mod tests {
         let explain = |policy, ready| single_problem_text(&find_problems(&webhook_state(policy, ready)));
         let expected = "ValidatingWebhookConfiguration gate blocks requests, because the Service policy/gate has no";
         assert!(explain("Fail", false).starts_with(expected), "{}", explain("Fail", false));
-        assert_eq!(explain("Fail", true) + &explain("Ignore", false), "");
+        assert_eq!(explain("Fail", true), "");
+        assert_eq!(explain("Ignore", false), "");
     }
 
     #[test]

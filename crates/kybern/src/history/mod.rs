@@ -125,7 +125,8 @@ fn change_between(older: &PastState, newer: &PastState, is_secret: bool) -> Opti
     let revision = Some(newer.revision);
     let creation = |object: &Value| {
         let change = Change::new(revision, ChangeKind::Created, tree::text(object, "metadata.creationTimestamp"));
-        change.written_by(writers(None, object, true))
+        let sets_fields = true;
+        change.written_by(writers(None, object, sets_fields))
     };
     match (&older.object, &newer.object) {
         (None, None) => None,
@@ -186,6 +187,7 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
 
 /// Returns the paths of the leaf fields in a set.
 fn leaf_paths(fields: &FieldSet) -> Vec<String> {
+    // The paths that a set has in common with itself are all of its paths.
     let all_paths = fields.common_paths(fields);
     // Each path is directly followed by the paths of its children.
     let has_children = |index: usize| {

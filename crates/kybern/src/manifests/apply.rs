@@ -98,6 +98,7 @@ impl Applier<'_> {
                     return kind;
                 }
                 if kinds.changed().await.is_err() {
+                    // The kinds can no longer change, so wait for the timeout.
                     std::future::pending::<()>().await;
                 }
             }
