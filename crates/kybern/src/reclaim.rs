@@ -48,8 +48,8 @@ fn reclaim_code() {
 fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
     let (mut mappings, mut mapping) = (Vec::new(), None);
     for line in maps.lines() {
-        if let Some(anonymous) = line.strip_prefix("Anonymous:") {
-            mappings.extend(mapping.take().filter(|_| anonymous.trim() == "0 kB"));
+        if let Some(anonymous_size) = line.strip_prefix("Anonymous:") {
+            mappings.extend(mapping.take().filter(|_| anonymous_size.trim() == "0 kB"));
         } else if line.split_whitespace().next().is_some_and(|word| !word.ends_with(':')) {
             mapping = parse_read_only_mapping(line);
         }

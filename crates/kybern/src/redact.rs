@@ -97,7 +97,7 @@ fn redact_value(value: &mut Value) {
 
 /// Redacts the items of an array, which may be the arguments of a program.
 fn redact_arguments(items: &mut [Value]) {
-    let mut is_secret = false;
+    let mut follows_secret_flag = false;
     for item in items {
         let text = item.as_str().unwrap_or_default();
         // The value of `--password` is the next argument. The value of `--password=...` is the rest of the argument,
@@ -106,14 +106,14 @@ fn redact_arguments(items: &mut [Value]) {
         let assigned_name = text.split_once('=').map(|(name, _)| name);
         let assigned_name =
             assigned_name.filter(|name| !name.contains(char::is_whitespace) && SECRET_NAME.is_match(name));
-        if is_secret {
+        if follows_secret_flag {
             *item = HIDDEN.into();
         } else if let Some(name) = assigned_name {
             *item = format!("{name}={HIDDEN}").into();
         } else {
             redact_value(item);
         }
-        is_secret = next_is_secret;
+        follows_secret_flag = next_is_secret;
     }
 }
 
@@ -199,12 +199,11 @@ mod tests {
 
     #[test]
     fn secrets_in_objects_are_redacted_and_references_are_kept() {
-        let copy = "{\"env\":[{\"name\":\"A\",\"value\":\"xyzzy\"}]}";
-        let annotations =
-            json!({"kubectl.kubernetes.io/last-applied-configuration": copy, "packed": "H4sIxyzzy", "note": "a"});
+        let object_copy = "{\"env\":[{\"name\":\"A\",\"value\":\"xyzzy\"}]}";
+        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": object_copy, "packed": "H4sIxyzzy", "note": "a"});
         let mut pod = json!({
             "metadata": {"name": "web", "managedFields": [{}], "annotations": annotations},
-            "spec": {"template": {"metadata": {"annotations": {"kapp.k14s.io/original": copy}}}, "containers": [{
+            "spec": {"template": {"metadata": {"annotations": {"kapp.k14s.io/original": object_copy}}}, "containers": [{
                 "args": ["--password", "xyzzy", "--port", "80", "--db-password=xyzzy xyzzy", "--token=xyzzy\"xyzzy"],
                 "env": [{"name": "A", "value": "xyzzy"}, {"name": "B", "valueFrom": {"secretKeyRef": {"name": "db"}}}],
                 "livenessProbe": {"httpGet": {"httpHeaders": [{"name": "X", "value": "xyzzy"}]}}}],

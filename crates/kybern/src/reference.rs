@@ -15,7 +15,7 @@ const PAGE: &str = "../../docs/configuration.md";
 /// The generated part of the page follows this line.
 const MARKER: &str = "<!-- Generated from the definitions of the command line. Do not edit below this line. -->\n";
 /// When this environment variable is set, the test rewrites the page instead of checking it.
-const UPDATE: &str = "KYBERN_UPDATE_DOCS";
+const UPDATE_VARIABLE: &str = "KYBERN_UPDATE_DOCS";
 /// The commands whose flags are also keys in the configuration file.
 const ROLES: [&str; 2] = ["server", "agent"];
 
@@ -177,12 +177,12 @@ fn the_configuration_reference_is_up_to_date() {
     let page = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
     let (handwritten, _) = page.split_once(MARKER).expect("the line before the generated part");
     let expected = format!("{handwritten}{MARKER}{}", generate());
-    if std::env::var_os(UPDATE).is_some() {
+    if std::env::var_os(UPDATE_VARIABLE).is_some() {
         std::fs::write(PAGE, expected).expect("docs/configuration.md");
         return;
     }
     assert!(
         page == expected,
-        "docs/configuration.md is out of date; run: {UPDATE}=1 cargo test --release -p kybern reference"
+        "docs/configuration.md is out of date; run: {UPDATE_VARIABLE}=1 cargo test --release -p kybern reference"
     );
 }

@@ -261,13 +261,17 @@ mod tests {
             ],
         );
         let content = DirectoryContent::read(dir.path()).unwrap();
-        let found: Vec<_> = content.files.iter().map(|(name, file)| (name.as_str(), file.is_chart)).collect();
-        assert_eq!(found, [("a.yaml", false), ("chart", true), ("sub/b.json", false), ("web-1.2.3.tgz", true)]);
+        let is_chart_by_name: Vec<_> =
+            content.files.iter().map(|(name, file)| (name.as_str(), file.is_chart)).collect();
+        assert_eq!(
+            is_chart_by_name,
+            [("a.yaml", false), ("chart", true), ("sub/b.json", false), ("web-1.2.3.tgz", true)]
+        );
         assert_eq!(content.skipped, ["e.yaml".to_owned()].into());
-        let mut watched = content.directories.clone();
-        watched.sort();
+        let mut watched_directories = content.directories.clone();
+        watched_directories.sort();
         let expected = ["", "chart", "chart/templates", "sub"].map(|name| dir.path().join(name));
-        assert_eq!(watched, expected);
+        assert_eq!(watched_directories, expected);
         let chart = &content.files["chart"];
         assert_eq!(chart.values, Some(dir.path().join("chart.values.yaml")));
         write(dir.path(), &[("chart.values.yaml", "v: 2")]);

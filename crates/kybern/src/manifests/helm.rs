@@ -156,8 +156,8 @@ pub fn release_name(path: &Path) -> String {
         let is_number = |part: Option<&str>| part.is_some_and(|part| part.starts_with(|c: char| c.is_ascii_digit()));
         is_number(numbers.next()) && is_number(numbers.next()) && is_number(numbers.next())
     };
-    let version = name.match_indices('-').find(|(index, _)| is_version(&name[index + 1..]));
-    name[..version.map_or(name.len(), |(index, _)| index)].to_owned()
+    let version_separator = name.match_indices('-').find(|(index, _)| is_version(&name[index + 1..]));
+    name[..version_separator.map_or(name.len(), |(index, _)| index)].to_owned()
 }
 
 /// Returns the `helm` flag (`set` or `set-string`) and its argument for one value. As in k3s, strings stay strings,
@@ -174,13 +174,13 @@ fn to_flag(key: &str, value: &Value) -> (&'static str, String) {
 
 /// Escapes any commas that are not escaped yet, because `helm` would treat them as separators between values.
 fn escape_commas(text: &str) -> String {
-    let (mut escaped, mut is_escaped) = (String::new(), false);
+    let (mut escaped, mut follows_backslash) = (String::new(), false);
     for c in text.chars() {
-        if c == ',' && !is_escaped {
+        if c == ',' && !follows_backslash {
             escaped.push('\\');
         }
         escaped.push(c);
-        is_escaped = c == '\\' && !is_escaped;
+        follows_backslash = c == '\\' && !follows_backslash;
     }
     escaped
 }
@@ -206,25 +206,25 @@ impl Helm {
         // Without `--reset-values`, helm reuses the previous values if none are given.
         let base_arguments = ["upgrade", "--install", "--create-namespace", "--reset-values"];
         let mut arguments: Vec<String> = base_arguments.map(str::to_owned).into();
-        let mut flag = |name: &str, value: &str| {
+        let mut add_flag = |name: &str, value: &str| {
             if !value.is_empty() {
                 arguments.push(format!("--{name}={value}"));
             }
         };
-        flag("namespace", &release.namespace);
-        flag("repo", &release.repo);
-        flag("version", &release.version);
-        flag("history-max", "5");
+        add_flag("namespace", &release.namespace);
+        add_flag("repo", &release.repo);
+        add_flag("version", &release.version);
+        add_flag("history-max", "5");
         if let Some(file) = &release.values_file {
-            flag("values", &file.display().to_string());
+            add_flag("values", &file.display().to_string());
         }
         if !release.values.is_empty() {
             let file = self.home.join(format!("{}-{}.values.yaml", release.namespace, release.name));
-            flag("values", &files.write(file, release.values.as_bytes())?);
+            add_flag("values", &files.write(file, release.values.as_bytes())?);
         }
         for (key, value) in &release.set {
             let (name, value) = to_flag(key, value);
-            flag(name, &value);
+            add_flag(name, &value);
         }
         let mut chart = release.chart.clone();
         if !release.archive.is_empty() {

@@ -165,19 +165,21 @@ impl ManifestController {
         self.publish(records, &content, &directory_id).await?;
         let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
-        let start_tasks =
-            futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
+        let start_tasks = futures::stream::iter(due_tasks)
+            .map(|completed_task| self.start(completed_task))
+            .buffer_unordered(MAX_CONCURRENT);
         let started_tasks: Vec<_> = start_tasks.collect().await;
         let (chart_tasks, other_tasks): (Vec<_>, Vec<_>) = started_tasks.into_iter().partition(StartedTask::has_charts);
-        chart_tasks.into_iter().for_each(|task| progress.start_chart_task(self, task));
-        let complete_tasks =
-            futures::stream::iter(other_tasks).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
+        chart_tasks.into_iter().for_each(|completed_task| progress.start_chart_task(self, completed_task));
+        let complete_tasks = futures::stream::iter(other_tasks)
+            .map(|completed_task| self.complete(completed_task))
+            .buffer_unordered(MAX_CONCURRENT);
         let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
-        for task in results {
-            match progress.handle_result(task) {
+        for completed_task in results {
+            match progress.handle_result(completed_task) {
                 Ok(record_revision) => revision = revision.max(record_revision),
-                Err(retry) => next_due = Some(next_due.map_or(retry, |next_due| next_due.min(retry))),
+                Err(retry_at) => next_due = Some(next_due.map_or(retry_at, |next_due| next_due.min(retry_at))),
             }
         }
         records.wait_until(|store| store.revision() >= revision).await;
@@ -232,10 +234,10 @@ impl ManifestController {
     ) -> (Vec<DueTask>, Option<Instant>) {
         let servers = self.servers();
         let is_leader = self.leadership.borrow().leading;
-        let (mut due, mut next, now) = (Vec::new(), None::<Instant>, Instant::now());
+        let (mut due_tasks, mut next, now) = (Vec::new(), None::<Instant>, Instant::now());
         if !servers.contains(&self.server) {
             // The list of servers is not complete yet.
-            return (due, next);
+            return (due_tasks, next);
         }
         let records = cached_records(records);
         let is_any_pending = records.values().any(|record| record.is_pending(&servers));
@@ -262,11 +264,11 @@ impl ManifestController {
             let last_failure = progress.failures.get(&name).filter(|failure| failure.hash == hash);
             let due_at = last_failure.map_or(due_at, |failure| failure.retry_at.max(due_at));
             if due_at <= now {
-                due.push(DueTask { record, file });
+                due_tasks.push(DueTask { record, file });
             } else {
                 next = Some(next.map_or(due_at, |next| next.min(due_at)));
             }
         }
-        (due, next)
+        (due_tasks, next)
     }
 }

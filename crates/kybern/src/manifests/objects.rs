@@ -78,12 +78,12 @@ fn documents(text: &str) -> Result<Vec<Value>> {
 
 /// Adds the object in a document, or the items if the document is a `List`.
 fn add_objects(document: Value, objects: &mut Vec<ManifestObject>) -> Result<()> {
-    let text = |path: &str| document.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let string_at = |path: &str| document.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let id = ObjectId {
-        api_version: text("/apiVersion"),
-        kind: text("/kind"),
-        namespace: text("/metadata/namespace"),
-        name: text("/metadata/name"),
+        api_version: string_at("/apiVersion"),
+        kind: string_at("/kind"),
+        namespace: string_at("/metadata/namespace"),
+        name: string_at("/metadata/name"),
     };
     if document.is_null() {
         return Ok(());
@@ -126,12 +126,12 @@ pub struct ServedKind {
     pub is_namespaced: bool,
 }
 
-/// Returns the kind of an object, or None if it is not served. `custom` lists the custom resources.
-pub fn find_kind(id: &ObjectId, custom: &[Arc<KindDef>]) -> Option<ServedKind> {
+/// Returns the kind of an object, or None if it is not served. `custom_kinds` lists the custom resources.
+pub fn find_kind(id: &ObjectId, custom_kinds: &[Arc<KindDef>]) -> Option<ServedKind> {
     let group = id.group();
     let version = id.api_version.rsplit('/').next().unwrap_or_default();
     let is_match = |def: &&Arc<KindDef>| def.group == group && def.kind == id.kind.as_str();
-    let def = kinds::by_kind(group, &id.kind).or_else(|| custom.iter().find(is_match).map(|def| &**def))?;
+    let def = kinds::by_kind(group, &id.kind).or_else(|| custom_kinds.iter().find(is_match).map(|def| &**def))?;
     Some(ServedKind { resource: Resource::new(group, version, &def.plural), is_namespaced: def.namespaced() })
 }
 

@@ -175,13 +175,13 @@ fn hash(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn record(copies: &[(&str, &str, i64)], applied: &str, error: &str) -> ManifestRecord {
+    fn record(copies: &[(&str, &str, i64)], applied_hash: &str, error: &str) -> ManifestRecord {
         let copy = |(server, hash, modified): &(&str, &str, i64)| {
             let copy =
                 FileCopy { server: (*server).into(), hash: (*hash).into(), modified: *modified, ..FileCopy::default() };
             ((*server).to_owned(), copy)
         };
-        let result = ApplyResult { hash: applied.into(), error: error.into(), ..ApplyResult::default() };
+        let result = ApplyResult { hash: applied_hash.into(), error: error.into(), ..ApplyResult::default() };
         ManifestRecord { file: "web.yaml".into(), copies: copies.iter().map(copy).collect(), result }
     }
 
@@ -197,13 +197,17 @@ mod tests {
                 ManifestAction::None => "-",
             })
         };
-        let same = [("a", "1", 5), ("b", "1", 7), ("c", "1", 6)];
-        assert_eq!(actions(&record(&same, "", "")), ["now", "later", "later"]);
-        assert_eq!(actions(&record(&same, "1", "")), ["-", "-", "-"]);
-        assert_eq!(actions(&record(&same, "1", "invalid")), ["now", "later", "later"], "a failure is retried");
+        let identical_copies = [("a", "1", 5), ("b", "1", 7), ("c", "1", 6)];
+        assert_eq!(actions(&record(&identical_copies, "", "")), ["now", "later", "later"]);
+        assert_eq!(actions(&record(&identical_copies, "1", "")), ["-", "-", "-"]);
+        assert_eq!(
+            actions(&record(&identical_copies, "1", "invalid")),
+            ["now", "later", "later"],
+            "a failure is retried"
+        );
         let newer_on_b = record(&[("a", "1", 5), ("b", "2", 7)], "1", "");
         assert_eq!(actions(&newer_on_b), ["-", "now", "-"]);
-        assert!(newer_on_b.is_pending(&servers) && !record(&same, "1", "").is_pending(&servers));
+        assert!(newer_on_b.is_pending(&servers) && !record(&identical_copies, "1", "").is_pending(&servers));
         assert_eq!(newer_on_b.outdated_servers(&servers), ["a"]);
         assert_eq!(actions(&record(&[("a", "1", 5)], "2", "")), ["now", "-", "-"], "b has removed its newer copy");
         assert_eq!(actions(&record(&[], "1", "")), ["-", "-", "prune"]);

@@ -25,7 +25,7 @@ pub(super) struct StartedTask {
     pub(super) task: DueTask,
     applied: Result<AppliedFile>,
     /// All objects that the file may have created.
-    recorded: BTreeSet<ObjectId>,
+    recorded_ids: BTreeSet<ObjectId>,
 }
 
 /// The content of a file whose objects have been applied.
@@ -43,35 +43,35 @@ pub(super) type CompletedTask = (String, String, Result<u64>);
 impl ManifestController {
     /// Runs the first half of a task: applies the file's objects, unless the file was removed.
     pub(super) async fn start(&self, task: DueTask) -> StartedTask {
-        let mut recorded = task.record.result.objects.clone();
+        let mut recorded_ids = task.record.result.objects.clone();
         let applied = match &task.file {
-            Some(file) => self.apply_file(&task.record, file, &mut recorded).await,
+            Some(file) => self.apply_file(&task.record, file, &mut recorded_ids).await,
             None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), apply_result: Ok(()) }),
         };
-        StartedTask { task, applied, recorded }
+        StartedTask { task, applied, recorded_ids }
     }
 
-    /// Applies the objects in this server's copy of a file. `recorded` is the set of objects that the file may have
+    /// Applies the objects in this server's copy of a file. `recorded_ids` is the set of objects that the file may have
     /// created; it is kept up to date even if an error occurs.
     async fn apply_file(
         &self,
         record: &ManifestRecord,
         file: &ManifestFile,
-        recorded: &mut BTreeSet<ObjectId>,
+        recorded_ids: &mut BTreeSet<ObjectId>,
     ) -> Result<AppliedFile> {
         let (objects, releases) = self.read_objects(file)?;
         let mut ids: BTreeSet<ObjectId> = objects.iter().map(|object| object.id.clone()).collect();
         for release in &releases {
             let id = release.id();
             // Do not record a release that someone else installed, so that it is never uninstalled.
-            if recorded.contains(&id) || !self.is_foreign_release(&id).await.with_context(|| id.to_string())? {
+            if recorded_ids.contains(&id) || !self.is_foreign_release(&id).await.with_context(|| id.to_string())? {
                 ids.insert(id);
             }
         }
-        if !ids.is_subset(recorded) {
-            recorded.extend(ids.iter().cloned());
+        if !ids.is_subset(recorded_ids) {
+            recorded_ids.extend(ids.iter().cloned());
             // Record the objects before creating them, so that none is leaked if this server stops now.
-            let planned = ApplyResult { objects: recorded.clone(), ..ApplyResult::default() };
+            let planned = ApplyResult { objects: recorded_ids.clone(), ..ApplyResult::default() };
             self.patch_record(&record.file, &result_patch(&planned)).await?;
         }
         let apply_result = self.applier().apply(&record.file, objects).await;
@@ -92,8 +92,8 @@ impl ManifestController {
     /// Runs the second half of a task: installs its charts, prunes its old objects, and updates or deletes the file's
     /// record.
     pub(super) async fn complete(&self, task: StartedTask) -> CompletedTask {
-        let StartedTask { task: DueTask { record, file }, applied, mut recorded } = task;
-        let outcome = self.install_charts_and_prune(&record.file, applied, &mut recorded).await;
+        let StartedTask { task: DueTask { record, file }, applied, mut recorded_ids } = task;
+        let outcome = self.install_charts_and_prune(&record.file, applied, &mut recorded_ids).await;
         let Some(file) = file else {
             let prune_result = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
@@ -108,7 +108,7 @@ impl ManifestController {
             return (record.file, String::new(), prune_result);
         };
         let error = outcome.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default();
-        let result = ApplyResult { hash: file.hash.clone(), objects: recorded, error };
+        let result = ApplyResult { hash: file.hash.clone(), objects: recorded_ids, error };
         let record_revision =
             if result == record.result { Ok(0) } else { self.patch_record(&record.file, &result_patch(&result)).await };
         let apply_result = outcome.and(record_revision);
@@ -121,7 +121,7 @@ impl ManifestController {
         &self,
         file: &str,
         applied: Result<AppliedFile>,
-        recorded: &mut BTreeSet<ObjectId>,
+        recorded_ids: &mut BTreeSet<ObjectId>,
     ) -> Result<()> {
         let AppliedFile { ids, releases, apply_result } = applied?;
         for release in &releases {
@@ -131,9 +131,9 @@ impl ManifestController {
         let applier = self.applier();
         let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.canonical_id(id)).collect();
         let removed: Vec<&ObjectId> =
-            recorded.iter().filter(|id| !desired.contains(&applier.canonical_id(id))).collect();
+            recorded_ids.iter().filter(|id| !desired.contains(&applier.canonical_id(id))).collect();
         self.prune_or_transfer(file, removed).await?;
-        *recorded = ids;
+        *recorded_ids = ids;
         Ok(())
     }
 
@@ -147,10 +147,10 @@ impl ManifestController {
         // serves the HelmChart resource, but has no controller for it.
         let (charts, objects): (Vec<_>, Vec<_>) = parsed.into_iter().partition(|object| is_helm_chart(&object.id));
         let static_dir = self.data_dir.join("server/static");
-        let release = |chart: &ManifestObject| {
+        let to_release = |chart: &ManifestObject| {
             ChartRelease::from_object(chart, &static_dir).with_context(|| chart.id.to_string())
         };
-        Ok((objects, charts.iter().map(release).collect::<Result<_>>()?))
+        Ok((objects, charts.iter().map(to_release).collect::<Result<_>>()?))
     }
 
     /// Deletes objects and Helm releases that a file has created. Those that are now in another file are handed over to
@@ -160,7 +160,7 @@ impl ManifestController {
             return Ok(());
         }
         let files_by_object = self.objects_in_other_files(file).await?;
-        let (applier, mut objects) = (self.applier(), Vec::new());
+        let (applier, mut ids_to_prune) = (self.applier(), Vec::new());
         for id in ids {
             let other_file = files_by_object.get(&applier.canonical_id(id));
             match other_file {
@@ -173,10 +173,10 @@ impl ManifestController {
                 None if is_release(id) => {
                     self.helm.uninstall(id).await.with_context(|| format!("cannot delete {id}"))?;
                 }
-                None => objects.push(id),
+                None => ids_to_prune.push(id),
             }
         }
-        applier.prune(file, objects).await
+        applier.prune(file, ids_to_prune).await
     }
 
     /// Returns the objects and releases in all files other than `file`, each mapped to the file that contains it. Files
@@ -223,7 +223,7 @@ impl StartedTask {
     }
 
     pub(super) fn release_ids(&self) -> BTreeSet<ObjectId> {
-        let mut releases: BTreeSet<ObjectId> = self.recorded.iter().filter(|id| is_release(id)).cloned().collect();
+        let mut releases: BTreeSet<ObjectId> = self.recorded_ids.iter().filter(|id| is_release(id)).cloned().collect();
         if let Ok(applied) = &self.applied {
             releases.extend(applied.releases.iter().map(ChartRelease::id));
         }

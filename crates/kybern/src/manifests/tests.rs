@@ -23,11 +23,11 @@ struct Fixture {
 
 impl Fixture {
     async fn start(servers: &[&str]) -> Self {
-        let member = |(id, name): (u64, &&str)| {
+        let to_member = |(id, name): (u64, &&str)| {
             let meta = [("name".to_owned(), (*name).to_owned())].into();
             MemberInfo { id, member: Member { peer: String::new(), meta }, voter: true }
         };
-        let members = (1..).zip(servers).map(member).collect();
+        let members = (1..).zip(servers).map(to_member).collect();
         let leading = |leading| watch::Sender::new(Leadership { leading, ..Leadership::default() });
         Self {
             test_server: TestServer::start().await,
@@ -137,15 +137,15 @@ fn remove(data_dir: &TempDir, file: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_applied_changed_and_pruned() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    write(&a, "web.yaml", "web", "1");
+    let dir_a = fixture.run(0, "a");
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for("web", Some("1")).await;
-    write(&a, "web.yaml", "web", "2");
+    write(&dir_a, "web.yaml", "web", "2");
     fixture.wait_for("web", Some("2")).await;
-    write(&a, "web.yaml", "other", "3");
+    write(&dir_a, "web.yaml", "other", "3");
     fixture.wait_for("other", Some("3")).await;
     fixture.wait_for("web", None).await;
-    remove(&a, "web.yaml");
+    remove(&dir_a, "web.yaml");
     fixture.wait_for("other", None).await;
     fixture.wait_until_pruned("web.yaml").await;
 }
@@ -153,17 +153,17 @@ async fn files_are_applied_changed_and_pruned() {
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_kept_when_they_move_to_another_file() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    write(&a, "web.yaml", "web", "1");
+    let dir_a = fixture.run(0, "a");
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
-    let directory = directory(a.path());
+    let directory = directory(dir_a.path());
     std::fs::rename(directory.join("web.yaml"), directory.join("renamed.yaml")).unwrap();
     fixture.wait_until_pruned("web.yaml").await;
     assert_eq!(fixture.uid("web").await, uid);
     // The object moves to another file.
-    write(&a, "new.yaml", "web", "2");
-    write(&a, "renamed.yaml", "other", "1");
+    write(&dir_a, "new.yaml", "web", "2");
+    write(&dir_a, "renamed.yaml", "other", "1");
     fixture.wait_for("other", Some("1")).await;
     fixture.wait_for("web", Some("2")).await;
     fixture.wait_for_result("renamed.yaml", "").await;
@@ -173,11 +173,11 @@ async fn objects_are_kept_when_they_move_to_another_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn object_is_kept_when_its_file_adds_the_default_namespace() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    write(&a, "web.yaml", "web", "1");
+    let dir_a = fixture.run(0, "a");
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
-    write(&a, "web.yaml", "web, namespace: default", "2");
+    write(&dir_a, "web.yaml", "web, namespace: default", "2");
     fixture.wait_for("web", Some("2")).await;
     fixture.wait_for_result("web.yaml", "").await;
     assert_eq!(fixture.uid("web").await, uid);
@@ -186,16 +186,16 @@ async fn object_is_kept_when_its_file_adds_the_default_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn object_in_two_files_is_pruned_when_both_are_removed() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
+    let dir_a = fixture.run(0, "a");
     for file in ["first.yaml", "second.yaml"] {
-        write(&a, file, "web", "1");
+        write(&dir_a, file, "web", "1");
         fixture.wait_for_result(file, "").await;
     }
     let uid = fixture.uid("web").await;
-    remove(&a, "second.yaml");
+    remove(&dir_a, "second.yaml");
     fixture.wait_until_pruned("second.yaml").await;
     assert_eq!(fixture.uid("web").await, uid);
-    remove(&a, "first.yaml");
+    remove(&dir_a, "first.yaml");
     fixture.wait_for("web", None).await;
 }
 
@@ -223,17 +223,17 @@ async fn charts_are_installed_after_an_import_from_k3s() {
     let path = format!("{path}/helmcharts.helm.cattle.io/status");
     assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200);
     fixture.test_server.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
-    let a = fixture.run(0, "a");
+    let dir_a = fixture.run(0, "a");
     let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
-    std::fs::write(directory(a.path()).join("web.yaml"), text).unwrap();
+    std::fs::write(directory(dir_a.path()).join("web.yaml"), text).unwrap();
     fixture.wait_for_result("web.yaml", "helm is not installed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_manifests_do_not_wait_for_a_slow_chart() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    let program = helm_program(&a);
+    let dir_a = fixture.run(0, "a");
+    let program = helm_program(&dir_a);
     let (bin, pipe) = (program.parent().unwrap(), program.with_file_name("pipe"));
     std::fs::create_dir(bin).unwrap();
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
@@ -241,12 +241,12 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     // writing, so that opening it never blocks.
     let mut pipe = std::fs::File::options().read(true).write(true).open(pipe).unwrap();
     write_program(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
-    std::fs::write(directory(a.path()).join("slow-1.0.0.tgz"), "").unwrap();
+    std::fs::write(directory(dir_a.path()).join("slow-1.0.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.0.0.tgz").await;
-    write(&a, "web.yaml", "web", "1");
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for("web", Some("1")).await;
     // A new version of the same chart waits for the first installation to finish.
-    std::fs::write(directory(a.path()).join("slow-1.1.0.tgz"), "").unwrap();
+    std::fs::write(directory(dir_a.path()).join("slow-1.1.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.1.0.tgz").await;
     pipe.write_all(b"\n\n").unwrap();
     fixture.wait_for_result("slow-1.0.0.tgz", "").await;
@@ -256,8 +256,8 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    let program = helm_program(&a);
+    let dir_a = fixture.run(0, "a");
+    let program = helm_program(&dir_a);
     std::fs::create_dir(program.parent().unwrap()).unwrap();
     write_program(&program, "#!/bin/sh\n[ \"$1\" = upgrade ] || echo \"$*\" >> \"$0.log\"\n").unwrap();
     let create_release = async |name: &str| {
@@ -265,7 +265,7 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
         assert_eq!(fixture.test_server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
     };
-    let manifests = directory(a.path());
+    let manifests = directory(dir_a.path());
     create_release("db").await;
     for file in ["db-1.0.0.tgz", "web-1.0.0.tgz"] {
         std::fs::write(manifests.join(file), "").unwrap();
@@ -276,7 +276,7 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     std::fs::write(manifests.join("web-1.1.0.tgz"), "").unwrap();
     fixture.wait_for_result("web-1.1.0.tgz", "").await;
     for file in ["db-1.0.0.tgz", "web-1.0.0.tgz", "web-1.1.0.tgz"] {
-        remove(&a, file);
+        remove(&dir_a, file);
         fixture.wait_until_pruned(file).await;
     }
     let log = std::fs::read_to_string(program.with_extension("log")).unwrap();
@@ -286,56 +286,56 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_file_counts_as_removed() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&a, "not-on-a.yaml", "web", "1");
-    write(&b, "not-on-a.yaml", "web", "2");
+    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
+    write(&dir_a, "not-on-a.yaml", "web", "1");
+    write(&dir_b, "not-on-a.yaml", "web", "2");
     fixture.wait_for_result("not-on-a.yaml", "").await;
     fixture.wait_for("web", Some("2")).await;
-    remove(&b, "not-on-a.yaml");
+    remove(&dir_b, "not-on-a.yaml");
     fixture.wait_for("web", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn newest_copy_wins_and_objects_are_pruned_with_the_last_copy() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&a, "web.yaml", "web", "1");
+    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for("web", Some("1")).await;
-    write(&b, "web.yaml", "web", "2");
+    write(&dir_b, "web.yaml", "web", "2");
     fixture.wait_for("web", Some("2")).await;
-    remove(&b, "web.yaml");
+    remove(&dir_b, "web.yaml");
     fixture.wait_for("web", Some("1")).await;
-    remove(&a, "web.yaml");
+    remove(&dir_a, "web.yaml");
     fixture.wait_for("web", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_manifests_are_recorded_until_they_are_corrected() {
     let fixture = Fixture::start(&["a"]).await;
-    let a = fixture.run(0, "a");
-    write(&a, "web.yaml", "WEB", "1");
+    let dir_a = fixture.run(0, "a");
+    write(&dir_a, "web.yaml", "WEB", "1");
     fixture.wait_for_result("web.yaml", "ConfigMap WEB: ").await;
-    write(&a, "good.yaml", "good", "1");
+    write(&dir_a, "good.yaml", "good", "1");
     fixture.wait_for("good", Some("1")).await;
-    write(&a, "web.yaml", "web", "1");
+    write(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
-    std::fs::write(directory(a.path()).join("chart-1.0.0.tgz"), "").unwrap();
+    std::fs::write(directory(dir_a.path()).join("chart-1.0.0.tgz"), "").unwrap();
     fixture.wait_for_result("chart-1.0.0.tgz", "helm is not installed on this machine").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_from_skipped_files_and_removed_servers_are_kept() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (a, b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&a, "web.yaml", "web", "1");
-    write(&b, "lost.yaml", "lost", "1");
+    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
+    write(&dir_a, "web.yaml", "web", "1");
+    write(&dir_b, "lost.yaml", "lost", "1");
     fixture.wait_for("web", Some("1")).await;
     fixture.wait_for("lost", Some("1")).await;
-    std::fs::write(directory(a.path()).join("web.yaml.skip"), "").unwrap();
-    write(&a, "web.yaml", "web", "2");
+    std::fs::write(directory(dir_a.path()).join("web.yaml.skip"), "").unwrap();
+    write(&dir_a, "web.yaml", "web", "2");
     fixture.members.send_modify(|members| *members = Arc::new(members[..1].to_vec()));
     // Once this last file has been applied, the changes above have been processed too.
-    write(&a, "last.yaml", "last", "1");
+    write(&dir_a, "last.yaml", "last", "1");
     fixture.wait_for("last", Some("1")).await;
     fixture.wait_for("web", Some("1")).await;
     fixture.wait_for("lost", Some("1")).await;

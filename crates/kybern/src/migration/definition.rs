@@ -19,16 +19,16 @@ pub(super) fn upgrade(definition: &mut Value) {
     }
     definition["apiVersion"] = "apiextensions.k8s.io/v1".into();
     let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else { return };
-    let shared = SHARED_FIELDS.map(|(old, new)| (new, spec.remove(old)));
+    let shared_fields = SHARED_FIELDS.map(|(old, new)| (new, spec.remove(old)));
     let preserves_unknown =
         spec.remove("preserveUnknownFields").is_none_or(|preserves_unknown| preserves_unknown != false);
-    let name = spec.remove("version");
+    let version_name = spec.remove("version");
     if spec.get("versions").is_none_or(|versions| versions.as_array().is_none_or(Vec::is_empty)) {
-        spec.insert("versions".into(), json!([{"name": name, "served": true, "storage": true}]));
+        spec.insert("versions".into(), json!([{"name": version_name, "served": true, "storage": true}]));
     }
     let versions = spec.get_mut("versions").and_then(Value::as_array_mut);
     for version in versions.into_iter().flatten().filter_map(Value::as_object_mut) {
-        for (field, value) in &shared {
+        for (field, value) in &shared_fields {
             if let Some(value) = value {
                 version.entry(*field).or_insert_with(|| value.clone());
             }

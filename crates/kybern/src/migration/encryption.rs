@@ -117,7 +117,7 @@ impl Decryptor {
         let Some(sealed) = value.strip_prefix(PREFIX) else { return Ok(Cow::Borrowed(value)) };
         let mut parts = sealed.splitn(4, |byte| *byte == b':');
         let mut next_part = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
-        let (provider, _version, name) = (next_part(), next_part(), next_part());
+        let (provider, _version, key_name) = (next_part(), next_part(), next_part());
         let data = parts.next().unwrap_or_default();
         let provider = match provider {
             "aescbc" => Provider::AesCbc,
@@ -131,7 +131,7 @@ impl Decryptor {
         };
         // Try every key with this name, because different resources in the configuration may use the same name for
         // different keys.
-        let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == name);
+        let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == key_name);
         let plain = keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plain| is_object(plain));
         plain.map(Cow::Owned).context(if self.keys.is_empty() {
             "it is encrypted: pass the EncryptionConfiguration of the old cluster with --encryption-provider-config"
@@ -154,8 +154,8 @@ impl Key {
             Provider::Secretbox => secret.len() == secretbox::KEY_SIZE,
             Provider::AesCbc | Provider::AesGcm => matches!(secret.len(), 16 | 24 | 32),
         };
-        let invalid = || format!("the secret of the key {:?} is invalid", key.name);
-        let secret = secret.filter(is_valid).with_context(invalid)?;
+        let error_context = || format!("the secret of the key {:?} is invalid", key.name);
+        let secret = secret.filter(is_valid).with_context(error_context)?;
         Ok(Self { provider, name: key.name, secret })
     }
 

@@ -96,8 +96,8 @@ impl Exporter {
     fn convert(&mut self, keys: &ClusterKeys, row: &KeyValue) -> Result<Option<EtcdKeyValue>> {
         let Some((group, plural, name)) = parse_object_key(&row.key) else { return Ok(None) };
         let resource = resource_name(group, plural);
-        let custom = self.custom_resources.get(&resource);
-        let (def, api_version) = match (kinds::find(group, plural), custom) {
+        let custom_format = self.custom_resources.get(&resource);
+        let (def, api_version) = match (kinds::find(group, plural), custom_format) {
             (Some(def), _) => (def, def.api_version(def.stored_version())),
             (None, Some(format)) => {
                 let version = stored_version::api_version(&row.value).unwrap_or(&format.implicit_api_version);

@@ -109,8 +109,8 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
             "cannot use the certificate authority: no certificate"
         );
         // Only the first CA in the bundle issues certificates, so the new CA goes first. The old ones are only trusted.
-        let trusted = keys.client_ca.certificate_pem() + authorities;
-        let client_ca = Authority::from_pem(&trusted, &keys.client_ca.key_pem());
+        let ca_bundle = keys.client_ca.certificate_pem() + authorities;
+        let client_ca = Authority::from_pem(&ca_bundle, &keys.client_ca.key_pem());
         keys.client_ca = client_ca.context("cannot use the certificate authority")?;
     }
     Ok(keys)
@@ -175,7 +175,7 @@ impl<'a> Importer<'a> {
     fn convert_all<F: Read + Seek>(
         &mut self,
         snapshot: &mut Snapshot<F>,
-        add: &mut dyn FnMut(KeyValue) -> Result<()>,
+        add_entry: &mut dyn FnMut(KeyValue) -> Result<()>,
     ) -> Result<()> {
         for kv in snapshot.latest_keys()? {
             let kv = kv?;
@@ -187,7 +187,7 @@ impl<'a> Importer<'a> {
             let resource = resource_name(etcd_key.group, etcd_key.plural);
             match self.convert(&kv, etcd_key).with_context(|| error_context(&kv))? {
                 Ok(entries) => {
-                    entries.into_iter().try_for_each(&mut *add)?;
+                    entries.into_iter().try_for_each(&mut *add_entry)?;
                     self.report.record_migrated(&resource);
                 }
                 Err(reason) => self.report.record_skipped(&resource, etcd_key.object, reason),
@@ -210,8 +210,8 @@ impl<'a> Importer<'a> {
         if let Some(reason) = resource_skip_reason(group, plural) {
             return Ok(Err(reason));
         }
-        let custom = self.custom_resources.get(&resource_name(group, plural));
-        let (def, object) = match (kinds::find(group, plural), custom) {
+        let custom_format = self.custom_resources.get(&resource_name(group, plural));
+        let (def, object) = match (kinds::find(group, plural), custom_format) {
             (Some(def), _) => (def, self.decode(def, kv)?),
             (None, Some(format)) => (&*format.def, Some(serde_json::from_slice(&self.decrypt(kv)?)?)),
             (None, None) => return Ok(Err("its CustomResourceDefinition is missing")),
@@ -224,7 +224,7 @@ impl<'a> Importer<'a> {
             return Ok(Err(reason));
         }
         let mut encoded = codec::encode(def, &object);
-        if let Some(format) = custom
+        if let Some(format) = custom_format
             && let Some(version) =
                 object["apiVersion"].as_str().filter(|version| *version != format.implicit_api_version)
         {

@@ -23,9 +23,9 @@ pub(super) fn open(key: &[u8; KEY_SIZE], nonce: &[u8; NONCE_SIZE], sealed: &[u8]
 
 /// Returns the Poly1305 key and the key stream that encrypts the message.
 fn key_stream(key: &[u8; KEY_SIZE], nonce: &[u8; NONCE_SIZE]) -> ([u8; 32], impl Iterator<Item = u8> + use<>) {
-    let (first, rest) = nonce.split_at(16);
-    let key = derive_key(&words(key), &words(first));
-    let [low, high] = words(rest);
+    let (nonce_start, nonce_end) = nonce.split_at(16);
+    let key = derive_key(&words(key), &words(nonce_start));
+    let [low, high] = words(nonce_end);
     let blocks = (0..).map(move |block: u64| salsa20(&key, [low, high, block as u32, (block >> 32) as u32]));
     let mut stream = blocks.flatten();
     let tag_key = from_fn(|_| stream.next().unwrap_or_default());

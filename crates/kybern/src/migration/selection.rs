@@ -281,8 +281,8 @@ mod tests {
         let data = json!({"token": "eA==", "ca.crt": "eA==", "namespace": "eA=="});
         let secret = |secret_type: &str| json!({"type": secret_type, "data": data});
         let token = secret("kubernetes.io/service-account-token");
-        let replaced = prepare(Direction::Import, ("", "secrets"), &token).unwrap();
-        assert_eq!(replaced["data"], json!({"namespace": "eA=="}));
+        let without_token = prepare(Direction::Import, ("", "secrets"), &token).unwrap();
+        assert_eq!(without_token["data"], json!({"namespace": "eA=="}));
         let mut prepared = token.clone();
         Selection::new(Direction::Import, true).prepare("", "secrets", &mut prepared).unwrap();
         assert_eq!(prepared, token);

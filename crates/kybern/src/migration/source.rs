@@ -166,15 +166,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_download_may_be_slow_but_must_not_stall() {
-        let slow = || {
+        let slow_chunks = || {
             futures::stream::iter(0..5).then(|_| async {
                 tokio::time::sleep(STALL_TIMEOUT / 2).await;
                 Ok::<_, Status>(SnapshotResponse { blob: Bytes::from_static(b"ab") })
             })
         };
-        let file = write_chunks(slow(), tempfile::tempfile().unwrap(), STALL_TIMEOUT).await.unwrap();
+        let file = write_chunks(slow_chunks(), tempfile::tempfile().unwrap(), STALL_TIMEOUT).await.unwrap();
         assert_eq!(file.metadata().unwrap().len(), 10);
-        let stalled = slow().chain(futures::stream::pending());
+        let stalled = slow_chunks().chain(futures::stream::pending());
         let error = write_chunks(stalled, file, STALL_TIMEOUT).await.unwrap_err();
         assert!(error.to_string().contains("has sent nothing for 60s"), "{error:#}");
     }

@@ -113,21 +113,22 @@ fn import_file(file: &Path, options: &ImportOptions) -> (TempDir, Imported) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exported_objects_are_the_same_after_an_import() {
     let keys = cluster_keys();
-    let (old, store) = start_old_cluster(&keys).await;
+    let (old_server, store) = start_old_cluster(&keys).await;
     let sample = Sample::of(&store, &keys);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
     let open = || open_checked(&sample.path, Some(&passphrase()));
-    let exported = export(&open, &file, true).unwrap();
+    let export_report = export(&open, &file, true).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let (data_dir, imported) = import_file(&file, &ImportOptions::default());
-    assert_eq!(imported.report.migrated(), exported.migrated(), "{}\n{}", exported, imported.report);
+    assert_eq!(imported.report.migrated(), export_report.migrated(), "{}\n{}", export_report, imported.report);
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
     let new = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
     for (collection, name, _) in objects() {
-        let (mut old_object, mut new_object) = (get(&old, collection, name).await, get(&new, collection, name).await);
+        let (mut old_object, mut new_object) =
+            (get(&old_server, collection, name).await, get(&new, collection, name).await);
         let revisions = [&mut old_object, &mut new_object].map(|object| object["metadata"]["resourceVersion"].take());
         let [before, after] = revisions.map(|revision| revision.as_str().unwrap().parse::<u64>().unwrap());
         assert_eq!(new_object, old_object);
@@ -232,11 +233,15 @@ async fn kubernetes_cluster_is_imported() {
     let secret = stored("/registry/core/secrets/default/a");
     let secret: Value = serde_json::from_slice(&keys.sealing.open(&secret.value, &secret.key).unwrap()).unwrap();
     assert_eq!(secret["data"]["password"], "eHl6enk=");
-    let version = |name: &str| {
+    let stored_api_version = |name: &str| {
         let widget = stored(&format!("/registry/example.org/widgets/default/{name}"));
         serde_json::from_slice::<Value>(&widget.value).unwrap()["apiVersion"].clone()
     };
-    assert_eq!((version("v1"), version("v2")), (Value::Null, json!("example.org/v2")), "the first version is implied");
+    assert_eq!(
+        (stored_api_version("v1"), stored_api_version("v2")),
+        (Value::Null, json!("example.org/v2")),
+        "the first version is implied"
+    );
     let definition: Value = serde_json::from_slice(&stored(WIDGET_CRD_KEY).value).unwrap();
     assert_eq!(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["type"], "object");
     store.shutdown().await;

@@ -8,7 +8,7 @@ use crate::{cli, config, telemetry};
 use clap::{Arg, Command, CommandFactory};
 use std::collections::BTreeSet;
 
-const RELEASED: &str = include_str!("names.txt");
+const RELEASED_NAMES: &str = include_str!("names.txt");
 
 /// Collects the names of a command and its subcommands, in the format of `names.txt`. Flags that take a value end with
 /// `=`; positional arguments are represented by their position in brackets.
@@ -24,11 +24,12 @@ fn collect(command: &Command, path: &str, names: &mut BTreeSet<String>) {
 }
 
 fn names_of(arg: &Arg) -> impl Iterator<Item = String> {
-    let value = if arg.get_action().takes_values() { "=" } else { "" };
+    let value_suffix = if arg.get_action().takes_values() { "=" } else { "" };
     let long = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
     let short = arg.get_short().into_iter().chain(arg.get_all_short_aliases().unwrap_or_default());
     let variable = arg.get_env().map(|name| name.to_string_lossy().into_owned());
-    let flags = long.map(|name| format!("--{name}{value}")).chain(short.map(|name| format!("-{name}{value}")));
+    let flags =
+        long.map(|name| format!("--{name}{value_suffix}")).chain(short.map(|name| format!("-{name}{value_suffix}")));
     flags.chain(variable).collect::<Vec<_>>().into_iter()
 }
 
@@ -54,7 +55,7 @@ fn released_names_continue_to_work_and_new_ones_are_listed() {
     let mut names: BTreeSet<String> = telemetry::VARIABLES.map(str::to_owned).into();
     names.extend(config::file_keys().iter().map(|key| format!("config.yaml {key}")));
     collect(&cli::Cli::command(), "kybern", &mut names);
-    let released: BTreeSet<String> = RELEASED.lines().map(str::to_owned).collect();
+    let released: BTreeSet<String> = RELEASED_NAMES.lines().map(str::to_owned).collect();
     let difference = |left: &BTreeSet<String>, right: &BTreeSet<String>| {
         left.difference(right).map(|name| format!("\n{name}")).collect::<String>()
     };

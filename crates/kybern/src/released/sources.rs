@@ -53,10 +53,10 @@ fn released_metrics_are_in_the_source() {
         let code = code_of(&[crate_name]);
         // The metrics registry adds the `_total` suffix and the `kybern_store_` prefix, so the literal in the code has
         // neither.
-        let registered = metric.trim_end_matches("_total");
-        let is_registered = match registered.strip_prefix("kybern_store_") {
+        let registered_name = metric.trim_end_matches("_total");
+        let is_registered = match registered_name.strip_prefix("kybern_store_") {
             Some(rest) => has_literal(&code, "kybern_store") && has_literal(&code, rest),
-            None => has_literal(&code, registered),
+            None => has_literal(&code, registered_name),
         };
         assert!(is_registered, "the crate {crate_name} no longer registers {metric}");
     }

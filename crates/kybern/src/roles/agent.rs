@@ -119,8 +119,8 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
         settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;
     config.resource_managers = settings.resource_managers.clone();
     if let Some(cpus) = &config.resource_managers.reserved_cpus {
-        let milli = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
-        config.system_reserved.insert("cpu".into(), Quantity::from_milli(milli));
+        let millicores = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
+        config.system_reserved.insert("cpu".into(), Quantity::from_milli(millicores));
     }
     config.image_gc_thresholds = settings.image_gc;
     config.image_verification = parse_verification_policy(&settings.image_verification)?;
@@ -297,9 +297,9 @@ mod tests {
         std::fs::write(&path, &valid_pem).unwrap();
         assert_eq!(load_ca(&path, None).unwrap().as_ref(), Some(&valid_pem));
         let garbled = valid_pem.replacen("MII", "AAA", 1);
-        let damaged: [&[u8]; 5] =
+        let damaged_contents: [&[u8]; 5] =
             [b"", &[0; 600], valid_pem.as_bytes().split_at(valid_pem.len() / 2).0, garbled.as_bytes(), b"\xff\xfe"];
-        for bytes in damaged {
+        for bytes in damaged_contents {
             std::fs::write(&path, bytes).unwrap();
             assert!(load_ca(&path, Some(&token)).unwrap().is_none());
             let error = load_ca(&path, None).unwrap_err().to_string();
@@ -309,8 +309,11 @@ mod tests {
 
     #[test]
     fn taints_are_parsed_in_kubectl_syntax() {
-        let t = parse_taint("dedicated=gpu:NoSchedule").unwrap();
-        assert_eq!((t.key.as_str(), t.value.as_str(), t.effect.as_str()), ("dedicated", "gpu", "NoSchedule"));
+        let taint = parse_taint("dedicated=gpu:NoSchedule").unwrap();
+        assert_eq!(
+            (taint.key.as_str(), taint.value.as_str(), taint.effect.as_str()),
+            ("dedicated", "gpu", "NoSchedule")
+        );
         assert_eq!(parse_taint("dedicated:NoExecute").unwrap().value, "");
         assert!(parse_taint("dedicated=gpu").is_err());
         assert!(parse_taint("dedicated=gpu:Sometimes").is_err());

@@ -21,13 +21,13 @@ fn controller_roles() -> Vec<ControllerRole> {
         .collect()
 }
 
-fn to_rule(r: PolicyRule) -> Rule {
+fn to_rule(rule: PolicyRule) -> Rule {
     Rule {
-        verbs: r.verbs,
-        api_groups: r.api_groups.unwrap_or_default(),
-        resources: r.resources.unwrap_or_default(),
-        resource_names: r.resource_names.unwrap_or_default(),
-        non_resource_urls: r.non_resource_urls.unwrap_or_default(),
+        verbs: rule.verbs,
+        api_groups: rule.api_groups.unwrap_or_default(),
+        resources: rule.resources.unwrap_or_default(),
+        resource_names: rule.resource_names.unwrap_or_default(),
+        non_resource_urls: rule.non_resource_urls.unwrap_or_default(),
     }
 }
 
@@ -141,7 +141,7 @@ async fn write(
 ) -> Result<(), Status> {
     let target = Target { resource, namespace, name, subresource: String::new(), query: Vec::new(), term: 0 };
     match api.write(&target, write).await {
-        Err(s) if !matches!(s.reason, Reason::AlreadyExists | Reason::Conflict) => Err(s),
+        Err(status) if !matches!(status.reason, Reason::AlreadyExists | Reason::Conflict) => Err(status),
         _ => Ok(()),
     }
 }
@@ -151,10 +151,10 @@ async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Sta
     let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
     let stored = match api.get(&resource, &namespace, &name).await {
         Ok(object) => object.tree().map_err(|e| Status::internal(e.to_string()))?,
-        Err(s) if s.reason == Reason::NotFound => {
+        Err(status) if status.reason == Reason::NotFound => {
             return write(api, resource, namespace, String::new(), Write::Create(desired.to_string().into())).await;
         }
-        Err(s) => return Err(s),
+        Err(status) => return Err(status),
     };
     let Some(mut updated) = reconciled(&stored, &desired) else { return Ok(()) };
     updated["apiVersion"] = desired["apiVersion"].clone();
@@ -167,10 +167,10 @@ mod tests {
     use super::*;
     use kybern_testkit::TestServer;
 
-    const STORAGE: &str = "/apis/storage.k8s.io/v1/storageclasses";
+    const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
     async fn storage_classes(server: &TestServer) -> Vec<(String, bool)> {
-        let list = server.call("GET", STORAGE, &Value::Null).await.json();
+        let list = server.call("GET", STORAGE_CLASSES, &Value::Null).await.json();
         let classes = list["items"].as_array().into_iter().flatten();
         classes.map(|c| (c["metadata"]["name"].as_str().unwrap_or_default().to_owned(), is_default(c))).collect()
     }
@@ -183,7 +183,7 @@ mod tests {
         assert!(storage_classes(&server).await.is_empty(), "--disable local-storage");
         create_default_classes(api.as_ref(), &[]).await.unwrap();
         assert_eq!(storage_classes(&server).await, [("local-path".to_owned(), true)]);
-        let class = format!("{STORAGE}/local-path");
+        let class = format!("{STORAGE_CLASSES}/local-path");
         assert_eq!(server.call("DELETE", &class, &Value::Null).await.code, 200);
         create_default_classes(api.as_ref(), &[]).await.unwrap();
         assert!(storage_classes(&server).await.is_empty(), "a deleted class is not created again");
@@ -200,14 +200,14 @@ mod tests {
             class["provisioner"] = "example.org/disks".into();
             class
         };
-        assert_eq!(server.call("POST", STORAGE, &user_class("fast")).await.code, 201);
+        assert_eq!(server.call("POST", STORAGE_CLASSES, &user_class("fast")).await.code, 201);
         create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
         let expected = [("fast".to_owned(), true), ("local-path".to_owned(), false)];
         assert_eq!(storage_classes(&server).await, expected);
         let server = TestServer::start().await;
-        assert_eq!(server.call("POST", STORAGE, &user_class("local-path")).await.code, 201);
+        assert_eq!(server.call("POST", STORAGE_CLASSES, &user_class("local-path")).await.code, 201);
         create_default_classes(server.admin().as_ref(), &[]).await.unwrap();
-        let class = server.call("GET", &format!("{STORAGE}/local-path"), &Value::Null).await.json();
+        let class = server.call("GET", &format!("{STORAGE_CLASSES}/local-path"), &Value::Null).await.json();
         assert_eq!(class["provisioner"], "example.org/disks");
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn authenticators(
 /// # Errors
 /// Fails if a kubeconfig is invalid.
 pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Result<UnionAuthorizer> {
-    let webhook = |settings: &WebhookSettings| -> Result<kybern_rbac::WebhookAuthorizer> {
+    let build_webhook = |settings: &WebhookSettings| -> Result<kybern_rbac::WebhookAuthorizer> {
         let context = || format!("authorizer {}", settings.name);
         let (url, client) = webhook_client(&settings.kubeconfig).with_context(context)?;
         let client = Arc::new(client.with_timeout(settings.timeout));
@@ -51,7 +51,7 @@ pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Resu
     let build = |kind: &AuthorizerKind<WebhookSettings>| match kind {
         AuthorizerKind::Node => Ok(AuthorizerKind::Node),
         AuthorizerKind::Rbac => Ok(AuthorizerKind::Rbac),
-        AuthorizerKind::Webhook(settings) => webhook(settings).map(AuthorizerKind::Webhook),
+        AuthorizerKind::Webhook(settings) => build_webhook(settings).map(AuthorizerKind::Webhook),
     };
     Ok(UnionAuthorizer::with(config.authorizers.iter().map(build).collect::<Result<_>>()?))
 }

@@ -72,11 +72,11 @@ impl LeaderTasks {
         let mut leadership = store.leadership();
         while let Some(Ok(term)) = cancel.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
             let term_cancel = cancel.child_token();
-            let work = self.spawn("leader-term", &term_cancel, move |tasks, cancel| tasks.run_term(term, cancel));
+            let term_task = self.spawn("leader-term", &term_cancel, move |tasks, cancel| tasks.run_term(term, cancel));
             let is_same_leadership = |l: &Leadership| l.leading && l.term == term;
             cancel.run_until_cancelled(leadership.wait_for(|l| !is_same_leadership(l))).await;
             term_cancel.cancel();
-            work.await.ok();
+            term_task.await.ok();
         }
     }
 
@@ -119,7 +119,7 @@ impl LeaderTasks {
         };
         let peer_port = |info: &MemberInfo| info.member.peer.rsplit_once(':')?.1.parse::<u16>().ok();
         let peer_ports: Vec<u16> = self.members.borrow().iter().filter_map(peer_port).collect();
-        let controllers = kybern_controller_manager::Config {
+        let config = kybern_controller_manager::Config {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
             cluster_cidr: self.cluster_cidr,
@@ -136,7 +136,7 @@ impl LeaderTasks {
             disabled: disabled_controllers(&self.disabled),
             controller_metrics: self.metrics.controllers.clone(),
         };
-        kybern_controller_manager::run(controllers, cancel).await;
+        kybern_controller_manager::run(config, cancel).await;
     }
 
     async fn run_rotation(self, term: u64, cancel: CancellationToken) {

@@ -28,11 +28,11 @@ pub(super) struct LiveSettings {
 pub(super) struct SettingsUpdater {
     args: ServerArgs,
     reloader: Reloader,
-    targets: Targets,
+    targets: ReloadTargets,
 }
 
 /// The places where reloaded settings are applied. The certificate manager is passed separately.
-struct Targets {
+struct ReloadTargets {
     log_level: LogLevel,
     /// The configured subject alternative names for the API's certificate.
     sans: Vec<String>,
@@ -47,7 +47,7 @@ impl SettingsUpdater {
     /// # Errors
     /// Fails if the SIGHUP handler cannot be installed, or if the settings are invalid.
     pub(super) fn start(args: ServerArgs, config: &ServerConfig, log_level: LogLevel) -> Result<Self> {
-        let targets = Targets {
+        let targets = ReloadTargets {
             log_level,
             sans: config.sans.clone(),
             scheduler: watch::Sender::new(config.scheduler.clone()),
@@ -70,7 +70,7 @@ impl SettingsUpdater {
     }
 }
 
-impl Targets {
+impl ReloadTargets {
     fn apply(&mut self, config: ServerConfig, cert_manager: &CertificateManager) -> Result<()> {
         if config.sans != self.sans {
             cert_manager.set_api_names(certificate_config(&config).sans)?;
@@ -86,9 +86,9 @@ impl Targets {
 /// Replaces the value, and notifies the receivers only if it has changed.
 fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|current| {
-        let is_new = *current != value;
+        let has_changed = *current != value;
         *current = value;
-        is_new
+        has_changed
     });
 }
 

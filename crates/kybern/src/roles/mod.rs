@@ -34,14 +34,14 @@ pub(crate) fn shutdown_token() -> Result<CancellationToken> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stop = CancellationToken::new();
-    let on_signal = stop.clone();
+    let stop_on_signal = stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
         tracing::info!("stopping");
-        on_signal.cancel();
+        stop_on_signal.cancel();
     });
     Ok(stop)
 }

@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 #[derive(Debug)]
 struct ProcessCollector {
     /// Start time of the process, as a Unix timestamp in seconds.
-    started: i64,
+    start_time: i64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -26,8 +26,8 @@ struct VersionLabels {
 
 /// Registers the metrics.
 pub(super) fn register(registry: &mut Registry) {
-    let started = SystemClock::default().now().as_second();
-    registry.register_collector(Box::new(ProcessCollector { started }));
+    let start_time = SystemClock::default().now().as_second();
+    registry.register_collector(Box::new(ProcessCollector { start_time }));
     let (git_version, kybern_version) = (kybern_apiserver::KUBERNETES_VERSION, env!("CARGO_PKG_VERSION"));
     let versions = Info::new(VersionLabels { git_version, kybern_version });
     registry.register("kubernetes_build", "The supported Kubernetes version and the Kybern version.", versions);
@@ -48,13 +48,13 @@ impl Collector for ProcessCollector {
         add("process_resident_memory_bytes", "Resident memory of this process.", &memory)?;
         let memory = ConstGauge::new(kilobytes(&status, "VmSize:") << 10);
         add("process_virtual_memory_bytes", "Virtual memory of this process.", &memory)?;
-        let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
-        add("process_open_fds", "Open files of this process.", &ConstGauge::new(files))?;
+        let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
+        add("process_open_fds", "Open files of this process.", &ConstGauge::new(open_files))?;
         if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
             add("process_max_fds", "Maximum number of open files.", &ConstGauge::new(limit))?;
         }
-        let started = ConstGauge::new(self.started);
-        add("process_start_time_seconds", "Start of this process, in seconds since 1970.", &started)
+        let start_time = ConstGauge::new(self.start_time);
+        add("process_start_time_seconds", "Start of this process, in seconds since 1970.", &start_time)
     }
 }
 

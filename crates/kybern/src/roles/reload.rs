@@ -46,11 +46,11 @@ impl Reloader {
 
     /// Logs the outcome of a reload, and records the settings that are now in use.
     fn record_outcome(&mut self, apply_result: Result<()>) {
-        let configured = match apply_result.and_then(|()| RoleSettings::for_this_process()) {
-            Ok(configured) => configured,
+        let new_settings = match apply_result.and_then(|()| RoleSettings::for_this_process()) {
+            Ok(new_settings) => new_settings,
             Err(error) => return tracing::error!("cannot reload the configuration: {error:#}"),
         };
-        let (role, record) = (&configured.role, configured.to_record());
+        let (role, record) = (&new_settings.role, new_settings.to_record());
         let changes = compare(role, &self.in_use, &record);
         let changed_keys = |is_reloadable: bool| {
             let changed_keys =
@@ -58,12 +58,12 @@ impl Reloader {
             changed_keys.collect::<Vec<_>>().join(", ")
         };
         tracing::info!(changed = changed_keys(true), "reloaded the configuration");
-        let needs_restart = changed_keys(false);
-        if !needs_restart.is_empty() {
-            tracing::warn!("restart the service to change these settings: {needs_restart}");
+        let keys_needing_restart = changed_keys(false);
+        if !keys_needing_restart.is_empty() {
+            tracing::warn!("restart the service to change these settings: {keys_needing_restart}");
         }
         self.in_use = after_reload(role, &self.in_use, &record);
-        configured.save_record(&self.in_use);
+        new_settings.save_record(&self.in_use);
     }
 }
 

@@ -83,7 +83,7 @@ async fn serve(
     }
     // Open the port first, so that a conflict is reported before any data is created.
     let listener = listen(config.api_port, "https-listen-port").await?;
-    let kube_state = match config.kube_state_metrics_port {
+    let kube_state_listener = match config.kube_state_metrics_port {
         Some(port) => Some(listen(port, "kube-state-metrics-port").await?),
         None => None,
     };
@@ -92,8 +92,8 @@ async fn serve(
     supervise::register(&mut metrics);
     let member = StoreMember::start(&config, &mut metrics).await?;
     let peers = member.peers.clone();
-    let upgrades = Arc::new(UpgradeHandler::new(program));
-    let server = Server::new(config, member, updater.settings(), upgrades, metrics)?;
+    let upgrade_handler = Arc::new(UpgradeHandler::new(program));
+    let server = Server::new(config, member, updater.settings(), upgrade_handler, metrics)?;
     let reload_task = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
     // Start this before waiting for a quorum, which the servers could never reach with expired certificates.
     let manager = server.cert_manager.clone();
@@ -111,7 +111,7 @@ async fn serve(
     level::check(&*server.transport).await?;
     let controller = server.manifest_controller(&stop);
     let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
-    let kube_state_task = server.serve_kube_state(kube_state, clients, &stop)?;
+    let kube_state_task = server.serve_kube_state(kube_state_listener, clients, &stop)?;
     let etcd = etcd.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
     let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
         .into_iter()
@@ -145,13 +145,13 @@ impl Server {
         config: ServerConfig,
         member: StoreMember,
         live: LiveSettings,
-        upgrades: Arc<UpgradeHandler>,
+        upgrade_handler: Arc<UpgradeHandler>,
         mut metrics: Registry,
     ) -> Result<Self> {
         let StoreMember { cert_manager, key_encryptor, store, clock, .. } = member;
         let audit = AuditOutputs::open(&config, clock, &mut metrics)?;
-        let kms = key_encryptor.iter().map(|encryptor| (key_encryption::READYZ_CHECK, encryptor.health()));
-        let checks = kms.chain([("disk", store.disk_health()), ("data", store.data_health())]).collect();
+        let kms_check = key_encryptor.iter().map(|encryptor| (key_encryption::READYZ_CHECK, encryptor.health()));
+        let checks = kms_check.chain([("disk", store.disk_health()), ("data", store.data_health())]).collect();
         let leader_metrics = LeaderMetrics::default();
         leader_metrics.register(&mut metrics);
         process_metrics::register(&mut metrics);
@@ -168,13 +168,13 @@ impl Server {
             (SERVER_BUNDLE_PATH, join_handler.clone()),
             (members::PATH, Arc::new(ServersHandler::new(&store))),
             (snapshots::PATH, Arc::new(SnapshotHandler(source.clone()))),
-            (upgrade::PATH, upgrades.clone()),
+            (upgrade::PATH, upgrade_handler.clone()),
             (upgrade::WITNESS_PATH, Arc::new(WitnessUpgradeHandler::new(&store))),
         ];
         let api = api_server(&config, &cert_manager, &store, clock, handlers, observability)?;
         let peers = Arc::new(grpc_peers(&cert_manager, &api, store.id())?);
         api.nodes().set_peers(peers.clone());
-        upgrades.set_nodes(api.nodes().clone());
+        upgrade_handler.set_nodes(api.nodes().clone());
         let transport: Arc<dyn Transport> = Arc::new(api.own_transport());
         join_handler.set_api(&transport);
         Ok(Self {
@@ -396,9 +396,12 @@ fn api_server(
     observability: Observability,
 ) -> Result<ApiServer> {
     let keys = cert_manager.keys();
-    let tokens = TokenConfig::for_domain(DOMAIN);
-    let authentication =
-        Authentication::with_external(&keys, &tokens, external::authenticators(&config.external, &tokens)?)?;
+    let token_config = TokenConfig::for_domain(DOMAIN);
+    let authentication = Authentication::with_external(
+        &keys,
+        &token_config,
+        external::authenticators(&config.external, &token_config)?,
+    )?;
     cert_manager.set_authenticator(authentication.x509);
     let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
     settings.member_id = store.id();
@@ -409,7 +412,7 @@ fn api_server(
     settings.console = config.console.clone();
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, ..settings.ranges };
     // If the built-in resource metrics API is disabled, users can install another server for it.
-    let has_metrics = !config.disabled.contains(&Component::ResourceMetrics);
+    let has_resource_metrics = !config.disabled.contains(&Component::ResourceMetrics);
     Ok(ApiServer::new(Dependencies {
         config: settings,
         store: store.clone(),
@@ -423,7 +426,7 @@ fn api_server(
         kinds: kybern_api::kinds::table()
             .iter()
             .cloned()
-            .chain(kybern_api::kinds::metrics::defs().into_iter().filter(|_| has_metrics))
+            .chain(kybern_api::kinds::metrics::defs().into_iter().filter(|_| has_resource_metrics))
             .map(Arc::new)
             .collect(),
         path_handlers: handlers.into_iter().map(|(path, handler)| (path.to_owned(), handler)).collect(),
@@ -450,10 +453,10 @@ fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64)
 /// Returns the configuration for this server's certificates and the administrator's kubeconfig. The DNS names of the
 /// `kubernetes` Service are added when the serving certificate is issued.
 pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
-    let service = config.service_cidr.addresses_at(1).map(|a| a.to_string());
+    let service_ips = config.service_cidr.addresses_at(1).map(|a| a.to_string());
     let own_names = [config.name.clone(), config.address.to_string()];
     let vip = config.vip.map(|a| a.to_string());
-    let names = own_names.into_iter().chain(service).chain(vip).chain(config.sans.iter().cloned());
+    let names = own_names.into_iter().chain(service_ips).chain(vip).chain(config.sans.iter().cloned());
     let api_address = SocketAddr::new(config.vip.unwrap_or(config.address.into()), config.api_port);
     certificates::CertificateConfig {
         name: config.name.clone(),
@@ -473,9 +476,9 @@ fn configured_tokens(config: &ServerConfig, keys: &ClusterKeys) -> Result<Vec<(R
     let flags = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
     flags
         .into_iter()
-        .filter_map(|(role, text, flag)| text.as_ref().map(|t| (role, t, flag)))
-        .map(|(role, t, flag)| {
-            let token = JoinToken::parse_for_cluster(t, keys.server_ca.der());
+        .filter_map(|(role, text, flag)| text.as_ref().map(|token_text| (role, token_text, flag)))
+        .map(|(role, token_text, flag)| {
+            let token = JoinToken::parse_for_cluster(token_text, keys.server_ca.der());
             Ok((role, token.with_context(|| format!("{flag} can't be used"))?))
         })
         .collect()

@@ -111,7 +111,7 @@ pub(super) struct SnapshotScheduler {
     /// The metric for the time of the last snapshot, as a Unix timestamp in seconds.
     last_snapshot_time: Gauge,
     /// Notified after each snapshot.
-    saved: Notify,
+    snapshot_saved: Notify,
 }
 
 /// Registers the gauge for the time of the last scheduled snapshot.
@@ -136,7 +136,7 @@ impl SnapshotScheduler {
         let bucket = config.s3.clone().map(Bucket::new).transpose()?;
         let cluster = source.store.upgrade().ok_or(StoreError::Stopped)?.cluster().to_owned();
         let owner = SnapshotOwner { cluster, server: source.server.clone() };
-        Ok(Self { source, api, config, bucket, owner, last_snapshot_time, saved: Notify::new() })
+        Ok(Self { source, api, config, bucket, owner, last_snapshot_time, snapshot_saved: Notify::new() })
     }
 
     /// Runs until `stop` is cancelled.
@@ -155,13 +155,13 @@ impl SnapshotScheduler {
 
     async fn save_on_schedule(&self, stop: &CancellationToken) {
         // Use the monotonic clock, so that setting the wall clock back does not prolong this delay.
-        let mut earliest = Instant::now() + START_DELAY;
+        let mut not_before = Instant::now() + START_DELAY;
         loop {
             let now = self.source.clock.now();
             let last = self.last_snapshot(now).and_then(|entry| entry.created());
             self.last_snapshot_time.set(last.map_or(0, Timestamp::as_second));
             let wait = until_next(&self.config.schedule, last, now).unwrap_or(MAX_SLEEP);
-            let wait = wait.max(earliest.saturating_duration_since(Instant::now())).min(MAX_SLEEP);
+            let wait = wait.max(not_before.saturating_duration_since(Instant::now())).min(MAX_SLEEP);
             if !wait.is_zero() {
                 if stop.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
                     return;
@@ -172,9 +172,9 @@ impl SnapshotScheduler {
             if stop.is_cancelled() {
                 return;
             }
-            earliest = Instant::now() + if result.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
+            not_before = Instant::now() + if result.is_ok() { MIN_INTERVAL } else { RETRY_DELAY };
             match result {
-                Ok(()) => self.saved.notify_one(),
+                Ok(()) => self.snapshot_saved.notify_one(),
                 Err(error) => {
                     tracing::warn!("cannot save the scheduled snapshot, retrying in ten minutes: {error:#}");
                 }
@@ -193,7 +193,7 @@ impl SnapshotScheduler {
         let pieces = self.source.create(&key).await?;
         let (dir, keep, stop) = (self.config.dir.clone(), self.config.keep, stop.clone());
         let owner = self.owner.clone();
-        let work = tokio::task::spawn_blocking(move || {
+        let save_task = tokio::task::spawn_blocking(move || {
             directory::create(&dir)?;
             let mut file = UnfinishedSnapshot::create(&dir, directory::spare_space(&dir)?)?;
             for piece in pieces {
@@ -207,14 +207,14 @@ impl SnapshotScheduler {
             tracing::info!(path = %path.display(), revision = header.revision, "saved a snapshot of the cluster");
             directory::prune(&dir, Some(&owner), keep, header.created).map(drop)
         });
-        work.await.context("the snapshot was not completed")?
+        save_task.await.context("the snapshot was not completed")?
     }
 
     /// Copies the latest existing snapshot to the bucket, and then each new one as it is saved.
     async fn copy_to(&self, bucket: &Bucket) {
         loop {
             match self.copy_last(bucket).await {
-                Ok(()) => self.saved.notified().await,
+                Ok(()) => self.snapshot_saved.notified().await,
                 Err(error) => {
                     tracing::warn!("cannot copy the scheduled snapshot to S3, retrying in ten minutes: {error:#}");
                     tokio::time::sleep(RETRY_DELAY).await;

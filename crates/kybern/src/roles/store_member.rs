@@ -161,8 +161,8 @@ pub(super) async fn ensure_member(config: &ServerConfig, store: &RaftStore, peer
             }
             result => {
                 result?;
-                let members: Vec<String> = store.members().into_iter().map(|m| m.member.peer).collect();
-                if let Err(error) = join::save_peers(&config.data_dir, &members) {
+                let member_addresses: Vec<String> = store.members().into_iter().map(|m| m.member.peer).collect();
+                if let Err(error) = join::save_peers(&config.data_dir, &member_addresses) {
                     tracing::warn!("cannot save the addresses of the servers: {error:#}");
                 }
                 return Ok(());

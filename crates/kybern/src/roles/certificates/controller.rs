@@ -60,8 +60,8 @@ impl NodeWatch {
     fn generations(&self) -> Vec<(String, u64)> {
         let annotated_generation =
             |node: Node| node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
-        let generation_of = |o: &kybern_api::object::Object| {
-            o.deserialize::<Node>().ok().and_then(annotated_generation).unwrap_or_default()
+        let generation_of = |object: &kybern_api::object::Object| {
+            object.deserialize::<Node>().ok().and_then(annotated_generation).unwrap_or_default()
         };
         self.informer.list().iter().map(|i| (i.object.metadata.name.to_string(), generation_of(&i.object))).collect()
     }
@@ -76,11 +76,11 @@ impl RotationController {
         if cancel.run_until_cancelled(informers.synced()).await.is_none() {
             return;
         }
-        let (mut generation, mut nodes) = (self.manager.watch_generation(), None);
+        let (mut generation, mut node_watch) = (self.manager.watch_generation(), None);
         loop {
             // `reconcile` sees all key changes so far. Only changes after this point trigger another iteration.
             generation.mark_unchanged();
-            let result = cancel.run_until_cancelled(self.reconcile(&informers, &mut nodes)).await;
+            let result = cancel.run_until_cancelled(self.reconcile(&informers, &mut node_watch)).await;
             let wait = match result {
                 None => return,
                 Some(Ok(wait)) => wait,
@@ -93,7 +93,7 @@ impl RotationController {
                 () = cancel.cancelled() => return,
                 Some(_) = config_map_changes.recv() => {}
                 Some(_) = secret_changes.recv() => {}
-                Some(()) = next_node_change(&mut nodes) => {}
+                Some(()) = next_node_change(&mut node_watch) => {}
                 Ok(()) = generation.changed() => {}
                 Ok(()) = self.members.changed() => {}
                 () = tokio::time::sleep(wait) => {}
@@ -102,7 +102,11 @@ impl RotationController {
     }
 
     /// Executes the next step. Returns how long to wait before the next call, unless something changes earlier.
-    async fn reconcile(&mut self, informers: &RotationInformers, nodes: &mut Option<NodeWatch>) -> Result<Duration> {
+    async fn reconcile(
+        &mut self,
+        informers: &RotationInformers,
+        node_watch: &mut Option<NodeWatch>,
+    ) -> Result<Duration> {
         let (keys, now) = (self.manager.keys(), self.clock.now());
         let stored_keys = informers.keys();
         if let Some(stored_keys) = &stored_keys
@@ -113,7 +117,7 @@ impl RotationController {
         }
         let state = informers.state();
         let servers = self.server_names();
-        let node_generations = nodes.as_ref().map(NodeWatch::generations);
+        let node_generations = node_watch.as_ref().map(NodeWatch::generations);
         let input =
             PlanInput { now, keys: &keys, state: &state, servers: &servers, nodes: node_generations.as_deref() };
         let step = next_step(&input);
@@ -127,11 +131,11 @@ impl RotationController {
         }
         let (state_patch, wait) = match &step {
             RotationStep::Idle(due) => {
-                *nodes = None;
+                *node_watch = None;
                 return Ok(time_until(*due));
             }
             RotationStep::WatchNodes => {
-                *nodes = Some(NodeWatch::start(&self.api).await);
+                *node_watch = Some(NodeWatch::start(&self.api).await);
                 return Ok(Duration::ZERO);
             }
             RotationStep::Wait(reason) => (status_patch(reason.clone()), MAX_WAIT),
@@ -200,9 +204,9 @@ fn renewal_request(keys: &ClusterKeys) -> RotationRequest {
     }
 }
 
-async fn next_node_change(nodes: &mut Option<NodeWatch>) -> Option<()> {
-    match nodes {
-        Some(nodes) => nodes.changes.recv().await.map(drop),
+async fn next_node_change(node_watch: &mut Option<NodeWatch>) -> Option<()> {
+    match node_watch {
+        Some(node_watch) => node_watch.changes.recv().await.map(drop),
         None => std::future::pending().await,
     }
 }

@@ -57,7 +57,7 @@ pub(in crate::roles) struct CertificateManager {
     clock: Arc<dyn Clock>,
     /// The API server's clock, which is used to verify client certificates. Tests can shift it.
     api_clock: Arc<dyn Clock>,
-    current: ArcSwap<ClusterKeys>,
+    current_keys: ArcSwap<ClusterKeys>,
     key_store: Arc<KeyStore>,
     /// The API's serving certificate.
     pub(in crate::roles) serving: Arc<Identity>,
@@ -125,7 +125,7 @@ impl CertificateManager {
             authenticator: Mutex::default(),
             generation: watch::Sender::new(keys.rotation.generation),
             issued_at: Mutex::new(leaves.issued_at),
-            current: ArcSwap::new(keys),
+            current_keys: ArcSwap::new(keys),
             key_store,
             sans: Mutex::new(config.sans.clone()),
             config,
@@ -136,7 +136,7 @@ impl CertificateManager {
 
     /// Returns the current keys.
     pub(in crate::roles) fn keys(&self) -> Arc<ClusterKeys> {
-        self.current.load_full()
+        self.current_keys.load_full()
     }
 
     /// Returns the server's name.
@@ -184,7 +184,7 @@ impl CertificateManager {
         self.relay.1.replace(keys.server_ca.trusted())?;
         self.replace_certificates(&leaves)?;
         let (generation, phase) = (keys.rotation.generation, keys.phase());
-        self.current.store(keys);
+        self.current_keys.store(keys);
         self.generation.send_replace(generation);
         tracing::info!(generation, ?phase, "installed a new set of keys and renewed the certificates");
         self.write_kubeconfig()
@@ -271,13 +271,13 @@ fn is_renewal_due(issued_at: Timestamp, now: Timestamp) -> bool {
 /// Encrypts Secrets with the current keys.
 impl Encryptor for CertificateManager {
     fn encrypt(&self, store_key: &[u8], plain: &[u8]) -> Result<Vec<u8>, String> {
-        Encryptor::encrypt(&self.current.load().sealing, store_key, plain)
+        Encryptor::encrypt(&self.current_keys.load().sealing, store_key, plain)
     }
     fn decrypt(&self, store_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, String> {
-        Encryptor::decrypt(&self.current.load().sealing, store_key, sealed)
+        Encryptor::decrypt(&self.current_keys.load().sealing, store_key, sealed)
     }
     fn is_stale(&self, sealed: &[u8]) -> bool {
-        self.current.load().sealing.is_stale(sealed)
+        self.current_keys.load().sealing.is_stale(sealed)
     }
 }
 
@@ -307,8 +307,8 @@ mod tests {
         }
     }
 
-    fn at(hour: i64) -> Timestamp {
-        Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap()
+    fn at(hours: i64) -> Timestamp {
+        Timestamp::from_second(1_900_000_000 + hours * 3_600).unwrap()
     }
 
     fn new_manager(home: &Path, clock: Arc<dyn Clock>) -> Arc<CertificateManager> {

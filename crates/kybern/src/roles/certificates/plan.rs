@@ -48,7 +48,9 @@ pub(super) enum RotationStep {
 /// Returns the next step.
 pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     let rotation = &input.keys.rotation;
-    let lagging = input.servers.iter().filter(|s| input.state.servers.get(*s).is_none_or(|g| *g < rotation.generation));
+    let lagging = input.servers.iter().filter(|server| {
+        input.state.servers.get(*server).is_none_or(|installed_generation| *installed_generation < rotation.generation)
+    });
     if let Some(names) = join_names(lagging) {
         return RotationStep::Wait(format!("waiting for the servers: {names}"));
     }

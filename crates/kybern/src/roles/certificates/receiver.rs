@@ -61,7 +61,7 @@ pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> 
     let patch = json!({ "data": data }).to_string();
     let patch = || api.write(&target, Write::Patch(MERGE_PATCH, patch.clone().into()));
     match patch().await {
-        Err(s) if s.reason == Reason::NotFound => {}
+        Err(status) if status.reason == Reason::NotFound => {}
         result => return result.map(drop),
     }
     let config_map =
@@ -69,7 +69,7 @@ pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> 
     let collection = Target { name: String::new(), ..target.clone() };
     match api.write(&collection, Write::Create(config_map.to_string().into())).await {
         // Another server has created it in the meantime.
-        Err(s) if s.reason == Reason::AlreadyExists => patch().await.map(drop),
+        Err(status) if status.reason == Reason::AlreadyExists => patch().await.map(drop),
         result => result.map(drop),
     }
 }

@@ -163,9 +163,9 @@ pub(super) fn keys_to_secret(keys: &ClusterKeys, revision: Option<u64>) -> Resul
 /// Decrypts the set of keys in a Secret.
 pub(super) fn keys_from_secret(object: &Object, ring: &KeyRing) -> Result<ClusterKeys> {
     let secret: Secret = object.deserialize()?;
-    let text =
+    let bundle =
         secret.data.as_ref().and_then(|d| d.get(BUNDLE_KEY)).context("the Secret with the cluster's keys is empty")?;
-    let plain = ring.open(&STANDARD.decode(&text.0)?, SECRET_NAME.as_bytes())?;
+    let plain = ring.open(&STANDARD.decode(&bundle.0)?, SECRET_NAME.as_bytes())?;
     Ok(ClusterKeys::from_bundle(std::str::from_utf8(&plain)?)?)
 }
 

@@ -39,7 +39,7 @@ fn directory_size(dir: &Path) -> io::Result<u64> {
     sizes.sum()
 }
 
-fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged: &[u64]) -> Member {
+fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged_members: &[u64]) -> Member {
     Member {
         id: info.id,
         name: name_of(info),
@@ -48,7 +48,7 @@ fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged: &[u64]) -> Mem
         is_learner: !info.voter,
         is_witness: info.member.is_witness(),
         is_disk_full: full_disks.contains(&info.id),
-        is_damaged: damaged.contains(&info.id),
+        is_damaged: damaged_members.contains(&info.id),
     }
 }
 
@@ -65,8 +65,8 @@ impl Cluster for StoreCluster {
     fn members(&self) -> Vec<Member> {
         let (full_disks, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
         // As in etcd, if members disagree about their data and there is no majority, all of them get the alarm.
-        let damaged = [reports.damaged, reports.undecided].concat();
-        self.store.members().iter().map(|info| to_etcd_member(info, &full_disks, &damaged)).collect()
+        let damaged_members = [reports.damaged, reports.undecided].concat();
+        self.store.members().iter().map(|info| to_etcd_member(info, &full_disks, &damaged_members)).collect()
     }
 
     fn status(&self) -> MemberStatus {

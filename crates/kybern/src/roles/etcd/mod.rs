@@ -68,13 +68,13 @@ impl EtcdServer {
         stop: CancellationToken,
     ) -> Result<JoinHandle<()>> {
         let Self { cert_manager, store, api, clock, dir } = self;
-        let authorities = ClientCa::new(cert_manager.clone())?;
-        let tls = Arc::new(tls::peer_server(cert_manager.serving.clone(), authorities.trust.clone())?);
+        let client_ca = ClientCa::new(cert_manager.clone())?;
+        let tls = Arc::new(tls::peer_server(cert_manager.serving.clone(), client_ca.trust.clone())?);
         let dependencies = Dependencies {
             store: store.clone(),
             cluster: Arc::new(StoreCluster { store, dir }),
             objects: Arc::new(StoredObjects::new(cert_manager, api.lister())),
-            access: Arc::new(ClusterAccess::new(authorities.certificates.clone(), &api, clock)),
+            access: Arc::new(ClusterAccess::new(client_ca.certificates.clone(), &api, clock)),
             ids: Arc::new(SystemIdGenerator),
             progress_interval: Dependencies::PROGRESS_INTERVAL,
         };
@@ -82,10 +82,10 @@ impl EtcdServer {
         let serve = async move {
             let connections = kybern_etcd::accept(listener, tls);
             tokio::select! {
-                served = kybern_etcd::serve(dependencies, connections, shutdown) => if let Err(error) = served {
+                result = kybern_etcd::serve(dependencies, connections, shutdown) => if let Err(error) = result {
                     tracing::error!(%error, "the etcd API has failed");
                 },
-                () = authorities.follow_rotations() => {}
+                () = client_ca.follow_rotations() => {}
             }
         };
         Ok(supervise::spawn_listener("etcd-api", clients, &stop, Box::pin(serve)))
@@ -114,8 +114,8 @@ impl ClientCa {
     async fn follow_rotations(mut self) {
         while self.generation.changed().await.is_ok() {
             let keys = self.cert_manager.keys();
-            let current = keys.client_ca.trusted();
-            let result = self.trust.replace(current).and_then(|()| self.certificates.set_authorities(current));
+            let trusted_cas = keys.client_ca.trusted();
+            let result = self.trust.replace(trusted_cas).and_then(|()| self.certificates.set_authorities(trusted_cas));
             if let Err(error) = result {
                 tracing::error!(%error, "the etcd API cannot use the new client CA");
             }

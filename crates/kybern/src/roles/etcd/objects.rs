@@ -30,19 +30,19 @@ pub(super) struct StoredObjects {
     lister: Arc<dyn Lister>,
     /// Maps the name of a CustomResourceDefinition to its revision and `CustomTypeMeta`. An entry is kept after the
     /// definition is deleted, because watches may still report the custom resource's objects.
-    custom: Mutex<HashMap<String, (u64, CustomTypeMeta)>>,
+    custom_types: Mutex<HashMap<String, (u64, CustomTypeMeta)>>,
 }
 
 impl StoredObjects {
     pub(super) fn new(encryptor: Arc<dyn Encryptor>, lister: Arc<dyn Lister>) -> Self {
-        Self { encryptor, lister, custom: Mutex::default() }
+        Self { encryptor, lister, custom_types: Mutex::default() }
     }
 
     /// Returns the `kind` and `apiVersion` of a custom resource, or `None` if its CustomResourceDefinition has never
     /// been seen.
     fn custom_type_meta(&self, group: &str, plural: &str) -> Option<CustomTypeMeta> {
         let name = format!("{plural}.{group}");
-        let cached = || self.custom.lock().get(&name).cloned();
+        let cached = || self.custom_types.lock().get(&name).cloned();
         let Some(definition) = self.lister.get(custom_resources::GROUP, custom_resources::PLURAL, "", &name) else {
             return cached().map(|(_, type_meta)| type_meta);
         };
@@ -54,7 +54,7 @@ impl StoredObjects {
             kind: format.def.kind.to_string(),
             implicit_api_version: format.implicit_api_version.clone(),
         };
-        self.custom.lock().insert(name, (definition.revision, type_meta.clone()));
+        self.custom_types.lock().insert(name, (definition.revision, type_meta.clone()));
         Some(type_meta)
     }
 }
