@@ -127,7 +127,7 @@ impl ManifestController {
                     tokio::time::sleep(DEBOUNCE).await;
                 }
                 Some(_) = changes.recv() => while changes.try_recv().is_ok() {},
-                Some(task) = progress.charts.next() => if let Ok(record_revision) = progress.handle_result(task) {
+                Some(task) = progress.chart_tasks.next() => if let Ok(record_revision) = progress.handle_result(task) {
                     records.wait_until(|store| store.revision() >= record_revision).await;
                 },
                 Ok(()) = kinds.changed() => progress.retry_now(),
@@ -242,7 +242,7 @@ impl ManifestController {
         let records = cached_records(records);
         let is_any_pending = records.values().any(|record| record.is_pending(&servers));
         for (name, record) in records {
-            if progress.releases.contains_key(&name) {
+            if progress.running_releases.contains_key(&name) {
                 continue;
             }
             let (file, delay) = match record.action_for(&self.server, &servers, is_leader) {

@@ -26,9 +26,9 @@ pub(super) struct Progress<'a> {
     pub(super) waiting: BTreeMap<String, (String, Instant)>,
     /// The running tasks that involve Helm charts. Reconcile passes do not wait for them, since `helm` can take
     /// minutes.
-    pub(super) charts: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
+    pub(super) chart_tasks: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
     /// The Helm releases that these tasks are working on, by file.
-    pub(super) releases: BTreeMap<String, BTreeSet<ObjectId>>,
+    pub(super) running_releases: BTreeMap<String, BTreeSet<ObjectId>>,
 }
 
 impl<'a> Progress<'a> {
@@ -46,10 +46,10 @@ impl<'a> Progress<'a> {
     /// because `helm` cannot run two operations on one release at the same time.
     pub(super) fn start_chart_task(&mut self, controller: &'a ManifestController, task: StartedTask) {
         let releases = task.release_ids();
-        let has_no_conflict = self.releases.values().all(|running| running.is_disjoint(&releases));
-        if has_no_conflict && self.releases.len() < MAX_CONCURRENT {
-            self.releases.insert(task.task.record.file.clone(), releases);
-            self.charts.push(Box::pin(controller.complete(task)));
+        let has_no_conflict = self.running_releases.values().all(|running| running.is_disjoint(&releases));
+        if has_no_conflict && self.running_releases.len() < MAX_CONCURRENT {
+            self.running_releases.insert(task.task.record.file.clone(), releases);
+            self.chart_tasks.push(Box::pin(controller.complete(task)));
         }
     }
 
@@ -58,7 +58,7 @@ impl<'a> Progress<'a> {
     /// # Errors
     /// Returns the time of the next attempt if the task has failed.
     pub(super) fn handle_result(&mut self, (file, hash, result): CompletedTask) -> Result<u64, Instant> {
-        self.releases.remove(&file);
+        self.running_releases.remove(&file);
         match result {
             Ok(record_revision) => {
                 self.failures.remove(&file);

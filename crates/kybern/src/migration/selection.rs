@@ -120,7 +120,9 @@ impl Selection {
                 Some("the new cluster records the addresses of Services itself")
             }
             _ if label("svccontroller.k3s.cattle.io/svcname").is_some() => Some(BUILT_IN),
-            _ if label("endpointslice.kubernetes.io/managed-by").is_some_and(|c| SLICE_CONTROLLERS.contains(&c)) => {
+            _ if label("endpointslice.kubernetes.io/managed-by")
+                .is_some_and(|name| SLICE_CONTROLLERS.contains(&name)) =>
+            {
                 Some(RECREATED)
             }
             _ if plural == "endpointslices" && label(SERVICE_NAME_LABEL) == Some("kubernetes") => Some(RECREATED),

@@ -207,7 +207,7 @@ fn load_ca(path: &Path, token: Option<&JoinToken>) -> Result<Option<String>> {
         bytes => bytes.with_context(|| format!("cannot read {}", path.display()))?,
     };
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    let validation = pki::certificates(&text).and_then(|all| all.iter().try_for_each(|c| pki::validity(c).map(drop)));
+    let validation = pki::certificates(&text).and_then(|cas| cas.iter().try_for_each(|c| pki::validity(c).map(drop)));
     if validation.is_ok() {
         return Ok(Some(text));
     }
@@ -251,7 +251,7 @@ struct ClockMismatch(String);
 /// Fails if the server cannot be reached, belongs to another cluster, or has a clock that differs too much from this
 /// machine's.
 pub(crate) async fn connect_pinned(address: &str, token: &JoinToken) -> Result<TlsStream<TcpStream>> {
-    let host = address.rsplit_once(':').map_or(address, |(h, _)| h);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let name = ServerName::try_from(host.to_owned()).with_context(|| format!("--server {address}"))?;
     let connector = TlsConnector::from(Arc::new(tls::pinned_client(token.ca_hash)?));
     let stream = TcpStream::connect(address).await.context("connect")?;

@@ -66,11 +66,12 @@ impl FromStr for RotationRequest {
 
     fn from_str(text: &str) -> Result<Self> {
         let parts: Vec<&str> = text.split('/').collect();
-        let pause = |seconds: &str| Ok::<_, anyhow::Error>(SignedDuration::from_secs(seconds.parse::<u32>()?.into()));
+        let to_pause =
+            |seconds: &str| Ok::<_, anyhow::Error>(SignedDuration::from_secs(seconds.parse::<u32>()?.into()));
         let (kind, id, pause) = match parts.as_slice() {
             ["leaves", id] => (RotationKind::Leaves, *id, SignedDuration::ZERO),
-            ["authorities", id, seconds] => (RotationKind::Authorities, *id, pause(seconds)?),
-            ["sealing", id, seconds] => (RotationKind::Sealing, *id, pause(seconds)?),
+            ["authorities", id, seconds] => (RotationKind::Authorities, *id, to_pause(seconds)?),
+            ["sealing", id, seconds] => (RotationKind::Sealing, *id, to_pause(seconds)?),
             _ => bail!("{text:?} is not a valid rotation request"),
         };
         Ok(Self { kind, id: id.to_owned(), pause })
