@@ -200,7 +200,9 @@ mod tests {
     #[test]
     fn secrets_in_objects_are_redacted_and_references_are_kept() {
         let object_copy = "{\"env\":[{\"name\":\"A\",\"value\":\"xyzzy\"}]}";
-        let annotations = json!({"kubectl.kubernetes.io/last-applied-configuration": object_copy, "packed": "H4sIxyzzy", "note": "a"});
+        let annotations = json!({
+            "kubectl.kubernetes.io/last-applied-configuration": object_copy, "packed": "H4sIxyzzy", "note": "a",
+        });
         let mut pod = json!({
             "metadata": {"name": "web", "managedFields": [{}], "annotations": annotations},
             "spec": {"template": {"metadata": {"annotations": {"kapp.k14s.io/original": object_copy}}}, "containers": [{

@@ -165,15 +165,13 @@ impl ManifestController {
         self.publish(records, &content, &directory_id).await?;
         let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
-        let start_tasks = futures::stream::iter(due_tasks)
-            .map(|completed_task| self.start(completed_task))
-            .buffer_unordered(MAX_CONCURRENT);
+        let start_tasks =
+            futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
         let started_tasks: Vec<_> = start_tasks.collect().await;
         let (chart_tasks, other_tasks): (Vec<_>, Vec<_>) = started_tasks.into_iter().partition(StartedTask::has_charts);
-        chart_tasks.into_iter().for_each(|completed_task| progress.start_chart_task(self, completed_task));
-        let complete_tasks = futures::stream::iter(other_tasks)
-            .map(|completed_task| self.complete(completed_task))
-            .buffer_unordered(MAX_CONCURRENT);
+        chart_tasks.into_iter().for_each(|task| progress.start_chart_task(self, task));
+        let complete_tasks =
+            futures::stream::iter(other_tasks).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
         let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
         for completed_task in results {

@@ -38,7 +38,7 @@ impl Fixture {
     }
 
     /// Starts a server's controller, and returns its data directory, which contains the manifests directory.
-    fn run(&self, index: usize, server: &str) -> TempDir {
+    fn start_controller(&self, index: usize, server: &str) -> TempDir {
         let data_dir = tempfile::tempdir().unwrap();
         directory::open(&directory(data_dir.path())).unwrap();
         let writer = Writer::new(self.test_server.admin(), MANAGER, 0);
@@ -71,7 +71,7 @@ impl Fixture {
     }
 
     /// Waits until the ConfigMap called `name` holds `value` or, if `value` is `None`, until it does not exist.
-    async fn wait_for(&self, name: &str, value: Option<&str>) {
+    async fn wait_for_config_map(&self, name: &str, value: Option<&str>) {
         let name = NamespacedName::new("default", name);
         let stored_value = |store: &Store| Some(store.get(&name)?.object.tree().ok()?["data"]["key"].clone());
         self.wait_until(Resource::new("", "v1", "configmaps"), |store| stored_value(store) == value.map(Value::from))
@@ -125,7 +125,7 @@ fn helm_program(data_dir: &TempDir) -> PathBuf {
     data_dir.path().join("bin/helm")
 }
 
-fn write(data_dir: &TempDir, file: &str, name: &str, value: &str) {
+fn write_config_map(data_dir: &TempDir, file: &str, name: &str, value: &str) {
     let text = format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\ndata: {{key: '{value}'}}\n");
     std::fs::write(directory(data_dir.path()).join(file), text).unwrap();
 }
@@ -137,24 +137,24 @@ fn remove(data_dir: &TempDir, file: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_applied_changed_and_pruned() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
-    write(&dir_a, "web.yaml", "web", "1");
-    fixture.wait_for("web", Some("1")).await;
-    write(&dir_a, "web.yaml", "web", "2");
-    fixture.wait_for("web", Some("2")).await;
-    write(&dir_a, "web.yaml", "other", "3");
-    fixture.wait_for("other", Some("3")).await;
-    fixture.wait_for("web", None).await;
+    let dir_a = fixture.start_controller(0, "a");
+    write_config_map(&dir_a, "web.yaml", "web", "1");
+    fixture.wait_for_config_map("web", Some("1")).await;
+    write_config_map(&dir_a, "web.yaml", "web", "2");
+    fixture.wait_for_config_map("web", Some("2")).await;
+    write_config_map(&dir_a, "web.yaml", "other", "3");
+    fixture.wait_for_config_map("other", Some("3")).await;
+    fixture.wait_for_config_map("web", None).await;
     remove(&dir_a, "web.yaml");
-    fixture.wait_for("other", None).await;
+    fixture.wait_for_config_map("other", None).await;
     fixture.wait_until_pruned("web.yaml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_are_kept_when_they_move_to_another_file() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
-    write(&dir_a, "web.yaml", "web", "1");
+    let dir_a = fixture.start_controller(0, "a");
+    write_config_map(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
     let directory = directory(dir_a.path());
@@ -162,10 +162,10 @@ async fn objects_are_kept_when_they_move_to_another_file() {
     fixture.wait_until_pruned("web.yaml").await;
     assert_eq!(fixture.uid("web").await, uid);
     // The object moves to another file.
-    write(&dir_a, "new.yaml", "web", "2");
-    write(&dir_a, "renamed.yaml", "other", "1");
-    fixture.wait_for("other", Some("1")).await;
-    fixture.wait_for("web", Some("2")).await;
+    write_config_map(&dir_a, "new.yaml", "web", "2");
+    write_config_map(&dir_a, "renamed.yaml", "other", "1");
+    fixture.wait_for_config_map("other", Some("1")).await;
+    fixture.wait_for_config_map("web", Some("2")).await;
     fixture.wait_for_result("renamed.yaml", "").await;
     assert_eq!(fixture.uid("web").await, uid);
 }
@@ -173,12 +173,12 @@ async fn objects_are_kept_when_they_move_to_another_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn object_is_kept_when_its_file_adds_the_default_namespace() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
-    write(&dir_a, "web.yaml", "web", "1");
+    let dir_a = fixture.start_controller(0, "a");
+    write_config_map(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
     let uid = fixture.uid("web").await;
-    write(&dir_a, "web.yaml", "web, namespace: default", "2");
-    fixture.wait_for("web", Some("2")).await;
+    write_config_map(&dir_a, "web.yaml", "web, namespace: default", "2");
+    fixture.wait_for_config_map("web", Some("2")).await;
     fixture.wait_for_result("web.yaml", "").await;
     assert_eq!(fixture.uid("web").await, uid);
 }
@@ -186,9 +186,9 @@ async fn object_is_kept_when_its_file_adds_the_default_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn object_in_two_files_is_pruned_when_both_are_removed() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
+    let dir_a = fixture.start_controller(0, "a");
     for file in ["first.yaml", "second.yaml"] {
-        write(&dir_a, file, "web", "1");
+        write_config_map(&dir_a, file, "web", "1");
         fixture.wait_for_result(file, "").await;
     }
     let uid = fixture.uid("web").await;
@@ -196,7 +196,7 @@ async fn object_in_two_files_is_pruned_when_both_are_removed() {
     fixture.wait_until_pruned("second.yaml").await;
     assert_eq!(fixture.uid("web").await, uid);
     remove(&dir_a, "first.yaml");
-    fixture.wait_for("web", None).await;
+    fixture.wait_for_config_map("web", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,7 +223,7 @@ async fn charts_are_installed_after_an_import_from_k3s() {
     let path = format!("{path}/helmcharts.helm.cattle.io/status");
     assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200);
     fixture.test_server.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
-    let dir_a = fixture.run(0, "a");
+    let dir_a = fixture.start_controller(0, "a");
     let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
     std::fs::write(directory(dir_a.path()).join("web.yaml"), text).unwrap();
     fixture.wait_for_result("web.yaml", "helm is not installed").await;
@@ -232,7 +232,7 @@ async fn charts_are_installed_after_an_import_from_k3s() {
 #[tokio::test(flavor = "multi_thread")]
 async fn other_manifests_do_not_wait_for_a_slow_chart() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
+    let dir_a = fixture.start_controller(0, "a");
     let program = helm_program(&dir_a);
     let (bin, pipe) = (program.parent().unwrap(), program.with_file_name("pipe"));
     std::fs::create_dir(bin).unwrap();
@@ -243,8 +243,8 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
     write_program(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
     std::fs::write(directory(dir_a.path()).join("slow-1.0.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.0.0.tgz").await;
-    write(&dir_a, "web.yaml", "web", "1");
-    fixture.wait_for("web", Some("1")).await;
+    write_config_map(&dir_a, "web.yaml", "web", "1");
+    fixture.wait_for_config_map("web", Some("1")).await;
     // A new version of the same chart waits for the first installation to finish.
     std::fs::write(directory(dir_a.path()).join("slow-1.1.0.tgz"), "").unwrap();
     fixture.wait_until_started("slow-1.1.0.tgz").await;
@@ -256,7 +256,7 @@ async fn other_manifests_do_not_wait_for_a_slow_chart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_releases_that_a_file_has_installed_are_uninstalled() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
+    let dir_a = fixture.start_controller(0, "a");
     let program = helm_program(&dir_a);
     std::fs::create_dir(program.parent().unwrap()).unwrap();
     write_program(&program, "#!/bin/sh\n[ \"$1\" = upgrade ] || echo \"$*\" >> \"$0.log\"\n").unwrap();
@@ -286,38 +286,38 @@ async fn only_releases_that_a_file_has_installed_are_uninstalled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_file_counts_as_removed() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&dir_a, "not-on-a.yaml", "web", "1");
-    write(&dir_b, "not-on-a.yaml", "web", "2");
+    let (dir_a, dir_b) = (fixture.start_controller(0, "a"), fixture.start_controller(1, "b"));
+    write_config_map(&dir_a, "not-on-a.yaml", "web", "1");
+    write_config_map(&dir_b, "not-on-a.yaml", "web", "2");
     fixture.wait_for_result("not-on-a.yaml", "").await;
-    fixture.wait_for("web", Some("2")).await;
+    fixture.wait_for_config_map("web", Some("2")).await;
     remove(&dir_b, "not-on-a.yaml");
-    fixture.wait_for("web", None).await;
+    fixture.wait_for_config_map("web", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn newest_copy_wins_and_objects_are_pruned_with_the_last_copy() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&dir_a, "web.yaml", "web", "1");
-    fixture.wait_for("web", Some("1")).await;
-    write(&dir_b, "web.yaml", "web", "2");
-    fixture.wait_for("web", Some("2")).await;
+    let (dir_a, dir_b) = (fixture.start_controller(0, "a"), fixture.start_controller(1, "b"));
+    write_config_map(&dir_a, "web.yaml", "web", "1");
+    fixture.wait_for_config_map("web", Some("1")).await;
+    write_config_map(&dir_b, "web.yaml", "web", "2");
+    fixture.wait_for_config_map("web", Some("2")).await;
     remove(&dir_b, "web.yaml");
-    fixture.wait_for("web", Some("1")).await;
+    fixture.wait_for_config_map("web", Some("1")).await;
     remove(&dir_a, "web.yaml");
-    fixture.wait_for("web", None).await;
+    fixture.wait_for_config_map("web", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_manifests_are_recorded_until_they_are_corrected() {
     let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.run(0, "a");
-    write(&dir_a, "web.yaml", "WEB", "1");
+    let dir_a = fixture.start_controller(0, "a");
+    write_config_map(&dir_a, "web.yaml", "WEB", "1");
     fixture.wait_for_result("web.yaml", "ConfigMap WEB: ").await;
-    write(&dir_a, "good.yaml", "good", "1");
-    fixture.wait_for("good", Some("1")).await;
-    write(&dir_a, "web.yaml", "web", "1");
+    write_config_map(&dir_a, "good.yaml", "good", "1");
+    fixture.wait_for_config_map("good", Some("1")).await;
+    write_config_map(&dir_a, "web.yaml", "web", "1");
     fixture.wait_for_result("web.yaml", "").await;
     std::fs::write(directory(dir_a.path()).join("chart-1.0.0.tgz"), "").unwrap();
     fixture.wait_for_result("chart-1.0.0.tgz", "helm is not installed on this machine").await;
@@ -326,17 +326,17 @@ async fn invalid_manifests_are_recorded_until_they_are_corrected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_from_skipped_files_and_removed_servers_are_kept() {
     let fixture = Fixture::start(&["a", "b"]).await;
-    let (dir_a, dir_b) = (fixture.run(0, "a"), fixture.run(1, "b"));
-    write(&dir_a, "web.yaml", "web", "1");
-    write(&dir_b, "lost.yaml", "lost", "1");
-    fixture.wait_for("web", Some("1")).await;
-    fixture.wait_for("lost", Some("1")).await;
+    let (dir_a, dir_b) = (fixture.start_controller(0, "a"), fixture.start_controller(1, "b"));
+    write_config_map(&dir_a, "web.yaml", "web", "1");
+    write_config_map(&dir_b, "lost.yaml", "lost", "1");
+    fixture.wait_for_config_map("web", Some("1")).await;
+    fixture.wait_for_config_map("lost", Some("1")).await;
     std::fs::write(directory(dir_a.path()).join("web.yaml.skip"), "").unwrap();
-    write(&dir_a, "web.yaml", "web", "2");
+    write_config_map(&dir_a, "web.yaml", "web", "2");
     fixture.members.send_modify(|members| *members = Arc::new(members[..1].to_vec()));
     // Once this last file has been applied, the changes above have been processed too.
-    write(&dir_a, "last.yaml", "last", "1");
-    fixture.wait_for("last", Some("1")).await;
-    fixture.wait_for("web", Some("1")).await;
-    fixture.wait_for("lost", Some("1")).await;
+    write_config_map(&dir_a, "last.yaml", "last", "1");
+    fixture.wait_for_config_map("last", Some("1")).await;
+    fixture.wait_for_config_map("web", Some("1")).await;
+    fixture.wait_for_config_map("lost", Some("1")).await;
 }

@@ -125,27 +125,27 @@ async fn exported_objects_are_the_same_after_an_import() {
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
-    let new = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
+    let new_server = Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
     for (collection, name, _) in objects() {
         let (mut old_object, mut new_object) =
-            (get(&old_server, collection, name).await, get(&new, collection, name).await);
+            (get(&old_server, collection, name).await, get(&new_server, collection, name).await);
         let revisions = [&mut old_object, &mut new_object].map(|object| object["metadata"]["resourceVersion"].take());
         let [before, after] = revisions.map(|revision| revision.as_str().unwrap().parse::<u64>().unwrap());
         assert_eq!(new_object, old_object);
         assert!(after > before, "{before} {after}");
     }
-    assert_eq!(get(&new, "/api/v1/nodes", "node-1").await["code"], 404);
+    assert_eq!(get(&new_server, "/api/v1/nodes", "node-1").await["code"], 404);
     let widget = store.get(b"/registry/example.org/widgets/default/w").unwrap();
     let widget: Value = serde_json::from_slice(&widget.value).unwrap();
     assert_eq!((&widget["metadata"]["uid"], &widget["spec"]["size"]), (&json!("1"), &json!(3)));
 
     // The address of a Service stays allocated.
-    let service = get(&new, "/api/v1/namespaces/default/services", "web").await;
+    let service = get(&new_server, "/api/v1/namespaces/default/services", "web").await;
     let mut conflicting_service = json!({"metadata": {"name": "rival"}, "spec": {"ports": [{"port": 80}]}});
     conflicting_service["spec"]["clusterIP"] = service["spec"]["clusterIP"].clone();
-    let response = new.call("POST", "/api/v1/namespaces/default/services", &conflicting_service).await;
+    let response = new_server.call("POST", "/api/v1/namespaces/default/services", &conflicting_service).await;
     assert!(response.text().contains("already allocated"), "{}", response.text());
-    new.server.stop().await;
+    new_server.server.stop().await;
     store.shutdown().await;
 }
 

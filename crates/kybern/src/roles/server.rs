@@ -87,7 +87,7 @@ async fn serve(
         Some(port) => Some(listen(port, "kube-state-metrics-port").await?),
         None => None,
     };
-    let etcd = etcd::listen(&config).await?;
+    let etcd_listener = etcd::listen(&config).await?;
     let mut metrics = Registry::default();
     supervise::register(&mut metrics);
     let member = StoreMember::start(&config, &mut metrics).await?;
@@ -112,11 +112,11 @@ async fn serve(
     let controller = server.manifest_controller(&stop);
     let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
     let kube_state_task = server.serve_kube_state(kube_state_listener, clients, &stop)?;
-    let etcd = etcd.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
+    let etcd_task = etcd_listener.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
     let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
         .into_iter()
         .chain(kube_state_task)
-        .chain(etcd);
+        .chain(etcd_task);
     server.run(started_tasks, stop).await
 }
 
