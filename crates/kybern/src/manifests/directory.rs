@@ -225,7 +225,8 @@ pub fn open(root: &Path) -> Result<String> {
     let error_context = || format!("cannot create {}", root.display());
     fs::DirBuilder::new().recursive(true).mode(0o700).create(root).with_context(error_context)?;
     let id = SystemIdGenerator.uid();
-    write_private(&id_file, id.as_bytes(), false)?;
+    let restrict_dir = false;
+    write_private(&id_file, id.as_bytes(), restrict_dir)?;
     Ok(id)
 }
 

@@ -265,7 +265,8 @@ struct TemporaryFiles(Vec<PathBuf>);
 impl TemporaryFiles {
     /// Writes a file, and returns its path.
     fn write(&mut self, path: PathBuf, content: &[u8]) -> Result<String> {
-        write_private(&path, content, true)?;
+        let restrict_dir = true;
+        write_private(&path, content, restrict_dir)?;
         let text = path.display().to_string();
         self.0.push(path);
         Ok(text)

@@ -34,11 +34,11 @@ pub(super) struct Progress<'a> {
 impl<'a> Progress<'a> {
     /// Returns the time since which this version of a file has been waiting to be applied or pruned.
     pub(super) fn waiting_since(&mut self, file: &str, hash: &str, now: Instant) -> Instant {
-        let waiting = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
-        if waiting.0 != hash {
-            *waiting = (hash.to_owned(), now);
+        let (waiting_hash, since) = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
+        if waiting_hash.as_str() != hash {
+            (*waiting_hash, *since) = (hash.to_owned(), now);
         }
-        waiting.1
+        *since
     }
 
     /// Runs the rest of a task that involves charts in the background, concurrently with later reconcile passes. Leaves

@@ -51,6 +51,7 @@ impl ManifestController {
     }
 
     fn writer(&self) -> Writer {
+        // Term 0 turns off the leader check, because every server writes records.
         Writer::new(self.api.clone(), MANAGER, 0)
     }
 }

@@ -37,7 +37,7 @@ struct AppliedFile {
 }
 
 /// The outcome of a task: the file's name, the hash of its content, and the revision at which the result was written to
-/// the file's record.
+/// the file's record. The revision is 0 if the record was deleted or did not change.
 pub(super) type CompletedTask = (String, String, Result<u64>);
 
 impl ManifestController {

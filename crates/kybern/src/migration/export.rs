@@ -29,8 +29,9 @@ use std::path::Path;
 /// # Errors
 /// Fails if the snapshot or one of its objects cannot be read, or if the file system returns an error.
 pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_secrets: bool) -> Result<Report> {
+    let keeps_tokens = false;
     let mut exporter = Exporter {
-        selection: Selection::new(Direction::Export, false),
+        selection: Selection::new(Direction::Export, keeps_tokens),
         custom_resources: HashMap::new(),
         include_secrets,
         report: Report::default(),

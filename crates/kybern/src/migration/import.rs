@@ -101,6 +101,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
     let mut keys = ClusterKeys::create(now)?;
     if let Some(key) = &options.service_account_key {
         keys.service_account.0.push(key.clone());
+        // The issuer is only created to check that the key is valid.
         Issuer::new("", &[], &keys.service_account.0).context("cannot use the service account key")?;
     }
     if let Some(authorities) = &options.client_ca {

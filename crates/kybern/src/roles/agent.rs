@@ -195,7 +195,8 @@ async fn load_or_fetch_ca(data_dir: &Path, address: &str, token: Option<&JoinTok
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     };
-    pki::write_private(&path, pem.as_bytes(), false)?;
+    let restrict_dir = false;
+    pki::write_private(&path, pem.as_bytes(), restrict_dir)?;
     Ok(pem)
 }
 

@@ -69,7 +69,8 @@ fn peers_file(data_dir: &Path) -> PathBuf {
 /// # Errors
 /// Fails if the file system returns an error.
 pub(super) fn save_peers(data_dir: &Path, peers: &[String]) -> Result<()> {
-    Ok(pki::write_private(&peers_file(data_dir), &serde_json::to_vec(peers)?, true)?)
+    let restrict_dir = true;
+    Ok(pki::write_private(&peers_file(data_dir), &serde_json::to_vec(peers)?, restrict_dir)?)
 }
 
 /// Returns the saved addresses. A missing file is not an error, because a member finds the others in its store.

@@ -200,6 +200,7 @@ impl CertificateManager {
         if result.is_err() {
             *self.sans.lock() = previous;
         }
+        // Notify the receivers, although the generation stays the same.
         self.generation.send_modify(|_| {});
         result
     }
@@ -229,6 +230,7 @@ impl CertificateManager {
             }
             let result = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
             if result.is_ok() {
+                // Notify the receivers, although the generation stays the same.
                 self.generation.send_modify(|_| {});
                 tracing::info!("renewed this server's certificates");
             }

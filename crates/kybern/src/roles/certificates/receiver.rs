@@ -58,9 +58,9 @@ fn namespaced_name(target: &Target) -> NamespacedName {
 /// Returns the server's Status.
 pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> Result<(), Status> {
     let target = Target { term, ..config_map_target() };
-    let patch = json!({ "data": data }).to_string();
-    let patch = || api.write(&target, Write::Patch(MERGE_PATCH, patch.clone().into()));
-    match patch().await {
+    let body = json!({ "data": data }).to_string();
+    let send_patch = || api.write(&target, Write::Patch(MERGE_PATCH, body.clone().into()));
+    match send_patch().await {
         Err(status) if status.reason == Reason::NotFound => {}
         result => return result.map(drop),
     }
@@ -69,7 +69,7 @@ pub(super) async fn patch_state(api: &dyn Transport, data: Value, term: u64) -> 
     let collection = Target { name: String::new(), ..target.clone() };
     match api.write(&collection, Write::Create(config_map.to_string().into())).await {
         // Another server has created it in the meantime.
-        Err(status) if status.reason == Reason::AlreadyExists => patch().await.map(drop),
+        Err(status) if status.reason == Reason::AlreadyExists => send_patch().await.map(drop),
         result => result.map(drop),
     }
 }
@@ -133,6 +133,7 @@ impl KeyReceiver {
         }
         let (name, generation) = (self.manager.name(), self.manager.keys().rotation.generation);
         if informers.state().servers.get(name) != Some(&generation) {
+            // Term 0 turns off the leader check, because every server reports its own generation.
             patch_state(&*self.api, rotation_state::server_data(name, generation), 0).await?;
         }
         Ok(())
