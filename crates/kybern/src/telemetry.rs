@@ -52,17 +52,17 @@ fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
 }
 
 /// Starts logging. `KYBERN_LOG` is the filter (default `info,openraft=warn,hickory_server=warn`). The format is JSON if
-/// `KYBERN_LOG_FORMAT` is `json`. Must be called inside a Tokio runtime if an OTLP endpoint is configured.
+/// `KYBERN_LOG_FORMAT` is `is_json`. Must be called inside a Tokio runtime if an OTLP endpoint is configured.
 ///
 /// # Errors
 /// Fails if the filter or the endpoint is invalid.
 pub fn start(service: &'static str, config: &TelemetryConfig) -> Result<Guard> {
     let (filter, handle) = reload::Layer::new(parse_filter(config.debug)?);
     let log_level = LogLevel(handle);
-    let json = std::env::var(VARIABLES[1]).is_ok_and(|f| f == "json");
+    let is_json = std::env::var(VARIABLES[1]).is_ok_and(|f| f == "json");
     let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let log = if json { format.json().boxed() } else { format.with_ansi(false).boxed() };
-    let registry = tracing_subscriber::registry().with(log.with_filter(filter));
+    let log_layer = if is_json { format.json().boxed() } else { format.with_ansi(false).boxed() };
+    let registry = tracing_subscriber::registry().with(log_layer.with_filter(filter));
     let Some(endpoint) = &config.otlp_endpoint else {
         registry.init();
         return Ok(Guard { traces: None, log_level });
@@ -76,7 +76,7 @@ pub fn start(service: &'static str, config: &TelemetryConfig) -> Result<Guard> {
         .with_batch_exporter(exporter)
         .with_resource(opentelemetry_sdk::Resource::builder().with_service_name(service).build())
         .build();
-    let traces = tracing_opentelemetry::layer().with_tracer(provider.tracer(service));
-    registry.with(traces.with_filter(EnvFilter::new("info"))).init();
+    let trace_layer = tracing_opentelemetry::layer().with_tracer(provider.tracer(service));
+    registry.with(trace_layer.with_filter(EnvFilter::new("info"))).init();
     Ok(Guard { traces: Some(provider), log_level })
 }

@@ -33,8 +33,8 @@ fn commands_end_quietly_on_a_closed_pipe() {
     let output = kybern(&[]).env("CNI_COMMAND", "VERSION").stdout(closed_pipe()).output().unwrap();
     assert_eq!((output.status.code(), stdout_and_stderr(&output).1), (Some(1), String::new()), "the CNI plugin");
     // With `2>&1`, the error message also goes to the closed pipe.
-    let failing = ["server", "list", "--kubeconfig", "/nonexistent"];
-    let status = kybern(&failing).stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
+    let failing_arguments = ["server", "list", "--kubeconfig", "/nonexistent"];
+    let status = kybern(&failing_arguments).stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
     assert_eq!(status.code(), Some(1));
 }
 
@@ -44,8 +44,11 @@ fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
     let kubectl = dir.path().join("kubectl");
     write_program(&kubectl, "#!/bin/sh\necho \"$KUBECONFIG: $*\"\n").unwrap();
     let arguments = ["kubectl", "get", "pods", "-n", "shop", "--help", "--", "-x"];
-    for (variable, expected_kubeconfig) in [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")] {
-        let output = kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", variable).output().unwrap();
+    for (kubeconfig_variable, expected_kubeconfig) in
+        [("", "/etc/kybern/kybern.yaml"), ("/tmp/a:/tmp/b", "/tmp/a:/tmp/b")]
+    {
+        let output =
+            kybern(&arguments).env("PATH", dir.path()).env("KUBECONFIG", kubeconfig_variable).output().unwrap();
         let expected = format!("{expected_kubeconfig}: get pods -n shop --help -- -x\n");
         assert_eq!(stdout_and_stderr(&output), (expected, String::new()));
     }
@@ -56,7 +59,7 @@ fn kubectl_gets_every_argument_and_the_admin_kubeconfig() {
 #[test]
 fn errors_are_one_line_with_the_remedy() {
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().to_str().unwrap();
+    let data_dir = dir.path().to_str().unwrap();
     let cases: [(&[&str], &str); 4] = [
         // If a flag is repeated, the last value takes effect, so that value must be in the error.
         (
@@ -64,7 +67,10 @@ fn errors_are_one_line_with_the_remedy() {
             "--server http://b:1: must begin with https://",
         ),
         (&["server", "list", "--kubeconfig", "/nonexistent/a:/nonexistent/b"], "/nonexistent/a"),
-        (&["token", "create", "--data-dir", data], "has no keys; run this command on a server, with its --data-dir"),
+        (
+            &["token", "create", "--data-dir", data_dir],
+            "has no keys; run this command on a server, with its --data-dir",
+        ),
         (
             &["server", "--node-ip", "192.0.2.1", "--disable", "ingres"],
             "must be one of ingress, image-sharing, servicelb, local-storage",
@@ -117,7 +123,7 @@ fn server_check_fails_if_a_port_is_in_use() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().to_str().unwrap();
+    let data_dir = dir.path().to_str().unwrap();
     let arguments = [
         "check",
         "server",
@@ -126,7 +132,7 @@ fn server_check_fails_if_a_port_is_in_use() {
         "--node-ip",
         "127.0.0.1",
         "-d",
-        data,
+        data_dir,
         "--https-listen-port",
         &port,
     ];

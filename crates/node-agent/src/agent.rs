@@ -226,8 +226,8 @@ impl Agent {
             Some(stored) if stored.is_valid(self.clock.now()) => return Ok(stored),
             stored => stored,
         };
-        let bearer = self.join.bootstrap_token.clone();
-        if expired.is_none() && bearer.is_none() {
+        let bearer_token = self.join.bootstrap_token.clone();
+        if expired.is_none() && bearer_token.is_none() {
             return Err(Error::Certificate(
                 "the node has no certificate and no token to request one; set --token".into(),
             ));
@@ -236,7 +236,7 @@ impl Agent {
             tracing::warn!(?expired, "the node's certificate has expired; requesting a new one");
         }
         let node_tls = self.new_node_tls(expired.as_ref())?;
-        let api = self.new_api_connection(move || node_tls.client_config(), bearer)?;
+        let api = self.new_api_connection(move || node_tls.client_config(), bearer_token)?;
         let stop = cancel.child_token();
         let _stop_on_return = stop.clone().drop_guard();
         let request = certificate::request_client_certificate(Arc::new(api.clone()), &self.config.name, &*self.ids);
@@ -253,14 +253,14 @@ impl Agent {
     fn new_api_connection(
         &self,
         tls: impl Fn() -> Arc<rustls::ClientConfig> + Send + Sync + 'static,
-        bearer: Option<String>,
+        bearer_token: Option<String>,
     ) -> Result<ApiConnection> {
         let known_servers_file = self.config.paths().data_dir().join("servers");
         let config = ApiConnectionConfig {
             servers: self.join.servers.clone(),
             known_servers_file,
             connect: tls_connect(tls),
-            bearer_token: bearer,
+            bearer_token,
         };
         Ok(ApiConnection::new(config)?)
     }
@@ -311,7 +311,7 @@ impl Agent {
                 Ok(())
             }
         };
-        let renewal = certificate::CertificateManager {
+        let certificate_manager = certificate::CertificateManager {
             store: CertificateStore::new(&self.config.paths().pki()),
             transport: transport.clone(),
             node: self.config.name.clone(),
@@ -321,7 +321,7 @@ impl Agent {
         let (renew, renewal_requests) = mpsc::channel(1);
         tasks.spawn_once(
             "certificate-renewal",
-            renewal.run(credential, on_renewed, renewal_requests, tasks.cancel.clone()),
+            certificate_manager.run(credential, on_renewed, renewal_requests, tasks.cancel.clone()),
         );
         let rotation = CertificateRotation {
             node: self.config.name.clone(),

@@ -14,7 +14,7 @@ pub const CPU_PERIOD: i64 = 100_000;
 /// The smallest quota that the kernel accepts, in microseconds.
 const MIN_QUOTA: i64 = 1_000;
 /// cgroup v1 reports "no limit" as a number close to `i64::MAX`. Anything above this value counts as unlimited.
-const UNLIMITED: i64 = i64::MAX / 2;
+const UNLIMITED_THRESHOLD: i64 = i64::MAX / 2;
 /// The controller for huge pages.
 const HUGETLB: &str = "hugetlb";
 /// The smallest number of CPU shares.
@@ -94,13 +94,13 @@ pub struct Limits {
 }
 
 /// Returns the CPU shares for a request in millicores.
-pub fn cpu_shares(milli: i64) -> i64 {
-    (milli.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
+pub fn cpu_shares(millicores: i64) -> i64 {
+    (millicores.saturating_mul(1024) / 1000).clamp(MIN_SHARES, MAX_SHARES)
 }
 
 /// Returns the CPU quota for a limit in millicores.
-pub fn cpu_quota(milli: i64) -> i64 {
-    (milli.saturating_mul(CPU_PERIOD) / 1000).max(MIN_QUOTA)
+pub fn cpu_quota(millicores: i64) -> i64 {
+    (millicores.saturating_mul(CPU_PERIOD) / 1000).max(MIN_QUOTA)
 }
 
 /// Returns true if this process can create cgroups.
@@ -129,13 +129,13 @@ fn hierarchies(mount: &Path) -> Vec<Hierarchy> {
         return vec![Hierarchy { controller: String::new(), path: mount.into() }];
     }
     let entries = std::fs::read_dir(mount).into_iter().flatten().filter_map(std::result::Result::ok);
-    let mut found: Vec<Hierarchy> = entries
+    let mut v1_hierarchies: Vec<Hierarchy> = entries
         // Combined controllers have symbolic links (`cpu` -> `cpu,cpuacct`) beside their directory.
         .filter(|e| e.file_type().is_ok_and(|t| t.is_dir()) && e.path().join("cgroup.procs").exists())
         .map(|e| Hierarchy { controller: e.file_name().to_string_lossy().into_owned(), path: e.path() })
         .collect();
-    found.sort_by(|a, b| a.controller.cmp(&b.controller));
-    found
+    v1_hierarchies.sort_by(|a, b| a.controller.cmp(&b.controller));
+    v1_hierarchies
 }
 
 /// A node's cgroup tree.
@@ -212,13 +212,13 @@ impl Cgroups {
 
     /// Returns the memory settings that an existing cgroup supports.
     pub fn memory_control(&self, cgroup: &str) -> MemoryControl {
-        let has = |file: &str| self.hierarchies.iter().any(|h| cgroup_dir(&h.path, cgroup).join(file).exists());
-        let swap = match (has("memory.swap.max"), has("memory.memsw.limit_in_bytes")) {
+        let has_file = |file: &str| self.hierarchies.iter().any(|h| cgroup_dir(&h.path, cgroup).join(file).exists());
+        let swap = match (has_file("memory.swap.max"), has_file("memory.memsw.limit_in_bytes")) {
             (true, _) => SwapControl::Separate,
             (_, true) => SwapControl::WithMemory,
             _ => SwapControl::None,
         };
-        MemoryControl { oom_group: has("memory.oom.group"), swap }
+        MemoryControl { oom_group: has_file("memory.oom.group"), swap }
     }
 
     /// Creates a pod's cgroup and sets its limits. Idempotent.
@@ -259,7 +259,7 @@ impl Cgroups {
 
     /// Returns the memory limit of a cgroup in bytes. None means unlimited.
     pub fn memory_limit(&self, cgroup: &str) -> Option<i64> {
-        self.read_bytes(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED)
+        self.read_bytes(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_THRESHOLD)
     }
 
     /// Returns the memory usage of a cgroup in bytes, including the page cache. None if the kernel does not report it.
@@ -328,13 +328,13 @@ impl Cgroups {
 
     /// Returns the IDs of the processes in a cgroup and its descendants.
     pub fn processes_in(&self, cgroup: &str) -> Vec<i32> {
-        let mut found = Vec::new();
+        let mut pids = Vec::new();
         for hierarchy in &self.hierarchies {
-            collect_processes(&cgroup_dir(&hierarchy.path, cgroup), &mut found);
+            collect_processes(&cgroup_dir(&hierarchy.path, cgroup), &mut pids);
         }
-        found.sort_unstable();
-        found.dedup();
-        found
+        pids.sort_unstable();
+        pids.dedup();
+        pids
     }
 }
 
@@ -371,8 +371,8 @@ fn create_dir(path: &Path) -> Result<()> {
 }
 
 fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
-    let has = |name: &str| controller.split(',').any(|c| c == name);
-    if has("cpu") {
+    let has_controller = |name: &str| controller.split(',').any(|c| c == name);
+    if has_controller("cpu") {
         create_dir(path)?;
         if let Some(shares) = limits.shares {
             write(path.join("cpu.shares"), shares)?;
@@ -382,7 +382,7 @@ fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
             write(path.join("cpu.cfs_quota_us"), quota)?;
         }
     }
-    if has("memory") {
+    if has_controller("memory") {
         create_dir(path)?;
         // A parent's accounting must include its children.
         let use_hierarchy_file = path.join("memory.use_hierarchy");
@@ -393,7 +393,7 @@ fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
             write(path.join("memory.limit_in_bytes"), memory)?;
         }
     }
-    if has(HUGETLB) && !limits.huge_pages.is_empty() {
+    if has_controller(HUGETLB) && !limits.huge_pages.is_empty() {
         create_dir(path)?;
         for (size, limit) in &limits.huge_pages {
             write(path.join(format!("hugetlb.{size}.limit_in_bytes")), limit)?;
@@ -407,9 +407,9 @@ fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
     for part in cgroup.trim_matches('/').split('/') {
         // A cgroup gets a controller only if its parent delegates it.
         for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io", "+hugetlb"] {
-            let control = path.join("cgroup.subtree_control");
-            if let Err(e) = std::fs::write(&control, controller) {
-                tracing::debug!(path = %control.display(), controller, error = %e, "cgroup controller not available");
+            let subtree_control_file = path.join("cgroup.subtree_control");
+            if let Err(e) = std::fs::write(&subtree_control_file, controller) {
+                tracing::debug!(path = %subtree_control_file.display(), controller, error = %e, "cgroup controller not available");
             }
         }
         path.push(part);
@@ -452,12 +452,12 @@ pub(crate) fn kill_all(pids: &[i32]) {
     }
 }
 
-fn collect_processes(path: &Path, found: &mut Vec<i32>) {
+fn collect_processes(path: &Path, pids: &mut Vec<i32>) {
     let Ok(entries) = std::fs::read_dir(path) else { return };
     let procs = std::fs::read_to_string(path.join("cgroup.procs")).unwrap_or_default();
-    found.extend(procs.lines().filter_map(|l| l.trim().parse::<i32>().ok()));
+    pids.extend(procs.lines().filter_map(|l| l.trim().parse::<i32>().ok()));
     for entry in entries.flatten().filter(|e| e.file_type().is_ok_and(|t| t.is_dir())) {
-        collect_processes(&entry.path(), found);
+        collect_processes(&entry.path(), pids);
     }
 }
 
@@ -467,11 +467,11 @@ mod tests {
 
     #[test]
     fn millicores_convert_to_shares_and_quota() {
-        for (milli, expected) in [(0, 2), (1, 2), (100, 102), (1000, 1024), (i64::MAX, 262_144)] {
-            assert_eq!(cpu_shares(milli), expected, "{milli}m");
+        for (millicores, expected) in [(0, 2), (1, 2), (100, 102), (1000, 1024), (i64::MAX, 262_144)] {
+            assert_eq!(cpu_shares(millicores), expected, "{millicores}m");
         }
-        for (milli, expected) in [(1, 1000), (100, 10_000), (2500, 250_000)] {
-            assert_eq!(cpu_quota(milli), expected, "{milli}m");
+        for (millicores, expected) in [(1, 1000), (100, 10_000), (2500, 250_000)] {
+            assert_eq!(cpu_quota(millicores), expected, "{millicores}m");
         }
     }
 
@@ -507,27 +507,28 @@ mod tests {
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").unwrap();
         }
         let cgroups = Cgroups::with_mount(mount.path(), "/kybern/n1");
-        let pod = cgroups.pod_cgroup(QosClass::Burstable, "u1");
-        assert_eq!(pod, "/kybern/n1/kubepods/burstable/podu1");
+        let pod_cgroup = cgroups.pod_cgroup(QosClass::Burstable, "u1");
+        assert_eq!(pod_cgroup, "/kybern/n1/kubepods/burstable/podu1");
         assert!(cgroups.has_hugetlb());
         let huge_pages = [("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)].into();
         let limits = Limits { shares: Some(512), quota: Some(50_000), memory: Some(1 << 20), huge_pages };
-        cgroups.ensure(&pod, &limits).unwrap();
+        cgroups.ensure(&pod_cgroup, &limits).unwrap();
         let read = |p: &str| std::fs::read_to_string(mount.path().join(p)).unwrap();
         assert_eq!(read("cpu/kybern/n1/kubepods/burstable/podu1/cpu.cfs_quota_us"), "50000");
         assert_eq!(read("memory/kybern/n1/kubepods/burstable/podu1/memory.limit_in_bytes"), "1048576");
         assert_eq!(read("hugetlb/kybern/n1/kubepods/burstable/podu1/hugetlb.2MB.limit_in_bytes"), "4194304");
         assert_eq!(read("hugetlb/kybern/n1/kubepods/burstable/podu1/hugetlb.1GB.limit_in_bytes"), "0");
         assert!(!mount.path().join("pids/kybern").exists(), "a controller without a limit gets no directory");
-        std::fs::write(mount.path().join("memory").join(&pod[1..]).join("memory.usage_in_bytes"), "4096\n").unwrap();
-        assert_eq!((cgroups.memory_limit(&pod), cgroups.memory_usage(&pod)), (Some(1 << 20), Some(4096)));
-        assert_eq!(cgroups.limits(&pod).quota, Some(50_000));
-        std::fs::write(mount.path().join("cpu").join(&pod[1..]).join("cpu.cfs_quota_us"), "-1\n").unwrap();
-        assert_eq!(cgroups.limits(&pod).quota, None);
+        std::fs::write(mount.path().join("memory").join(&pod_cgroup[1..]).join("memory.usage_in_bytes"), "4096\n")
+            .unwrap();
+        assert_eq!((cgroups.memory_limit(&pod_cgroup), cgroups.memory_usage(&pod_cgroup)), (Some(1 << 20), Some(4096)));
+        assert_eq!(cgroups.limits(&pod_cgroup).quota, Some(50_000));
+        std::fs::write(mount.path().join("cpu").join(&pod_cgroup[1..]).join("cpu.cfs_quota_us"), "-1\n").unwrap();
+        assert_eq!(cgroups.limits(&pod_cgroup).quota, None);
         // In a real hierarchy the files disappear with the directory. Here they must be removed first.
-        for c in ["cpu", "hugetlb", "memory"] {
-            for f in std::fs::read_dir(mount.path().join(c).join(&pod[1..])).unwrap() {
-                std::fs::remove_file(f.unwrap().path()).unwrap();
+        for controller in ["cpu", "hugetlb", "memory"] {
+            for entry in std::fs::read_dir(mount.path().join(controller).join(&pod_cgroup[1..])).unwrap() {
+                std::fs::remove_file(entry.unwrap().path()).unwrap();
             }
         }
         cgroups.remove_all().unwrap();
@@ -537,10 +538,10 @@ mod tests {
     #[test]
     fn cgroup_v2_limits_huge_pages_if_hugetlb_is_available() {
         let mount = tempfile::tempdir().unwrap();
-        let control = mount.path().join("cgroup.controllers");
-        std::fs::write(&control, "cpu memory pids\n").unwrap();
+        let controllers_file = mount.path().join("cgroup.controllers");
+        std::fs::write(&controllers_file, "cpu memory pids\n").unwrap();
         assert!(!Cgroups::with_mount(mount.path(), "x").has_hugetlb());
-        std::fs::write(&control, "cpu memory hugetlb pids\n").unwrap();
+        std::fs::write(&controllers_file, "cpu memory hugetlb pids\n").unwrap();
         let cgroups = Cgroups::with_mount(mount.path(), "x");
         assert!(cgroups.has_hugetlb());
         let huge_pages = [("2MB".to_owned(), 4 << 20)].into();
@@ -552,14 +553,17 @@ mod tests {
     fn systemd_cgroups_are_slices() {
         let mount = tempfile::tempdir().unwrap();
         let cgroups = Cgroups::with_mount(mount.path(), "/kybern/node-1").with_driver(CgroupDriver::Systemd);
-        let node = "/kybern.slice/kybern-node_1.slice/kybern-node_1-kubepods.slice";
-        let class = format!("{node}/kybern-node_1-kubepods-besteffort.slice");
-        assert_eq!(cgroups.qos_cgroup(QosClass::BestEffort), class);
+        let kubepods_slice = "/kybern.slice/kybern-node_1.slice/kybern-node_1-kubepods.slice";
+        let qos_slice = format!("{kubepods_slice}/kybern-node_1-kubepods-besteffort.slice");
+        assert_eq!(cgroups.qos_cgroup(QosClass::BestEffort), qos_slice);
         assert_eq!(
             cgroups.pod_cgroup(QosClass::BestEffort, "1a-2b"),
-            format!("{class}/kybern-node_1-kubepods-besteffort-pod1a_2b.slice")
+            format!("{qos_slice}/kybern-node_1-kubepods-besteffort-pod1a_2b.slice")
         );
-        assert_eq!(cgroups.pod_cgroup(QosClass::Guaranteed, "u"), format!("{node}/kybern-node_1-kubepods-podu.slice"));
+        assert_eq!(
+            cgroups.pod_cgroup(QosClass::Guaranteed, "u"),
+            format!("{kubepods_slice}/kybern-node_1-kubepods-podu.slice")
+        );
     }
 
     #[test]
@@ -575,8 +579,8 @@ mod tests {
             assert!(error.to_string().contains("cgroup_memory=1 cgroup_enable=memory"), "{error}");
             cgroups.ensure("/x/p", &Limits::default()).unwrap();
         }
-        let none = tempfile::tempdir().unwrap();
-        assert!(Cgroups::with_mount(none.path(), "x").can_limit_memory(), "without cgroups nothing is limited");
+        let empty_mount = tempfile::tempdir().unwrap();
+        assert!(Cgroups::with_mount(empty_mount.path(), "x").can_limit_memory(), "without cgroups nothing is limited");
     }
 
     #[test]

@@ -117,8 +117,8 @@ impl CheckpointStore {
             std::fs::read(&file).map_err(|e| e.to_string()).and_then(|text| parse(&text)).map_err(log_error).ok()
         });
         let mut restored = self.restored.lock();
-        *restored = pods.map(|r| (r.pod.metadata.uid.to_string(), r)).collect();
-        restored.values().map(|r| r.pod.clone()).collect()
+        *restored = pods.map(|restored_pod| (restored_pod.pod.metadata.uid.to_string(), restored_pod)).collect();
+        restored.values().map(|restored_pod| restored_pod.pod.clone()).collect()
     }
 
     /// Returns the UIDs of the pods that were started from a checkpoint, and clears the list. Called once the API is
@@ -135,10 +135,11 @@ impl CheckpointStore {
     /// Returns an object that a restored pod refers to.
     pub fn referenced_object(&self, resource: &str, namespace: &str, name: &str) -> Option<Object> {
         let restored = self.restored.lock();
-        let mut referenced = restored.values().flat_map(|r| &r.referenced);
-        let is_match =
-            |(r, o): &&ReferencedObject| *r == resource && o.metadata.namespace == namespace && o.metadata.name == name;
-        referenced.find(is_match).map(|(_, o)| o.clone())
+        let mut referenced = restored.values().flat_map(|object_resource| &object_resource.referenced);
+        let is_match = |(object_resource, object): &&ReferencedObject| {
+            *object_resource == resource && object.metadata.namespace == namespace && object.metadata.name == name
+        };
+        referenced.find(is_match).map(|(_, object)| object.clone())
     }
 
     /// Returns the PersistentVolume that is bound to one of a restored pod's claims.
@@ -157,8 +158,8 @@ fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) 
     let is_stateful = owners.filter(|o| o.controller == Some(true)).any(|o| o.kind == "StatefulSet");
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
     let is_terminated = pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
-    let is_shared = |v: &PersistentVolume| {
-        let modes = v.spec.as_ref().and_then(|s| s.access_modes.as_ref());
+    let is_shared = |volume: &PersistentVolume| {
+        let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_ref());
         modes.is_some_and(|m| !m.is_empty() && m.iter().all(|m| m.ends_with("Many")))
     };
     !is_stateful && !is_terminated && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
@@ -168,9 +169,9 @@ fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) 
 fn claim_names(pod: &Pod) -> Vec<String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
-    let claim = |v: &Volume| match (&v.persistent_volume_claim, &v.ephemeral) {
+    let claim = |volume: &Volume| match (&volume.persistent_volume_claim, &volume.ephemeral) {
         (Some(claim), _) => Some(claim.claim_name.clone()),
-        (None, Some(_)) => Some(format!("{name}-{}", v.name)),
+        (None, Some(_)) => Some(format!("{name}-{}", volume.name)),
         (None, None) => None,
     };
     volumes.filter_map(claim).collect()
@@ -220,28 +221,28 @@ mod tests {
     fn a_pod_is_restored_with_its_references() {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(&dir.path().join("offline"));
-        let (running, typed_pod) = pod(|_| {});
-        store.save(&running, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
+        let (running_pod, typed_pod) = pod(|_| {});
+        store.save(&running_pod, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
         let file = dir.path().join("offline/u1.json");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         std::fs::write(dir.path().join("offline/u2.json"), "{").unwrap();
 
-        let reopened = CheckpointStore::new(&dir.path().join("offline"));
-        assert!(!reopened.is_restored("u1") && reopened.referenced_object("secrets", "n", "s").is_none());
-        let pods: Vec<_> = reopened.restore().iter().map(|p| p.metadata.key()).collect();
+        let reopened_store = CheckpointStore::new(&dir.path().join("offline"));
+        assert!(!reopened_store.is_restored("u1") && reopened_store.referenced_object("secrets", "n", "s").is_none());
+        let pods: Vec<_> = reopened_store.restore().iter().map(|p| p.metadata.key()).collect();
         assert_eq!(pods, ["n/a"], "the damaged checkpoint is skipped");
         assert!(
-            reopened.is_restored("u1")
-                && reopened.referenced_object("secrets", "n", "s").is_some_and(|o| o.revision == 3)
+            reopened_store.is_restored("u1")
+                && reopened_store.referenced_object("secrets", "n", "s").is_some_and(|o| o.revision == 3)
         );
         assert!(
-            reopened.referenced_object("configmaps", "n", "s").is_none()
-                && reopened.referenced_object("secrets", "m", "s").is_none()
+            reopened_store.referenced_object("configmaps", "n", "s").is_none()
+                && reopened_store.referenced_object("secrets", "m", "s").is_none()
         );
-        assert_eq!(reopened.take_restored(), ["u1"]);
-        assert!(!reopened.is_restored("u1") && reopened.referenced_object("secrets", "n", "s").is_none());
-        reopened.remove("u1").unwrap();
-        assert!(!file.exists() && reopened.remove("u1").is_ok());
+        assert_eq!(reopened_store.take_restored(), ["u1"]);
+        assert!(!reopened_store.is_restored("u1") && reopened_store.referenced_object("secrets", "n", "s").is_none());
+        reopened_store.remove("u1").unwrap();
+        assert!(!file.exists() && reopened_store.remove("u1").is_ok());
     }
 
     #[test]
@@ -249,13 +250,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(dir.path());
         let is_checkpointed = |change: &dyn Fn(&mut Value), volumes: BTreeMap<String, PersistentVolume>| {
-            let (eligible, typed_pod) = pod(|_| {});
-            store.save(&eligible, &typed_pod, &[], BTreeMap::new()).unwrap();
+            let (eligible_pod, typed_pod) = pod(|_| {});
+            store.save(&eligible_pod, &typed_pod, &[], BTreeMap::new()).unwrap();
             let (object, typed_pod) = pod(change);
             store.save(&object, &typed_pod, &[], volumes).unwrap();
             dir.path().join("u1.json").exists()
         };
-        let claim = |p: &mut Value| {
+        let add_claim = |p: &mut Value| {
             p["spec"]["volumes"] = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
         };
         let owner = |kind: &'static str| {
@@ -275,30 +276,30 @@ mod tests {
             no_volumes()
         ));
         assert!(
-            is_checkpointed(&claim, volume(&["ReadWriteMany"]))
-                && is_checkpointed(&claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
+            is_checkpointed(&add_claim, volume(&["ReadWriteMany"]))
+                && is_checkpointed(&add_claim, volume(&["ReadOnlyMany", "ReadWriteMany"]))
         );
         assert!(
-            !is_checkpointed(&claim, volume(&["ReadWriteOnce"]))
-                && !is_checkpointed(&claim, volume(&["ReadWriteOncePod"]))
+            !is_checkpointed(&add_claim, volume(&["ReadWriteOnce"]))
+                && !is_checkpointed(&add_claim, volume(&["ReadWriteOncePod"]))
         );
         assert!(
-            !is_checkpointed(&claim, volume(&["ReadWriteOnce", "ReadWriteMany"]))
-                && !is_checkpointed(&claim, volume(&[]))
+            !is_checkpointed(&add_claim, volume(&["ReadWriteOnce", "ReadWriteMany"]))
+                && !is_checkpointed(&add_claim, volume(&[]))
         );
-        assert!(!is_checkpointed(&claim, no_volumes()), "an unknown volume");
+        assert!(!is_checkpointed(&add_claim, no_volumes()), "an unknown volume");
     }
 
     #[test]
     fn unchanged_pods_are_not_written_again() {
         let dir = tempfile::tempdir().unwrap();
         let store = CheckpointStore::new(dir.path());
-        let (running, typed_pod) = pod(|_| {});
-        store.save(&running, &typed_pod, &[], BTreeMap::new()).unwrap();
+        let (running_pod, typed_pod) = pod(|_| {});
+        store.save(&running_pod, &typed_pod, &[], BTreeMap::new()).unwrap();
         std::fs::remove_file(dir.path().join("u1.json")).unwrap();
-        store.save(&running, &typed_pod, &[], BTreeMap::new()).unwrap();
+        store.save(&running_pod, &typed_pod, &[], BTreeMap::new()).unwrap();
         assert!(!dir.path().join("u1.json").exists());
-        store.save(&running, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
+        store.save(&running_pod, &typed_pod, &[secret()], BTreeMap::new()).unwrap();
         assert!(dir.path().join("u1.json").exists());
     }
 }

@@ -360,14 +360,14 @@ mod tests {
     #[test]
     fn kubelet_dir_paths_are_translated_to_host_paths() {
         let paths = Paths::new(Path::new("/d"), Path::new("/s"));
-        let relocated = paths.clone().with_kubelet_dir(Path::new("/d/kubelet"));
+        let relocated_paths = paths.clone().with_kubelet_dir(Path::new("/d/kubelet"));
         for (path, expected) in [
             ("/var/lib/kubelet", "/d/kubelet"),
             ("/var/lib/kubelet/plugins/x.sock", "/d/kubelet/plugins/x.sock"),
             ("/var/lib/kubelet-2", "/var/lib/kubelet-2"),
             ("", ""),
         ] {
-            assert_eq!(relocated.on_machine(Path::new(path)).to_str(), Some(expected));
+            assert_eq!(relocated_paths.on_machine(Path::new(path)).to_str(), Some(expected));
             assert_eq!(paths.on_machine(Path::new(path)).to_str(), Some(path));
         }
     }

@@ -37,8 +37,8 @@ impl UpgradeHandler {
     async fn forward_to_node(&self, node: &str, body: Bytes) -> Result<Bytes, Status> {
         let unavailable = |message: String| Status::new(Reason::ServiceUnavailable, message);
         let nodes = self.nodes.get().ok_or_else(|| unavailable("the server is still starting".into()))?;
-        let http = Http { method: "POST".into(), path: HOST_PATH.into(), body };
-        let mut channel = nodes.open(node, StreamTarget::Http(http)).await?.channel;
+        let request = Http { method: "POST".into(), path: HOST_PATH.into(), body };
+        let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
         let mut response = Vec::new();
         while let Some(data) = channel.receiver.recv().await.map_err(|error| unavailable(error.to_string()))? {
             append_limited(&mut response, &data.bytes)?;
@@ -71,8 +71,8 @@ fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
 fn check_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostRequest, Status> {
     // A new binary runs as root on the servers, which is more than any RBAC role grants.
     if !user.groups.iter().any(|group| group == MASTERS) {
-        let text = format!("only users in the group {MASTERS} can upgrade; use the kubeconfig of a server");
-        return Err(Status::new(Reason::Forbidden, text));
+        let message = format!("only users in the group {MASTERS} can upgrade; use the kubeconfig of a server");
+        return Err(Status::new(Reason::Forbidden, message));
     }
     let (request, _) = decode(body).map_err(|error| Status::bad_request(format!("{error:#}")))?;
     if let HostAction::Install(version) = &request.action {

@@ -39,15 +39,15 @@ async fn announce_for_term(
 ) -> io::Result<()> {
     let mut virtual_ips = VirtualIps::open(node_ip).await?;
     let addresses = BTreeSet::from([vip]);
-    let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
-    refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut refresh_timer = tokio::time::interval(REFRESH_INTERVAL);
+    refresh_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // `wait_for` returns a lock guard, which must be released before the address is removed.
     let leadership_lost = async { drop(leadership.wait_for(|l| !l.leading).await) };
     tokio::pin!(leadership_lost);
     loop {
         tokio::select! {
             () = &mut leadership_lost => return virtual_ips.set_addresses(&BTreeSet::new()).await,
-            _ = refreshes.tick() => virtual_ips.set_addresses(&addresses).await?,
+            _ = refresh_timer.tick() => virtual_ips.set_addresses(&addresses).await?,
         }
     }
 }

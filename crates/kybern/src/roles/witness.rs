@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 /// Returns an error that states the cause and how to fix it.
 pub(super) async fn serve(
     config: ServerConfig,
-    updater: SettingsUpdater,
+    settings_updater: SettingsUpdater,
     program: HostProgram,
     stop: CancellationToken,
 ) -> Result<()> {
@@ -39,7 +39,7 @@ pub(super) async fn serve(
         None => return Ok(()),
     }
     store.set_message_handler(Arc::new(WitnessProgram(program)));
-    let reload_task = tokio::spawn(updater.run(cert_manager.clone(), stop.clone()));
+    let reload_task = tokio::spawn(settings_updater.run(cert_manager.clone(), stop.clone()));
     let members = store.watch_members();
     let key_receiver_task =
         supervise::spawn("key-receiver", &stop, move |stop| receive_keys(cert_manager.clone(), members.clone(), stop));
@@ -62,11 +62,11 @@ async fn receive_keys(
     stop: CancellationToken,
 ) {
     loop {
-        let servers = api_urls(&members.borrow_and_update());
+        let server_urls = api_urls(&members.borrow_and_update());
         let cancel = stop.child_token();
         let _guard = cancel.clone().drop_guard();
         let receive = async {
-            match connect_to_servers(&manager, servers.clone()) {
+            match connect_to_servers(&manager, server_urls.clone()) {
                 Ok(api) => KeyReceiver { manager: manager.clone(), api: Arc::new(api) }.run(cancel).await,
                 Err(error) => {
                     tracing::debug!(error = format!("{error:#}"), "no server's API is known yet");
@@ -74,7 +74,7 @@ async fn receive_keys(
                 }
             }
         };
-        let servers_changed = async { members.wait_for(|current| api_urls(current) != servers).await.is_ok() };
+        let servers_changed = async { members.wait_for(|current| api_urls(current) != server_urls).await.is_ok() };
         tokio::select! {
             () = receive => return,
             servers_changed = servers_changed => if !servers_changed { return },

@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::cmp::Ordering;
 
 /// Resources that change all the time. They are only compared if they are selected explicitly.
-const VOLATILE: [(&str, &str); 2] = [("", "events"), ("coordination.k8s.io", "leases")];
+const VOLATILE_RESOURCES: [(&str, &str); 2] = [("", "events"), ("coordination.k8s.io", "leases")];
 
 /// Selects which objects and fields to compare.
 #[derive(Debug, Clone, Copy, Default)]
@@ -31,14 +31,16 @@ pub struct DiffOptions<'a> {
 impl DiffOptions<'_> {
     fn selects(&self, id: &ObjectId<'_>) -> bool {
         let resource = (id.group, id.plural);
-        let is_selected = match self.resource {
+        let is_selected_resource = match self.resource {
             Some((group, plural)) => storage_resource(group, plural) == resource,
-            None => !VOLATILE.contains(&resource),
+            None => !VOLATILE_RESOURCES.contains(&resource),
         };
         // An object that is selected by name may be cluster-scoped. In that case, the namespace is ignored.
         let is_in_namespace =
             |namespace: &str| namespace == id.namespace || (self.name.is_some() && id.namespace.is_empty());
-        is_selected && self.name.is_none_or(|name| name == id.name) && self.namespace.is_none_or(is_in_namespace)
+        is_selected_resource
+            && self.name.is_none_or(|name| name == id.name)
+            && self.namespace.is_none_or(is_in_namespace)
     }
 }
 
@@ -70,8 +72,8 @@ impl Difference<'_> {
         if self.id.is_secret() {
             hide_values(&mut self.old, &mut self.new);
         }
-        let text = |object: &Option<Value>| object.as_ref().map_or_else(|| Ok(String::new()), codec::to_yaml);
-        Ok(lines::differences(&text(&self.old)?, &text(&self.new)?))
+        let to_yaml = |object: &Option<Value>| object.as_ref().map_or_else(|| Ok(String::new()), codec::to_yaml);
+        Ok(lines::differences(&to_yaml(&self.old)?, &to_yaml(&self.new)?))
     }
 }
 
@@ -85,7 +87,7 @@ pub fn compare(
     options: &DiffOptions<'_>,
     mut report: impl FnMut(Difference<'_>) -> Result<()>,
 ) -> Result<()> {
-    let (mut old, mut new) = (Objects::new(old), Objects::new(new));
+    let (mut old, mut new) = (ObjectReader::new(old), ObjectReader::new(new));
     let (mut next_old, mut next_new) = (old.advance()?, new.advance()?);
     loop {
         let order = match (&next_old, &next_new) {
@@ -113,12 +115,12 @@ pub fn compare(
 }
 
 /// Reads the objects in a snapshot one at a time.
-struct Objects {
+struct ObjectReader {
     reader: SnapshotReader,
     rows: std::vec::IntoIter<Result<KeyValue, Error>>,
 }
 
-impl Objects {
+impl ObjectReader {
     fn new(reader: SnapshotReader) -> Self {
         Self { reader, rows: Vec::new().into_iter() }
     }

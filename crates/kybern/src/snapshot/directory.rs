@@ -52,30 +52,30 @@ pub fn create(dir: &Path) -> Result<()> {
 /// it is dropped before that, the file is removed.
 pub struct UnfinishedSnapshot {
     dir: PathBuf,
-    unfinished: PathBuf,
+    temporary_path: PathBuf,
     file: File,
-    space: u64,
+    remaining_bytes: u64,
 }
 
 impl UnfinishedSnapshot {
-    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow to `space` bytes.
+    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow to `remaining_bytes` bytes.
     ///
     /// # Errors
     /// Fails if the file system returns an error.
-    pub fn create(dir: &Path, space: u64) -> Result<Self> {
+    pub fn create(dir: &Path, remaining_bytes: u64) -> Result<Self> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let error_context = || format!("cannot write a snapshot to {}", dir.display());
         loop {
             // Each process gets a unique file, so that concurrent saves do not interfere.
-            let unfinished = dir.join(format!("{}.{UNFINISHED_EXTENSION}", SystemIdGenerator.uid()));
-            let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished);
+            let temporary_path = dir.join(format!("{}.{UNFINISHED_EXTENSION}", SystemIdGenerator.uid()));
+            let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary_path);
             let file = file.with_context(error_context)?;
             // The lock distinguishes files in use from files that interrupted processes left behind. Errors are
             // ignored, because some file systems do not support locks.
             let _ = file.lock();
             // `prune` may have deleted the file before it was locked.
             if file.metadata().with_context(error_context)?.nlink() > 0 {
-                return Ok(Self { dir: dir.to_owned(), unfinished, file, space });
+                return Ok(Self { dir: dir.to_owned(), temporary_path, file, remaining_bytes });
             }
         }
     }
@@ -86,8 +86,9 @@ impl UnfinishedSnapshot {
     /// Fails if there is not enough space, or if the file system returns an error.
     pub fn write(&mut self, piece: &[u8]) -> Result<()> {
         let error_context = || format!("cannot write a snapshot to {}", self.dir.display());
-        let space = self.space.checked_sub(piece.len() as u64);
-        self.space = space.context("the snapshot would fill the disk; free some space").with_context(error_context)?;
+        let remaining_bytes = self.remaining_bytes.checked_sub(piece.len() as u64);
+        self.remaining_bytes =
+            remaining_bytes.context("the snapshot would fill the disk; free some space").with_context(error_context)?;
         self.file.write_all(piece).with_context(error_context)
     }
 
@@ -99,10 +100,11 @@ impl UnfinishedSnapshot {
     pub fn finish<N: Into<OsString>>(self, name: impl FnOnce(&Header) -> N) -> Result<(PathBuf, Header)> {
         let error_context = || format!("cannot write a snapshot to {}", self.dir.display());
         self.file.sync_all().with_context(error_context)?;
-        let header = SnapshotFile::open(&self.unfinished).and_then(SnapshotFile::check).with_context(error_context)?;
+        let header =
+            SnapshotFile::open(&self.temporary_path).and_then(SnapshotFile::check).with_context(error_context)?;
         let name: OsString = name(&header).into();
         let path = self.dir.join(name);
-        fs::rename(&self.unfinished, &path).with_context(|| format!("cannot write {}", path.display()))?;
+        fs::rename(&self.temporary_path, &path).with_context(|| format!("cannot write {}", path.display()))?;
         File::open(&self.dir).and_then(|dir| dir.sync_all()).with_context(error_context)?;
         Ok((path, header))
     }
@@ -111,7 +113,7 @@ impl UnfinishedSnapshot {
 impl Drop for UnfinishedSnapshot {
     fn drop(&mut self) {
         // A finished snapshot has been renamed, so this does not remove it.
-        let _ = fs::remove_file(&self.unfinished);
+        let _ = fs::remove_file(&self.temporary_path);
     }
 }
 
@@ -156,8 +158,8 @@ pub fn list(dir: &Path) -> Result<Vec<Entry>> {
 /// # Errors
 /// Fails if the file system returns an error.
 pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timestamp) -> Result<Vec<String>> {
-    let deleted = outdated(list(dir)?, owner, keep, now)?;
-    for name in &deleted {
+    let outdated_names = outdated(list(dir)?, owner, keep, now)?;
+    for name in &outdated_names {
         remove(&dir.join(name))?;
     }
     for file in
@@ -170,7 +172,7 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
             remove(&file)?;
         }
     }
-    Ok(deleted)
+    Ok(outdated_names)
 }
 
 /// Deletes a file. Succeeds if another process has already deleted it.
@@ -211,13 +213,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.snapshot");
         fs::write(&path, "the previous one").unwrap();
-        let write = |space: usize| {
-            let mut file = UnfinishedSnapshot::create(dir.path(), space as u64)?;
+        let write = |remaining_bytes: usize| {
+            let mut file = UnfinishedSnapshot::create(dir.path(), remaining_bytes as u64)?;
             content.chunks(1_000).try_for_each(|piece| file.write(piece))?;
             file.finish(|_| "a.snapshot")
         };
-        for space in [0, 999, 1_000, content.len() - 1] {
-            let error = format!("{:#}", write(space).unwrap_err());
+        for remaining_bytes in [0, 999, 1_000, content.len() - 1] {
+            let error = format!("{:#}", write(remaining_bytes).unwrap_err());
             assert!(error.contains("would fill the disk"), "{error}");
             assert_eq!(
                 (names(dir.path()), fs::read(&path).unwrap()),
@@ -267,20 +269,20 @@ mod tests {
         let sample = Sample::new(3).await;
         let dir = tempfile::tempdir().unwrap();
         assert!(list(&dir.path().join("missing")).unwrap().is_empty());
-        let at = |hour: i64| Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap();
+        let at_hour = |hour: i64| Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap();
         for (prefix, hour) in [(SCHEDULED_PREFIX, 3), (SCHEDULED_PREFIX, 1), (SCHEDULED_PREFIX, 2), ("manual-", 0)] {
             let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
-            file.write(&sample.file_with(|header| header.created = at(hour))).unwrap();
+            file.write(&sample.file_with(|header| header.created = at_hour(hour))).unwrap();
             file.finish(|header| new_name(prefix, header)).unwrap();
         }
         fs::write(dir.path().join("scheduled-x.snapshot"), "damaged").unwrap();
         fs::write(dir.path().join("interrupted.unfinished"), "").unwrap();
-        let in_use = UnfinishedSnapshot::create(dir.path(), 1).unwrap();
+        let snapshot_in_use = UnfinishedSnapshot::create(dir.path(), 1).unwrap();
         let times: Vec<_> = list(dir.path()).unwrap().iter().map(Entry::created).collect();
-        assert_eq!(times, [Some(at(3)), Some(at(2)), Some(at(1)), Some(at(0)), None]);
+        assert_eq!(times, [Some(at_hour(3)), Some(at_hour(2)), Some(at_hour(1)), Some(at_hour(0)), None]);
         let owner = SnapshotOwner { cluster: "old".into(), server: "server-1".into() };
         let oldest = "scheduled-old-20300317T184640Z.snapshot";
-        assert_eq!(prune(dir.path(), Some(&owner), 2, at(4)).unwrap(), [oldest]);
+        assert_eq!(prune(dir.path(), Some(&owner), 2, at_hour(4)).unwrap(), [oldest]);
         let mut remaining = names(dir.path());
         remaining.retain(|name| !name.ends_with(UNFINISHED_EXTENSION));
         let expected = [
@@ -292,11 +294,11 @@ mod tests {
         assert_eq!(remaining, expected);
         assert_eq!(names(dir.path()).len(), 5, "the file in use stays");
         assert_eq!(
-            prune(dir.path(), None, 1, at(4)).unwrap().len(),
+            prune(dir.path(), None, 1, at_hour(4)).unwrap().len(),
             2,
             "without an owner, manual snapshots are pruned too"
         );
-        drop(in_use);
+        drop(snapshot_in_use);
         assert_eq!(names(dir.path()), ["scheduled-old-20300317T204640Z.snapshot", "scheduled-x.snapshot"]);
     }
 }

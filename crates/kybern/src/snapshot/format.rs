@@ -67,22 +67,22 @@ pub type Pieces = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 /// # Errors
 /// Fails if the key cannot be used.
 pub fn encode(header: &Header, key: &FileKey, keys: String, snapshot: StoreSnapshot) -> Result<Pieces> {
-    let start = encode_header(header)?;
-    let mut blocks = BlockWriter { cipher: BlockCipher::new(key, &start)?, checksum: digest::Context::new(&SHA256) };
-    blocks.checksum.update(&start);
+    let preamble = encode_header(header)?;
+    let mut blocks = BlockWriter { cipher: BlockCipher::new(key, &preamble)?, checksum: digest::Context::new(&SHA256) };
+    blocks.checksum.update(&preamble);
     let rows = snapshot.chunks.map(|chunk| (kind::ROWS, chunk));
     let content = std::iter::once((kind::KEYS, Bytes::from(keys))).chain(rows);
     let content = content.chain(std::iter::once((kind::END, Bytes::new())));
     let blocks = content.map(move |(kind, content): (u8, Bytes)| blocks.write(kind, &content));
-    Ok(Box::new(std::iter::once(Ok(start.into())).chain(blocks)))
+    Ok(Box::new(std::iter::once(Ok(preamble.into())).chain(blocks)))
 }
 
 fn encode_header(header: &Header) -> Result<Vec<u8>> {
     let json = serde_json::to_vec(header)?;
-    let mut start =
+    let mut preamble =
         [&MAGIC[..], &FORMAT_VERSION.to_be_bytes(), &u32::try_from(json.len())?.to_be_bytes(), &json[..]].concat();
-    start.extend(crc32fast::hash(&start).to_be_bytes());
-    Ok(start)
+    preamble.extend(crc32fast::hash(&preamble).to_be_bytes());
+    Ok(preamble)
 }
 
 struct BlockWriter {
@@ -97,8 +97,9 @@ impl BlockWriter {
         body.write_all(content)?;
         let mut body = body.finish()?;
         self.cipher.encrypt(kind, &mut body)?;
-        let start = block_start(kind, u32::try_from(body.len())?);
-        let mut block = [&start[..], &block_checksum(start, &body).to_be_bytes(), &body[..]].concat();
+        let kind_and_length = encode_kind_and_length(kind, u32::try_from(body.len())?);
+        let mut block =
+            [&kind_and_length[..], &block_checksum(kind_and_length, &body).to_be_bytes(), &body[..]].concat();
         self.checksum.update(&block);
         if kind == kind::END {
             block.extend_from_slice(self.checksum.clone().finish().as_ref());
@@ -107,14 +108,14 @@ impl BlockWriter {
     }
 }
 
-fn block_start(kind: u8, length: u32) -> [u8; 5] {
+fn encode_kind_and_length(kind: u8, length: u32) -> [u8; 5] {
     let [a, b, c, d] = length.to_be_bytes();
     [kind, a, b, c, d]
 }
 
-fn block_checksum(start: [u8; 5], body: &[u8]) -> u32 {
+fn block_checksum(kind_and_length: [u8; 5], body: &[u8]) -> u32 {
     let mut checksum = crc32fast::Hasher::new();
-    checksum.update(&start);
+    checksum.update(&kind_and_length);
     checksum.update(body);
     checksum.finalize()
 }
@@ -124,23 +125,23 @@ fn block_checksum(start: [u8; 5], body: &[u8]) -> u32 {
 struct BlockCipher {
     key: LessSafeKey,
     header: [u8; SHA256_OUTPUT_LEN],
-    next: u64,
+    next_block_number: u64,
 }
 
 impl BlockCipher {
-    fn new(key: &FileKey, header: &[u8]) -> Result<Self> {
+    fn new(key: &FileKey, preamble: &[u8]) -> Result<Self> {
         let key = UnboundKey::new(&AES_256_GCM, &key.key).map_err(|_| anyhow!("the snapshot's key cannot be used"))?;
         let mut hash = [0; SHA256_OUTPUT_LEN];
-        hash.copy_from_slice(digest::digest(&SHA256, header).as_ref());
-        Ok(Self { key: LessSafeKey::new(key), header: hash, next: 0 })
+        hash.copy_from_slice(digest::digest(&SHA256, preamble).as_ref());
+        Ok(Self { key: LessSafeKey::new(key), header: hash, next_block_number: 0 })
     }
 
     /// Returns the nonce of the next block, which is its sequence number, and its additional authenticated data. Each
     /// file has its own key, so no nonce is used twice.
     fn advance(&mut self, kind: u8) -> (Nonce, Aad<Vec<u8>>) {
         let mut nonce = [0; NONCE_LEN];
-        nonce[NONCE_LEN - 8..].copy_from_slice(&self.next.to_be_bytes());
-        self.next += 1;
+        nonce[NONCE_LEN - 8..].copy_from_slice(&self.next_block_number.to_be_bytes());
+        self.next_block_number += 1;
         (Nonce::assume_unique_for_key(nonce), Aad::from([&self.header[..], &[kind]].concat()))
     }
 
@@ -204,8 +205,8 @@ impl SnapshotFile {
         }
         start.resize(MAGIC.len() + 8 + length + 4, 0);
         read_exact(&mut input, &mut start[MAGIC.len() + 8..])?;
-        let (covered, checksum) = start.split_at(start.len() - 4);
-        if crc32fast::hash(covered).to_be_bytes() != checksum {
+        let (checksummed_bytes, checksum) = start.split_at(start.len() - 4);
+        if crc32fast::hash(checksummed_bytes).to_be_bytes() != checksum {
             bail!("it is damaged in its header");
         }
         if format > FORMAT_VERSION {
@@ -213,7 +214,8 @@ impl SnapshotFile {
                 "it has format {format}, but this version supports {FORMAT_VERSION}: it was written by a newer version"
             );
         }
-        let header = serde_json::from_slice(&covered[MAGIC.len() + 8..]).context("its header cannot be read")?;
+        let header =
+            serde_json::from_slice(&checksummed_bytes[MAGIC.len() + 8..]).context("its header cannot be read")?;
         let mut checksum = digest::Context::new(&SHA256);
         checksum.update(&start);
         Ok(Self { input: Box::new(input), position: start.len() as u64, checksum, start, header })
@@ -239,8 +241,8 @@ impl SnapshotFile {
     /// Fails if the secret is wrong, or if the file is damaged.
     pub fn decrypt(mut self, secret: &SnapshotSecret) -> Result<SnapshotReader> {
         let mut cipher = BlockCipher::new(&secret.file_key(&self.header.encryption)?, &self.start)?;
-        let mut first = self.next_block()?;
-        let Some(content) = cipher.decrypt(kind::KEYS, &mut first.body) else {
+        let mut first_block = self.next_block()?;
+        let Some(content) = cipher.decrypt(kind::KEYS, &mut first_block.body) else {
             match self.header.encryption {
                 KeyDerivation::Passphrase { .. } => bail!("the passphrase is wrong"),
                 KeyDerivation::Key { .. } => bail!("it was changed after it was written"),
@@ -255,21 +257,21 @@ impl SnapshotFile {
     /// that no data follows.
     fn next_block(&mut self) -> Result<Block> {
         let offset = self.position;
-        let mut start = [0; 9];
-        read_exact(&mut self.input, &mut start)?;
-        let [kind, a, b, c, d, checksum @ ..] = start;
+        let mut block_header = [0; 9];
+        read_exact(&mut self.input, &mut block_header)?;
+        let [kind, a, b, c, d, checksum @ ..] = block_header;
         let length = u32::from_be_bytes([a, b, c, d]);
-        let is_known = matches!(kind, kind::KEYS | kind::ROWS | kind::END);
-        if !is_known || length as usize > MAX_BLOCK_BYTES {
+        let is_known_kind = matches!(kind, kind::KEYS | kind::ROWS | kind::END);
+        if !is_known_kind || length as usize > MAX_BLOCK_BYTES {
             bail!("it is damaged after {offset} bytes");
         }
         let mut body = vec![0; length as usize];
         read_exact(&mut self.input, &mut body)?;
-        if block_checksum(block_start(kind, length), &body).to_be_bytes() != checksum {
+        if block_checksum(encode_kind_and_length(kind, length), &body).to_be_bytes() != checksum {
             bail!("it is damaged after {offset} bytes");
         }
-        self.position += (start.len() + body.len()) as u64;
-        self.checksum.update(&start);
+        self.position += (block_header.len() + body.len()) as u64;
+        self.checksum.update(&block_header);
         self.checksum.update(&body);
         if kind == kind::END {
             let mut stored_checksum = [0; SHA256_OUTPUT_LEN];
@@ -391,24 +393,24 @@ mod tests {
 
     /// Returns the offset and the length of each block.
     fn blocks(file: &[u8]) -> Vec<(usize, usize)> {
-        let length = |offset: usize| u32::from_be_bytes(file[offset..offset + 4].try_into().unwrap()) as usize;
-        let mut offset = MAGIC.len() + 8 + length(MAGIC.len() + 4) + 4;
+        let read_length_at = |offset: usize| u32::from_be_bytes(file[offset..offset + 4].try_into().unwrap()) as usize;
+        let mut offset = MAGIC.len() + 8 + read_length_at(MAGIC.len() + 4) + 4;
         let mut positions = Vec::new();
         while offset < file.len() - SHA256_OUTPUT_LEN {
-            positions.push((offset, 9 + length(offset + 1)));
-            offset += 9 + length(offset + 1);
+            positions.push((offset, 9 + read_length_at(offset + 1)));
+            offset += 9 + read_length_at(offset + 1);
         }
         positions
     }
 
     /// Recomputes the checksums of a file, as an attacker would after changing it.
     fn repair_checksums(file: &mut Vec<u8>) {
-        let header = blocks(file)[0].0;
-        let checksum = crc32fast::hash(&file[..header - 4]).to_be_bytes();
-        file[header - 4..header].copy_from_slice(&checksum);
+        let header_end = blocks(file)[0].0;
+        let checksum = crc32fast::hash(&file[..header_end - 4]).to_be_bytes();
+        file[header_end - 4..header_end].copy_from_slice(&checksum);
         for (offset, length) in blocks(file) {
-            let start = file[offset..offset + 5].try_into().unwrap();
-            let checksum = block_checksum(start, &file[offset + 9..offset + length]).to_be_bytes();
+            let kind_and_length = file[offset..offset + 5].try_into().unwrap();
+            let checksum = block_checksum(kind_and_length, &file[offset + 9..offset + length]).to_be_bytes();
             file[offset + 5..offset + 9].copy_from_slice(&checksum);
         }
         file.truncate(file.len() - SHA256_OUTPUT_LEN);
@@ -437,9 +439,13 @@ mod tests {
                 assert_rejected([&original[..*offset], &original[offset + length..]].concat(), "a missing block");
             }
         }
-        let ((first, a), (second, b)) = (positions[1], positions[2]);
-        let swapped =
-            [&original[..first], &original[second..second + b], &original[first..first + a], &original[second + b..]];
+        let ((first, first_len), (second, second_len)) = (positions[1], positions[2]);
+        let swapped = [
+            &original[..first],
+            &original[second..second + second_len],
+            &original[first..first + first_len],
+            &original[second + second_len..],
+        ];
         assert_rejected(swapped.concat(), "swapped blocks");
         let revision = format!("\"revision\":{}", sample.revision);
         let offset = original.windows(revision.len()).position(|window| window == revision.as_bytes()).unwrap();
@@ -451,8 +457,8 @@ mod tests {
     #[tokio::test]
     async fn wrong_passphrase_is_reported() {
         let sample = Sample::new(3).await;
-        let wrong = SnapshotSecret::Passphrase(b"something else".into());
-        let error = SnapshotFile::open(&sample.path).unwrap().decrypt(&wrong).err().unwrap();
+        let wrong_passphrase = SnapshotSecret::Passphrase(b"something else".into());
+        let error = SnapshotFile::open(&sample.path).unwrap().decrypt(&wrong_passphrase).err().unwrap();
         assert_eq!(error.to_string(), "the passphrase is wrong");
     }
 

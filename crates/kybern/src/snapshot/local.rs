@@ -80,16 +80,16 @@ mod tests {
         let store = MemoryStore::with_retention(Retention::default());
         let test_server =
             Builder::default().store(store.clone()).encryptor(Arc::new(keys.sealing.clone())).start().await;
-        let recovery = recovery_key::get_or_create(test_server.admin().as_ref()).await.unwrap();
+        let expected_key = recovery_key::get_or_create(test_server.admin().as_ref()).await.unwrap();
         let sample = Sample::of(&store, &keys);
         let data_dir = tempfile::tempdir().unwrap();
-        let missing = LocalServer::read(data_dir.path()).err().unwrap().to_string();
-        assert!(missing.contains("holds no server data"), "{missing}");
+        let error = LocalServer::read(data_dir.path()).err().unwrap().to_string();
+        assert!(error.contains("holds no server data"), "{error}");
         let restored = restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).unwrap();
 
         let server = LocalServer::read(data_dir.path()).unwrap();
         let secret = server.recovery_key().unwrap();
-        assert!(matches!(&secret, SnapshotSecret::Key(key) if *key == recovery.as_bytes()));
+        assert!(matches!(&secret, SnapshotSecret::Key(key) if *key == expected_key.as_bytes()));
         let pieces = server.snapshot(&secret.new_file_key().unwrap(), now()).unwrap();
         let file: Vec<u8> = pieces.flat_map(|piece| piece.unwrap()).collect();
         std::fs::write(&sample.path, file).unwrap();

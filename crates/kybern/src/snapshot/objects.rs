@@ -105,18 +105,18 @@ pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<Foun
     // Look up both the namespaced and the cluster-scoped key; at most one of them exists.
     let [namespaced, cluster_scoped] =
         [true, false].map(|is_namespaced| Keys::new(group, plural, is_namespaced).object(id.namespace, id.name));
-    let definitions = Keys::new("apiextensions.k8s.io", "customresourcedefinitions", false);
-    let definition = definitions.object("", &format!("{}.{}", id.plural, id.group));
+    let crd_keys = Keys::new("apiextensions.k8s.io", "customresourcedefinitions", false);
+    let crd = crd_keys.object("", &format!("{}.{}", id.plural, id.group));
     let kube_system = Keys::new("", "namespaces", false).object("", "kube-system");
-    let [namespaced, cluster_scoped, definition, kube_system] =
-        find_rows(reader, [namespaced, cluster_scoped, definition, kube_system])?;
+    let [namespaced, cluster_scoped, crd, kube_system] =
+        find_rows(reader, [namespaced, cluster_scoped, crd, kube_system])?;
 
     let kube_system = kube_system.map(|row| decode(&row, None, &reader.keys)).transpose()?.unwrap_or_default();
     let cluster_uid = tree::text(&kube_system, "metadata.uid").to_owned();
     let Some(row) = namespaced.or(cluster_scoped) else { return Ok(FoundObject { object: None, cluster_uid }) };
     let object = match kinds::find(id.group, id.plural) {
         Some(def) => codec::served_tree(def, def.stored_version(), decode(&row, Some(def), &reader.keys)?),
-        None => custom_object(&row, &definition.context("it has no definition of this custom resource")?)?,
+        None => custom_object(&row, &crd.context("it has no definition of this custom resource")?)?,
     };
     Ok(FoundObject { object: Some(object), cluster_uid })
 }
@@ -136,9 +136,9 @@ fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> R
 }
 
 /// Decodes a custom object and adds `apiVersion` and `kind`, which are not stored with it.
-fn custom_object(row: &KeyValue, definition: &KeyValue) -> Result<Value> {
+fn custom_object(row: &KeyValue, crd: &KeyValue) -> Result<Value> {
     let custom_resource =
-        custom_kind(&definition.value)?.context("the definition of this custom resource was not accepted")?;
+        custom_kind(&crd.value)?.context("the definition of this custom resource was not accepted")?;
     let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
     let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.implicit_api_version);
     let mut object: Value = serde_json::from_slice(&row.value)?;

@@ -27,7 +27,7 @@ const WRITES_PER_SECOND: u64 = 10_000;
 
 /// The subdirectories that make a server a member of a cluster, in the order in which they are moved into place. A
 /// server refuses to start if it has `store` but no `tls`, so an interrupted restore is detected.
-const PARTS: [&str; 2] = ["store", "tls"];
+const SERVER_SUBDIRS: [&str; 2] = ["store", "tls"];
 
 /// The result of a restore.
 pub struct Restored {
@@ -58,35 +58,35 @@ pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, no
 /// # Errors
 /// Fails if the data directory holds a cluster, if `fill` fails, or if the file system returns an error.
 pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-    let server = data_dir.join("server");
-    directory::create(&server)?;
-    let error_context = || format!("cannot write {}", server.display());
+    let server_dir = data_dir.join("server");
+    directory::create(&server_dir)?;
+    let error_context = || format!("cannot write {}", server_dir.display());
     // Take a lock, because two concurrent restores would mix their files. Only a lock held by someone else is an error:
     // other locking failures are ignored, because some file systems do not support locks.
-    let lock = File::open(&server).with_context(error_context)?;
+    let lock = File::open(&server_dir).with_context(error_context)?;
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
     }
-    check_unused(&server, data_dir)?;
-    let staging = Staging(server.join("restore"));
+    check_unused(&server_dir, data_dir)?;
+    let staging = StagingDir(server_dir.join("restore"));
     staging.remove().with_context(error_context)?;
     let output = fill(&staging.0)?;
-    for part in PARTS {
-        let result = fs::rename(staging.0.join(part), server.join(part));
-        result.with_context(|| format!("cannot create {}", server.join(part).display()))?;
+    for subdir in SERVER_SUBDIRS {
+        let result = fs::rename(staging.0.join(subdir), server_dir.join(subdir));
+        result.with_context(|| format!("cannot create {}", server_dir.join(subdir).display()))?;
     }
     lock.sync_all().with_context(error_context)?;
     Ok(output)
 }
 
 /// Fails if a data directory holds a cluster.
-fn check_unused(server: &Path, data_dir: &Path) -> Result<()> {
-    for part in PARTS.map(|part| server.join(part)) {
-        if !is_empty(&part).with_context(|| format!("cannot read {}", part.display()))? {
+fn check_unused(server_dir: &Path, data_dir: &Path) -> Result<()> {
+    for subdir in SERVER_SUBDIRS.map(|subdir| server_dir.join(subdir)) {
+        if !is_empty(&subdir).with_context(|| format!("cannot read {}", subdir.display()))? {
             bail!(
                 "{} holds the data of a cluster: stop the server and move {} away, or choose another --data-dir",
                 data_dir.display(),
-                server.display()
+                server_dir.display()
             );
         }
     }
@@ -94,9 +94,9 @@ fn check_unused(server: &Path, data_dir: &Path) -> Result<()> {
 }
 
 /// A directory that is removed when this value is dropped. Its parent is removed too if that leaves it empty.
-struct Staging(PathBuf);
+struct StagingDir(PathBuf);
 
-impl Staging {
+impl StagingDir {
     fn remove(&self) -> std::io::Result<()> {
         match fs::remove_dir_all(&self.0) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -105,7 +105,7 @@ impl Staging {
     }
 }
 
-impl Drop for Staging {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
             tracing::warn!(%error, path = %self.0.display(), "cannot remove a temporary directory");
@@ -134,11 +134,11 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
     // Saving the keys also creates `staging`, with mode 700.
     reader.keys.save(&staging.join("tls"), None)?;
     let header = reader.header().clone();
-    let store = staging.join("store");
-    let mut builder = StoreBuilder::create(&store, revision_raise(header.created, now))?;
-    fs::set_permissions(&store, Permissions::from_mode(0o700))?;
-    let nodes = Keys::new("", "nodes", false);
-    let (mut keys, mut old_servers) = (0, Vec::new());
+    let store_dir = staging.join("store");
+    let mut builder = StoreBuilder::create(&store_dir, revision_raise(header.created, now))?;
+    fs::set_permissions(&store_dir, Permissions::from_mode(0o700))?;
+    let node_keys = Keys::new("", "nodes", false);
+    let (mut key_count, mut old_servers) = (0, Vec::new());
     while let Some(chunk) = reader.next_chunk()? {
         for row in rows(&chunk) {
             let row = row?;
@@ -147,12 +147,12 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
                 old_servers.extend(std::str::from_utf8(address).ok().and_then(|text| text.parse::<SocketAddr>().ok()));
                 continue;
             }
-            builder.add(if row.key.starts_with(nodes.prefix()) { reset_taint_times(row, now) } else { row })?;
-            keys += 1;
+            builder.add(if row.key.starts_with(node_keys.prefix()) { reset_taint_times(row, now) } else { row })?;
+            key_count += 1;
         }
     }
     builder.finish(&new_cluster_id(), header.revision)?;
-    Ok(Restored { header, keys, old_servers })
+    Ok(Restored { header, keys: key_count, old_servers })
 }
 
 /// Returns the ID for a new cluster. It must differ from the old cluster's ID, because the old servers may have the
@@ -174,8 +174,8 @@ fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     let Ok(mut node) = serde_json::from_slice::<Value>(&row.value) else { return row };
     let mut is_changed = false;
     tree::for_each(&mut node, "spec.taints", |taint| {
-        if let Some(added) = taint.get_mut("timeAdded") {
-            *added = rfc3339(now).into();
+        if let Some(time_added) = taint.get_mut("timeAdded") {
+            *time_added = rfc3339(now).into();
             is_changed = true;
         }
     });
@@ -205,13 +205,13 @@ mod tests {
     use serde_json::json;
     use std::sync::Arc;
 
-    const OBJECTS: [&str; 3] = [
+    const OBJECT_PATHS: [&str; 3] = [
         "/api/v1/namespaces/default/configmaps/settings",
         "/api/v1/namespaces/default/secrets/login",
         "/api/v1/nodes/away",
     ];
 
-    /// Creates an object for each path in `OBJECTS`.
+    /// Creates an object for each path in `OBJECT_PATHS`.
     async fn create_objects(test_server: &TestServer) {
         let taint = json!({
             "key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z",
@@ -221,7 +221,7 @@ mod tests {
             json!({"metadata": {"name": "login"}, "stringData": {"password": "xyzzy"}}),
             json!({"metadata": {"name": "away"}, "spec": {"taints": [taint]}}),
         ];
-        for (path, object) in OBJECTS.iter().zip(objects) {
+        for (path, object) in OBJECT_PATHS.iter().zip(objects) {
             let (collection, _) = path.rsplit_once('/').unwrap();
             let response = test_server.call("POST", collection, &object).await;
             assert_eq!(response.code, 201, "{}", response.text());
@@ -231,7 +231,7 @@ mod tests {
     /// Returns the objects and their revisions.
     async fn objects(test_server: &TestServer) -> Vec<(Value, u64)> {
         let mut objects_and_revisions = Vec::new();
-        for path in OBJECTS {
+        for path in OBJECT_PATHS {
             let mut object = test_server.call("GET", path, &Value::Null).await.json();
             let revision = object["metadata"]["resourceVersion"].take();
             objects_and_revisions.push((object, revision.as_str().unwrap().parse().unwrap()));
@@ -242,9 +242,9 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_restored_snapshot_has_the_same_objects_with_higher_revisions() {
         let keys = cluster_keys();
-        let sealer = Arc::new(keys.sealing.clone());
+        let encryptor = Arc::new(keys.sealing.clone());
         let store = MemoryStore::with_retention(Retention::default());
-        let test_server = Builder::default().store(store.clone()).encryptor(sealer.clone()).start().await;
+        let test_server = Builder::default().store(store.clone()).encryptor(encryptor.clone()).start().await;
         create_objects(&test_server).await;
         let lease = Bytes::from([SERVER_LEASES, b"10.0.0.9:6443"].concat());
         let put = Op::Put { key: lease.clone(), value: "1".into(), revision_offset: None, lease: 0, ttl: Some(15) };
@@ -262,13 +262,16 @@ mod tests {
 
         let store = start_store(&data_dir.path().join("server/store"), &keys).await;
         assert_eq!(store.get(&lease), None, "the old servers are gone");
-        let test_server = Builder::default().store(store.clone()).encryptor(sealer).start().await;
+        let test_server = Builder::default().store(store.clone()).encryptor(encryptor).start().await;
         let after = objects(&test_server).await;
         // The restore resets the taint's time, so the `tolerationSeconds` of the node's pods start over.
         before[2].0["spec"]["taints"][0]["timeAdded"] = rfc3339(now()).into();
-        for ((old_object, old), (new_object, new)) in before.iter().zip(&after) {
+        for ((old_object, old_revision), (new_object, new_revision)) in before.iter().zip(&after) {
             assert_eq!(new_object, old_object);
-            assert!(*new > sample.revision && new - MIN_REVISION_RAISE == *old, "{old} {new}");
+            assert!(
+                *new_revision > sample.revision && new_revision - MIN_REVISION_RAISE == *old_revision,
+                "{old_revision} {new_revision}"
+            );
         }
         test_server.server.stop().await;
         store.shutdown().await;
@@ -325,7 +328,7 @@ mod tests {
         let result = create_server_data(data_dir.path(), |dir| {
             let error = create_server_data(data_dir.path(), |_| Ok(())).unwrap_err();
             assert!(error.to_string().contains("another process restores"), "{error}");
-            Ok(PARTS.iter().try_for_each(|part| fs::create_dir_all(dir.join(part)))?)
+            Ok(SERVER_SUBDIRS.iter().try_for_each(|subdir| fs::create_dir_all(dir.join(subdir)))?)
         });
         result.unwrap();
         assert!(!data_dir.path().join("server/restore").exists());

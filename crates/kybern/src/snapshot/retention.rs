@@ -49,16 +49,16 @@ pub fn outdated(
     if keep == 0 {
         bail!("at least one snapshot must be kept");
     }
-    let mut clusters = BTreeMap::<String, Vec<(Header, String)>>::new();
+    let mut snapshots_by_cluster = BTreeMap::<String, Vec<(Header, String)>>::new();
     for entry in entries {
         if owner.is_none_or(|owner| owner.header_of(&entry).is_some())
             && let Ok(header) = entry.header
         {
-            clusters.entry(header.cluster.clone()).or_default().push((header, entry.name));
+            snapshots_by_cluster.entry(header.cluster.clone()).or_default().push((header, entry.name));
         }
     }
     let mut names = Vec::new();
-    for mut snapshots in clusters.into_values() {
+    for mut snapshots in snapshots_by_cluster.into_values() {
         // Snapshots at the same revision have the same content. Among those, prefer the latest that is not dated in the
         // future, because the next snapshot is scheduled from its time.
         snapshots.sort_by_key(|(header, _)| Reverse((header.revision, header.created <= now, header.created)));
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use crate::snapshot::secret::KeyDerivation;
 
-    fn at(hour: i64) -> Timestamp {
+    fn at_hour(hour: i64) -> Timestamp {
         Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap()
     }
 
@@ -80,7 +80,7 @@ mod tests {
         let header = Header {
             cluster: cluster.into(),
             server: server.into(),
-            created: at(hour),
+            created: at_hour(hour),
             revision,
             without_quorum: false,
             encryption: KeyDerivation::Key { id: String::new(), salt: String::new() },
@@ -102,15 +102,15 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let all = entries();
-        assert_eq!(owner().last(&all, at(3)).unwrap().name, "scheduled-same");
-        assert!(owner().last(&all[..5], at(3)).is_none(), "the next one is due immediately");
+        assert_eq!(owner().last(&all, at_hour(3)).unwrap().name, "scheduled-same");
+        assert!(owner().last(&all[..5], at_hour(3)).is_none(), "the next one is due immediately");
         let mut remaining: Vec<String> = entries().into_iter().map(|entry| entry.name).collect();
-        let deleted = outdated(entries(), Some(&owner()), 3, at(3)).unwrap();
+        let deleted = outdated(entries(), Some(&owner()), 3, at_hour(3)).unwrap();
         remaining.retain(|name| !deleted.contains(name));
         assert_eq!(remaining, ["scheduled-future-4", "scheduled-new", "scheduled-same"]);
         let same_revision =
             vec![entry("scheduled-future", this_server, 1_000, 11), entry("scheduled-new", this_server, 1, 11)];
-        assert_eq!(outdated(same_revision, Some(&owner()), 1, at(3)).unwrap(), ["scheduled-future"]);
+        assert_eq!(outdated(same_revision, Some(&owner()), 1, at_hour(3)).unwrap(), ["scheduled-future"]);
     }
 
     #[test]
@@ -127,10 +127,10 @@ mod tests {
                 Entry { header: Err(anyhow::anyhow!("damaged")), ..entry("scheduled-8", ("c", "s"), 0, 0) },
             ]
         };
-        assert_eq!(outdated(entries(), Some(&owner()), 1, at(9)).unwrap(), ["scheduled-1"]);
-        let deleted = outdated(entries(), None, 1, at(9)).unwrap();
+        assert_eq!(outdated(entries(), Some(&owner()), 1, at_hour(9)).unwrap(), ["scheduled-1"]);
+        let deleted = outdated(entries(), None, 1, at_hour(9)).unwrap();
         assert_eq!(deleted.len(), 5, "one of each cluster and the unreadable one stay: {deleted:?}");
         assert!(deleted.contains(&"scheduled-3".into()) && !deleted.contains(&"scheduled-4".into()));
-        assert!(outdated(entries(), None, 0, at(9)).is_err());
+        assert!(outdated(entries(), None, 0, at_hour(9)).is_err());
     }
 }

@@ -127,7 +127,7 @@ impl SnapshotSecret {
                 if provided_id != *id {
                     bail!("the snapshot is encrypted with the key {}, not with the key {provided_id}", printable(id));
                 }
-                expand(secret, &decode_salt(salt)?, b"kybern snapshot")?
+                derive_with_hkdf(secret, &decode_salt(salt)?, b"kybern snapshot")?
             }
             (_, derivation) => bail!("{}", missing_secret(derivation)),
         };
@@ -154,13 +154,14 @@ pub fn printable(text: &str) -> String {
 }
 
 fn key_id(key: &[u8]) -> Result<String> {
-    Ok(hex::encode(&expand(key, b"", b"kybern snapshot key id")?[..4]))
+    Ok(hex::encode(&derive_with_hkdf(key, b"", b"kybern snapshot key id")?[..4]))
 }
 
-fn expand(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Result<[u8; 32]> {
+fn derive_with_hkdf(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Result<[u8; 32]> {
     let mut key = [0; 32];
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
-    let expanded = extracted.expand(&[purpose], hkdf::HKDF_SHA256).and_then(|material| material.fill(&mut key));
+    let expanded =
+        extracted.derive_with_hkdf(&[purpose], hkdf::HKDF_SHA256).and_then(|material| material.fill(&mut key));
     expanded.map_err(|_| anyhow!("the snapshot's key cannot be derived"))?;
     Ok(key)
 }

@@ -93,11 +93,11 @@ pub async fn put_json(store: &Arc<MemoryStore>, key: &str, object: &Value) {
     let mut object = object.clone();
     let metadata = object["metadata"].take();
     let metadata = metadata.to_string();
-    let rest = object.as_object().unwrap().iter().filter(|(field, _)| *field != "metadata");
-    let rest: String = rest.map(|(field, value)| format!(",\"{field}\":{value}")).collect();
-    let opening = "{\"metadata\":{\"resourceVersion\":\"";
-    let value = format!("{opening}\",{}{rest}}}", metadata.trim_start_matches('{'));
-    let revision_offset = u32::try_from(opening.len()).ok();
+    let other_fields = object.as_object().unwrap().iter().filter(|(field, _)| *field != "metadata");
+    let other_fields: String = other_fields.map(|(field, value)| format!(",\"{field}\":{value}")).collect();
+    let json_before_revision = "{\"metadata\":{\"resourceVersion\":\"";
+    let value = format!("{json_before_revision}\",{}{other_fields}}}", metadata.trim_start_matches('{'));
+    let revision_offset = u32::try_from(json_before_revision.len()).ok();
     let op = Op::Put { key: key.to_owned().into(), value: value.into(), revision_offset, lease: 0, ttl: None };
     store.txn(Txn { ops: vec![op], ..Txn::default() }).await.unwrap();
 }

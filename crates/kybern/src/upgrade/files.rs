@@ -123,10 +123,10 @@ impl ProgramFiles {
     ///
     /// # Errors
     /// Fails if a file cannot be written.
-    pub fn begin_trial(&self, running: &Path) -> Result<()> {
+    pub fn begin_trial(&self, running_program: &Path) -> Result<()> {
         if !self.is_on_trial() {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-            replace_program(running, &self.old_program())?;
+            replace_program(running_program, &self.old_program())?;
         }
         self.save_record(&TrialRecord::default())
     }
@@ -152,9 +152,9 @@ impl ProgramFiles {
         let running = FileHash::of_file(running).with_context(|| format!("cannot read {}", running.display()))?;
         // After a power failure, the new program may not have been installed, or the old one may already have been
         // restored.
-        let is_old = FileHash::of_file(&self.old_program()).is_ok_and(|old| old == running);
+        let is_old_program = FileHash::of_file(&self.old_program()).is_ok_and(|old| old == running);
         let is_replaced_by_hand = program.is_some_and(|program| program != running);
-        if is_old || is_replaced_by_hand {
+        if is_old_program || is_replaced_by_hand {
             self.confirm()?;
             return Ok(false);
         }
@@ -203,17 +203,18 @@ impl ProgramFiles {
         }
         // The upgrade may have failed because the disk is full, so the other steps may fail too. Only restoring the old
         // program has to succeed.
-        let old = self.old_program();
+        let old_program = self.old_program();
         let _ = self.remove_uploads();
-        if let Err(error) = self.record_failure(reason, &old) {
+        if let Err(error) = self.record_failure(reason, &old_program) {
             tracing::warn!("cannot record why the upgrade has failed: {error:#}");
         }
-        let old_hash = FileHash::of_file(&old).with_context(|| format!("cannot read {}", old.display()))?;
+        let old_hash =
+            FileHash::of_file(&old_program).with_context(|| format!("cannot read {}", old_program.display()))?;
         if !FileHash::of_file(&self.program).is_ok_and(|installed| installed == old_hash) {
-            replace_program(&old, &self.program)?;
+            replace_program(&old_program, &self.program)?;
         }
         remove(&self.record_path())?;
-        remove(&old)
+        remove(&old_program)
     }
 
     /// Records why an upgrade failed. `program` is the program that the host keeps.
@@ -257,15 +258,15 @@ pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
     let error_context = || format!("cannot write {}", program.display());
     // A power failure may leave this file behind, so `kybern uninstall` removes files with this name.
     let name = program.file_name().with_context(error_context)?.to_string_lossy();
-    let staged = program.with_file_name(format!("{name}.new"));
-    let result = fs::copy(from, &staged)
-        .and_then(|_| fs::set_permissions(&staged, Permissions::from_mode(0o755)))
-        .and_then(|()| File::open(&staged))
+    let temporary_path = program.with_file_name(format!("{name}.new"));
+    let result = fs::copy(from, &temporary_path)
+        .and_then(|_| fs::set_permissions(&temporary_path, Permissions::from_mode(0o755)))
+        .and_then(|()| File::open(&temporary_path))
         .and_then(|file| file.sync_all())
-        .and_then(|()| fs::rename(&staged, program));
+        .and_then(|()| fs::rename(&temporary_path, program));
     if result.is_err() {
         // Remove the partial copy, which may be filling the disk.
-        let _ = fs::remove_file(&staged);
+        let _ = fs::remove_file(&temporary_path);
     }
     result.with_context(error_context)
 }
@@ -283,7 +284,7 @@ mod tests {
         (dir, files)
     }
 
-    fn installed(files: &ProgramFiles) -> String {
+    fn installed_content(files: &ProgramFiles) -> String {
         fs::read_to_string(&files.program).unwrap()
     }
 
@@ -312,10 +313,10 @@ mod tests {
             assert!(files.count_start(&files.program).unwrap());
             files.record_error("no quorum".into()).unwrap();
         }
-        assert_eq!(installed(&files), "new");
+        assert_eq!(installed_content(&files), "new");
         let error = files.count_start(&files.program).unwrap_err().to_string();
         assert!(error.contains("ended 3 times: no quorum"), "{error}");
-        assert_eq!((installed(&files).as_str(), files.is_on_trial()), ("old", false));
+        assert_eq!((installed_content(&files).as_str(), files.is_on_trial()), ("old", false));
         let failure = files.failure().unwrap();
         assert!(failure.reason.contains("no quorum") && failure.program == FileHash::of(b"old"), "{failure:?}");
         files.clear_failure().unwrap();
@@ -333,7 +334,7 @@ mod tests {
         assert!(files.count_start(&files.program).unwrap());
         fs::write(&files.program, "installed by hand").unwrap();
         assert!(!files.count_start(&files.program).unwrap());
-        assert_eq!((installed(&files).as_str(), files.is_on_trial()), ("installed by hand", false));
+        assert_eq!((installed_content(&files).as_str(), files.is_on_trial()), ("installed by hand", false));
     }
 
     #[test]
@@ -356,7 +357,7 @@ mod tests {
         fs::write(&files.program, "new").unwrap();
         fs::create_dir(files.directory.join("failure.new")).unwrap();
         files.roll_back("no space").unwrap();
-        assert_eq!((installed(&files).as_str(), files.is_on_trial()), ("old", false));
+        assert_eq!((installed_content(&files).as_str(), files.is_on_trial()), ("old", false));
         assert!(!files.old_program().exists() && !files.upload_path(&hash).exists());
     }
 
@@ -366,7 +367,7 @@ mod tests {
         files.begin_trial(&files.program).unwrap();
         fs::create_dir(dir.path().join("kybern.new")).unwrap();
         files.roll_back("no space").unwrap();
-        assert_eq!((installed(&files).as_str(), files.is_on_trial()), ("old", false));
+        assert_eq!((installed_content(&files).as_str(), files.is_on_trial()), ("old", false));
         assert!(replace_program(&files.program, &files.directory).is_err());
         assert!(!dir.path().join("upgrade.new").exists());
     }
@@ -382,6 +383,6 @@ mod tests {
         assert!(!files.count_start(&files.program).unwrap() && !files.old_program().exists());
         // The trial may time out just as it is confirmed.
         files.roll_back("too late").unwrap();
-        assert!(installed(&files) == "new" && files.failure().is_none());
+        assert!(installed_content(&files) == "new" && files.failure().is_none());
     }
 }

@@ -160,7 +160,7 @@ impl HostProgram {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             sha256: self.running_hash()?,
             package: package_version(&files.program),
-            is_current: is_running(&files.program, &self.running_hash()?)?,
+            is_current: is_running_program(&files.program, &self.running_hash()?)?,
             uploaded: 0,
             is_installing: self.0.is_installing.load(Ordering::Acquire),
             is_on_trial: files.is_on_trial(),
@@ -268,7 +268,7 @@ fn installed_program() -> Result<PathBuf> {
 /// Returns true if this process runs the installed program. `running_hash` is the hash of the running program. A server
 /// and an agent on the same machine share the program, and upgrading one replaces the other's file with an identical
 /// copy.
-fn is_running(program: &Path, running_hash: &str) -> Result<bool> {
+fn is_running_program(program: &Path, running_hash: &str) -> Result<bool> {
     let Ok(installed) = std::fs::metadata(program) else { return Ok(true) };
     let own_metadata = std::fs::metadata(SELF_EXE).with_context(|| format!("cannot read {SELF_EXE}"))?;
     if (installed.dev(), installed.ino()) == (own_metadata.dev(), own_metadata.ino()) {
@@ -280,8 +280,8 @@ fn is_running(program: &Path, running_hash: &str) -> Result<bool> {
 
 /// Returns true if a supervisor restarts the program after it exits.
 fn is_service() -> bool {
-    let is_unit = std::env::var_os("INVOCATION_ID").is_some() && nix::unistd::getppid().as_raw() == 1;
-    is_unit || std::env::var_os(PROGRAM_VARIABLE).is_some()
+    let is_systemd_unit = std::env::var_os("INVOCATION_ID").is_some() && nix::unistd::getppid().as_raw() == 1;
+    is_systemd_unit || std::env::var_os(PROGRAM_VARIABLE).is_some()
 }
 
 /// Returns the version of the Debian package to which a program belongs, or an empty string.
@@ -319,12 +319,12 @@ fn package_tool(program: &str, arguments: &[OsString]) -> Command {
 
 /// Checks that a new program can run on this machine and accepts this process's settings.
 fn check_program(program: &Path) -> Result<()> {
-    let mut version = Command::new(program);
-    version.arg("version");
-    run(version, CHECK_TIMEOUT).context("the new program does not run on this machine")?;
-    let mut validate = Command::new(program);
-    validate.args(["config", "validate"]).args(std::env::args_os().skip(1));
-    run(validate, CHECK_TIMEOUT).context("the new version rejects the settings of this machine")
+    let mut version_command = Command::new(program);
+    version_command.arg("version");
+    run(version_command, CHECK_TIMEOUT).context("the new program does not run on this machine")?;
+    let mut validate_command = Command::new(program);
+    validate_command.args(["config", "validate"]).args(std::env::args_os().skip(1));
+    run(validate_command, CHECK_TIMEOUT).context("the new version rejects the settings of this machine")
 }
 
 /// Runs a program. Must be called from a `spawn_blocking` thread.
@@ -343,8 +343,8 @@ mod tests {
         std::fs::copy(SELF_EXE, &copy).unwrap();
         std::fs::write(&other, "other").unwrap();
         let hash = FileHash::of_file(Path::new(SELF_EXE)).unwrap();
-        let is_running = |program: &Path| is_running(program, hash.as_str()).unwrap();
-        assert!(is_running(Path::new(SELF_EXE)) && is_running(&copy) && !is_running(&other));
+        let is_running_program = |program: &Path| is_running_program(program, hash.as_str()).unwrap();
+        assert!(is_running_program(Path::new(SELF_EXE)) && is_running_program(&copy) && !is_running_program(&other));
     }
 
     /// Returns a host whose program has just been replaced.
@@ -367,14 +367,14 @@ mod tests {
     #[test]
     fn a_trial_is_either_confirmed_or_rolled_back() {
         let dir = tempfile::tempdir().unwrap();
-        let installed = || std::fs::read_to_string(dir.path().join("kybern")).unwrap();
+        let installed_content = || std::fs::read_to_string(dir.path().join("kybern")).unwrap();
         let host = host_on_trial(dir.path());
         host.confirm().unwrap();
         assert!(!host.roll_back("timed out").unwrap());
-        assert_eq!(installed(), "new");
+        assert_eq!(installed_content(), "new");
         let host = host_on_trial(dir.path());
         assert!(host.roll_back("timed out").unwrap());
         assert!(host.confirm().is_err());
-        assert_eq!(installed(), "old");
+        assert_eq!(installed_content(), "old");
     }
 }

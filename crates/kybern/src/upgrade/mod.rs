@@ -163,12 +163,12 @@ pub fn encode(request: &HostRequest, part: &[u8]) -> Result<Bytes> {
 /// # Errors
 /// Fails if the message is invalid.
 pub fn decode(message: &Bytes) -> Result<(HostRequest, Bytes)> {
-    let end = message.iter().position(|byte| *byte == b'\n').context("no newline ends the request")?;
-    let part = message.slice(end + 1..);
+    let newline_index = message.iter().position(|byte| *byte == b'\n').context("no newline ends the request")?;
+    let part = message.slice(newline_index + 1..);
     if part.len() > PART_SIZE {
         bail!("the part of the file is larger than {PART_SIZE} bytes");
     }
-    Ok((serde_json::from_slice(&message[..end]).context("the request is invalid")?, part))
+    Ok((serde_json::from_slice(&message[..newline_index]).context("the request is invalid")?, part))
 }
 
 #[cfg(test)]

@@ -254,7 +254,7 @@ impl Agent {
         runtime_events: &RuntimeEvents,
         tasks: &AgentTasks,
     ) -> NodeObject {
-        let status = NodeStatusUpdater {
+        let status_updater = NodeStatusUpdater {
             config: self.config.clone(),
             capacity: node.capacity.clone(),
             allocatable: node.allocatable.clone(),
@@ -271,9 +271,13 @@ impl Agent {
         };
         let (uid_sender, uid) = watch::channel(None);
         let lease_args = (node.writer.clone(), self.config.name.clone(), self.clock.clone());
-        tasks.spawn("node-status", (status, lease_args, uid_sender), |(status, lease_args, uid_sender), cancel| {
-            register_and_report(status, lease_args, uid_sender, cancel)
-        });
+        tasks.spawn(
+            "node-status",
+            (status_updater, lease_args, uid_sender),
+            |(status_updater, lease_args, uid_sender), cancel| {
+                register_and_report(status_updater, lease_args, uid_sender, cancel)
+            },
+        );
         let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
         let events = EventRecorder::start(node.writer.clone(), &self.config.name, self.clock.clone(), self.ids.clone());
         NodeObject { uid, nodes, events }
@@ -294,8 +298,8 @@ impl Agent {
         if let Some(warning) = node.warning() {
             tracing::warn!("{warning}");
             // The kubelet's events about its node use the node's name as the uid.
-            let subject = InvolvedObject { kind: "Node", uid: name.clone(), name, ..InvolvedObject::default() };
-            node_object.events.warn(&subject, "MissingMemoryController", warning.into());
+            let involved_object = InvolvedObject { kind: "Node", uid: name.clone(), name, ..InvolvedObject::default() };
+            node_object.events.warn(&involved_object, "MissingMemoryController", warning.into());
         }
     }
 
@@ -346,8 +350,8 @@ impl Agent {
         if let Some(importer) = engine.importer() {
             let (dir, record_file) = (self.config.image_archive_dir.clone(), self.config.paths().imported_images());
             let (runtime, container_events) = (components.runtime.clone(), runtime_events.container_events.clone());
-            let images = ArchiveDirectory { dir, record_file, importer, runtime, container_events };
-            tasks.spawn("image-archives", images, ArchiveDirectory::run);
+            let archive_dir = ArchiveDirectory { dir, record_file, importer, runtime, container_events };
+            tasks.spawn("image-archives", archive_dir, ArchiveDirectory::run);
         }
     }
 
@@ -424,14 +428,14 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
 /// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the
 /// registration.
 async fn register_and_report(
-    status: NodeStatusUpdater,
+    status_updater: NodeStatusUpdater,
     (writer, name, clock): (Writer, String, Arc<dyn Clock>),
     uid_sender: watch::Sender<Option<String>>,
     cancel: CancellationToken,
 ) {
-    let Some(uid) = cancel.run_until_cancelled(status.register()).await else { return };
+    let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await else { return };
     uid_sender.send_replace(Some(uid.clone()));
-    tokio::join!(status.run(cancel.clone()), lease::run(writer, name, uid, clock, cancel));
+    tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, clock, cancel));
 }
 
 /// Returns the node's IPv4 address, which the pod network needs.

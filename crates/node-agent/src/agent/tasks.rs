@@ -12,12 +12,12 @@ pub(super) struct AgentTasks {
     pub(super) cancel: CancellationToken,
     tracker: TaskTracker,
     /// The name of the first task whose panic stopped the agent.
-    panicked: Arc<OnceLock<&'static str>>,
+    panicked_task: Arc<OnceLock<&'static str>>,
 }
 
 impl AgentTasks {
     pub(super) fn new(cancel: CancellationToken) -> Self {
-        Self { cancel, tracker: TaskTracker::new(), panicked: Arc::default() }
+        Self { cancel, tracker: TaskTracker::new(), panicked_task: Arc::default() }
     }
 
     /// Spawns `run` with a clone of `state`. After a panic, the task restarts with a new clone.
@@ -36,10 +36,10 @@ impl AgentTasks {
 
     /// Spawns a task that cannot be restarted. If it panics, the agent stops, and the service manager starts it again.
     pub(super) fn spawn_once(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (cancel, panicked) = (self.cancel.clone(), self.panicked.clone());
+        let (cancel, panicked_task) = (self.cancel.clone(), self.panicked_task.clone());
         self.tracker.spawn(async move {
             if supervise::catch_panic(name, task).await.is_none() {
-                panicked.get_or_init(|| name);
+                panicked_task.get_or_init(|| name);
                 cancel.cancel();
             }
         });
@@ -52,7 +52,7 @@ impl AgentTasks {
     pub(super) async fn wait(&self) -> Result<()> {
         self.tracker.close();
         self.tracker.wait().await;
-        self.panicked.get().copied().map_or(Ok(()), |name| Err(Error::TaskPanicked(name)))
+        self.panicked_task.get().copied().map_or(Ok(()), |name| Err(Error::TaskPanicked(name)))
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_task_restarts_after_a_panic_and_finishes_its_work_when_cancelled() {
         let (tasks, steps) = (AgentTasks::new(CancellationToken::new()), Arc::new(AtomicU32::new(0)));
-        let (sender, mut runs) = mpsc::unbounded_channel::<CancellationToken>();
+        let (sender, mut run_tokens) = mpsc::unbounded_channel::<CancellationToken>();
         tasks.spawn("test-restarted", (sender, steps.clone()), |(sender, steps), cancel| async move {
             sender.send(cancel.clone()).unwrap();
             assert!(steps.fetch_add(1, Ordering::Relaxed) > 0, "injected");
@@ -73,7 +73,7 @@ mod tests {
             tokio::task::yield_now().await;
             steps.fetch_add(1, Ordering::Relaxed);
         });
-        let (first, second) = (runs.recv().await.unwrap(), runs.recv().await.unwrap());
+        let (first, second) = (run_tokens.recv().await.unwrap(), run_tokens.recv().await.unwrap());
         assert!(first.is_cancelled() && !second.is_cancelled());
         assert!(supervise::metrics().contains("{task=\"test-restarted\"} 1\n"));
         tasks.cancel.cancel();

@@ -79,11 +79,11 @@ struct ConnectionState {
     servers: KnownServers,
     subscriptions: Subscriptions,
     /// The connected server, if there is one.
-    current: watch::Sender<Option<ConnectedServer>>,
+    connected_server: watch::Sender<Option<ConnectedServer>>,
     /// Requests a new connection to replace the current one.
     reconnect: Notify,
     /// The addresses of the servers that this node currently cannot reach.
-    unreachable: watch::Sender<BTreeSet<IpAddr>>,
+    unreachable_ips: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 impl std::fmt::Debug for ApiConnection {
@@ -104,9 +104,9 @@ impl ApiConnection {
             authorization: ArcSwapOption::from_pointee(bearer),
             servers: KnownServers::load(config.known_servers_file, config.servers),
             subscriptions: Subscriptions::default(),
-            current: watch::Sender::new(None),
+            connected_server: watch::Sender::new(None),
             reconnect: Notify::new(),
-            unreachable: watch::Sender::default(),
+            unreachable_ips: watch::Sender::default(),
         };
         Ok(Self { state: Arc::new(state), fail_fast: false })
     }
@@ -138,18 +138,18 @@ impl ApiConnection {
         // Ignore a server that is addressed by host name: the Service proxy compares the unreachable servers with
         // endpoint IP addresses.
         let Some(ip) = server_ip(address) else { return };
-        self.state.unreachable.send_if_modified(|unreachable| {
+        self.state.unreachable_ips.send_if_modified(|unreachable_ips| {
             // Only mark known servers as unreachable: the stream to a server that was removed may still report a
             // failure.
-            if reachable { unreachable.remove(&ip) } else { self.is_known_server(ip) && unreachable.insert(ip) }
+            if reachable { unreachable_ips.remove(&ip) } else { self.is_known_server(ip) && unreachable_ips.insert(ip) }
         });
     }
     /// Removes servers that have left the cluster from the unreachable set, because their addresses may be reused.
     pub(crate) fn forget_removed_servers(&self) {
-        self.state.unreachable.send_if_modified(|unreachable| {
-            let count = unreachable.len();
-            unreachable.retain(|ip| self.is_known_server(*ip));
-            unreachable.len() != count
+        self.state.unreachable_ips.send_if_modified(|unreachable_ips| {
+            let count = unreachable_ips.len();
+            unreachable_ips.retain(|ip| self.is_known_server(*ip));
+            unreachable_ips.len() != count
         });
     }
 
@@ -169,7 +169,7 @@ impl ApiConnection {
         let call_with_retries = async {
             let mut last_error = Status::new(Reason::ServiceUnavailable, "no server is connected");
             for _ in 0..attempts {
-                let server = wait_for_server(&mut self.state.current.subscribe()).await;
+                let server = wait_for_server(&mut self.state.connected_server.subscribe()).await;
                 let disconnect = last_disconnect_token.insert(server.disconnect);
                 match self.state.call(server.channel, request.clone()).await {
                     Err(e) if e.details().is_empty() => last_error = transport_error(&e),
@@ -220,12 +220,12 @@ fn server_ip(address: &str) -> Option<IpAddr> {
 }
 
 /// Waits until a server is connected.
-async fn wait_for_server(current: &mut watch::Receiver<Option<ConnectedServer>>) -> ConnectedServer {
+async fn wait_for_server(connected_server: &mut watch::Receiver<Option<ConnectedServer>>) -> ConnectedServer {
     loop {
-        if let Some(server) = current.borrow_and_update().clone() {
+        if let Some(server) = connected_server.borrow_and_update().clone() {
             return server;
         }
-        if current.changed().await.is_err() {
+        if connected_server.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -256,19 +256,19 @@ fn status_error(response: &CallResponse) -> Status {
 #[async_trait::async_trait]
 impl ClusterConnection for ApiConnection {
     fn is_connected(&self) -> bool {
-        self.state.current.borrow().is_some()
+        self.state.connected_server.borrow().is_some()
     }
 
     fn unreachable_servers(&self) -> watch::Receiver<BTreeSet<IpAddr>> {
-        self.state.unreachable.subscribe()
+        self.state.unreachable_ips.subscribe()
     }
 
     async fn policies(&self) -> Result<BoxStream<'static, PolicyUpdate>, Status> {
-        let mut current = self.state.current.subscribe();
-        let mut client = self.state.client(wait_for_server(&mut current).await.channel);
+        let mut connected_server = self.state.connected_server.subscribe();
+        let mut client = self.state.client(wait_for_server(&mut connected_server).await.channel);
         let request = self.state.request(PoliciesRequest {});
         let updates = client.policies(request).await.map_err(|e| grpc_error(&e))?.into_inner();
-        let server_changed = async move { drop(current.changed().await) };
+        let server_changed = async move { drop(connected_server.changed().await) };
         Ok(updates.scan((), |(), update| std::future::ready(update.ok())).take_until(server_changed).boxed())
     }
 }

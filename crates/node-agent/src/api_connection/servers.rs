@@ -8,14 +8,14 @@ use tokio::sync::watch;
 #[derive(Debug)]
 pub(super) struct KnownServers {
     path: PathBuf,
-    list: watch::Sender<Vec<String>>,
+    addresses: watch::Sender<Vec<String>>,
 }
 
 impl KnownServers {
     /// Returns the stored addresses, followed by any configured addresses that are not among them. A missing or damaged
     /// file counts as empty, because any configured server will report the addresses of the others.
     pub(super) fn load(path: PathBuf, configured: Vec<String>) -> Self {
-        let mut list: Vec<String> = match std::fs::read(&path) {
+        let mut addresses: Vec<String> = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "cannot read the list of known servers");
                 Vec::new()
@@ -23,44 +23,44 @@ impl KnownServers {
             Err(_) => Vec::new(),
         };
         for server in configured {
-            if !list.contains(&server) {
-                list.push(server);
+            if !addresses.contains(&server) {
+                addresses.push(server);
             }
         }
-        Self { path, list: watch::Sender::new(list) }
+        Self { path, addresses: watch::Sender::new(addresses) }
     }
 
     pub(super) fn watch(&self) -> watch::Receiver<Vec<String>> {
-        self.list.subscribe()
+        self.addresses.subscribe()
     }
     /// Returns the address to use for connection attempt number `attempt`. The servers are tried in turn.
     pub(super) fn for_attempt(&self, attempt: usize) -> Option<String> {
-        let list = self.list.borrow();
-        list.get(attempt.checked_rem(list.len())?).cloned()
+        let addresses = self.addresses.borrow();
+        addresses.get(attempt.checked_rem(addresses.len())?).cloned()
     }
 
     pub(super) fn count(&self) -> usize {
-        self.list.borrow().len()
+        self.addresses.borrow().len()
     }
     /// Replaces the addresses with a list received from a server. An empty list is ignored.
     pub(super) fn update(&self, servers: Vec<String>) {
-        if servers.is_empty() || *self.list.borrow() == servers {
+        if servers.is_empty() || *self.addresses.borrow() == servers {
             return;
         }
         if let Err(error) = save(&self.path, &servers) {
             tracing::warn!(path = %self.path.display(), %error, "cannot store the list of servers");
         }
-        self.list.send_replace(servers);
+        self.addresses.send_replace(servers);
     }
 }
 
 /// Replaces the file atomically.
 fn save(path: &Path, servers: &[String]) -> std::io::Result<()> {
-    let new = path.with_extension("new");
-    let mut file = std::fs::File::create(&new)?;
+    let temporary_path = path.with_extension("new");
+    let mut file = std::fs::File::create(&temporary_path)?;
     file.write_all(&serde_json::to_vec(servers)?)?;
     file.sync_all()?;
-    std::fs::rename(new, path)
+    std::fs::rename(temporary_path, path)
 }
 
 #[cfg(test)]

@@ -52,9 +52,9 @@ struct SubscriptionGuard {
 
 impl Drop for SubscriptionGuard {
     fn drop(&mut self) {
-        let mut state = self.table.0.lock();
-        if state.subscriptions.remove(&self.id).is_some() {
-            state.send_request(feed_request::Request::Unsubscribe(self.id));
+        let mut table = self.table.0.lock();
+        if table.subscriptions.remove(&self.id).is_some() {
+            table.send_request(feed_request::Request::Unsubscribe(self.id));
         }
     }
 }
@@ -64,12 +64,12 @@ impl Subscriptions {
     pub(super) fn subscribe(&self, mut subscribe: Subscribe) -> BoxStream<'static, Result<WatchEvent, Status>> {
         let (sender, events) = mpsc::unbounded_channel();
         let guard = {
-            let mut state = self.0.lock();
-            state.next_id += 1;
-            subscribe.id = state.next_id;
-            state.send_request(feed_request::Request::Subscribe(subscribe.clone()));
+            let mut table = self.0.lock();
+            table.next_id += 1;
+            subscribe.id = table.next_id;
+            table.send_request(feed_request::Request::Subscribe(subscribe.clone()));
             let (id, synced) = (subscribe.id, subscribe.resource_version > 0);
-            state.subscriptions.insert(id, Subscription { subscribe, synced, events: sender });
+            table.subscriptions.insert(id, Subscription { subscribe, synced, events: sender });
             SubscriptionGuard { table: self.clone(), id }
         };
         futures::stream::unfold((events, guard), |(mut events, guard)| async move {
@@ -80,10 +80,10 @@ impl Subscriptions {
     /// Sends all subscriptions to a new server. The returned receiver yields the requests for that server.
     pub(super) fn attach(&self) -> mpsc::UnboundedReceiver<FeedRequest> {
         let (server, requests) = mpsc::unbounded_channel();
-        let mut state = self.0.lock();
-        state.server = Some(server);
-        for s in state.subscriptions.values() {
-            state.send_request(feed_request::Request::Subscribe(s.subscribe.clone()));
+        let mut table = self.0.lock();
+        table.server = Some(server);
+        for subscription in table.subscriptions.values() {
+            table.send_request(feed_request::Request::Subscribe(subscription.subscribe.clone()));
         }
         requests
     }
@@ -93,13 +93,13 @@ impl Subscriptions {
     }
     /// Delivers an event to its watch.
     pub(super) fn deliver(&self, event: FeedEvent) {
-        let mut state = self.0.lock();
+        let mut table = self.0.lock();
         let id = event.id;
-        let Some(subscription) = state.subscriptions.get_mut(&id) else { return };
+        let Some(subscription) = table.subscriptions.get_mut(&id) else { return };
         if let Err(status) = subscription.handle_event(event) {
             subscription.events.send(Err(status)).ok();
-            state.subscriptions.remove(&id);
-            state.send_request(feed_request::Request::Unsubscribe(id));
+            table.subscriptions.remove(&id);
+            table.send_request(feed_request::Request::Unsubscribe(id));
         }
     }
 }

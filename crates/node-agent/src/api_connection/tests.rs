@@ -40,19 +40,20 @@ impl Node for FakeServer {
         let (sender, events) = tokio::sync::mpsc::channel(8);
         let (mut requests, subscriptions, name) = (request.into_inner(), self.subscriptions.clone(), self.name);
         tokio::spawn(async move {
-            while let Ok(Some(r)) = requests.message().await {
-                let Some(feed_request::Request::Subscribe(s)) = r.request else { continue };
-                subscriptions.lock().push(format!("{}@{}", s.resource, s.resource_version));
-                if s.resource == "expired" {
+            while let Ok(Some(feed_message)) = requests.message().await {
+                let Some(feed_request::Request::Subscribe(subscribe)) = feed_message.request else { continue };
+                subscriptions.lock().push(format!("{}@{}", subscribe.resource, subscribe.resource_version));
+                if subscribe.resource == "expired" {
                     sender
-                        .send(Ok(FeedEvent { id: s.id, r#type: Type::Reset.into(), ..FeedEvent::default() }))
+                        .send(Ok(FeedEvent { id: subscribe.id, r#type: Type::Reset.into(), ..FeedEvent::default() }))
                         .await
                         .ok();
                     continue;
                 }
-                let revision = s.resource_version + 1;
+                let revision = subscribe.resource_version + 1;
                 let object = format!(r#"{{"metadata":{{"name":"{name}","resourceVersion":"{revision}"}}}}"#);
-                let event = FeedEvent { id: s.id, r#type: Type::Modified.into(), revision, object: object.into() };
+                let event =
+                    FeedEvent { id: subscribe.id, r#type: Type::Modified.into(), revision, object: object.into() };
                 sender.send(Ok(event)).await.ok();
             }
         });
@@ -155,10 +156,10 @@ async fn a_watch_continues_on_the_next_server() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
     let (one, two) = (fake_server("one", &peers), fake_server("two", &peers));
-    let ((first, process), (second, _process)) = (serve(one).await, serve(two.clone()).await);
+    let ((first_address, process), (second_address, _process)) = (serve(one).await, serve(two.clone()).await);
     // Only the first server is configured. It reports the second.
-    peers.lock().extend([first.clone(), second]);
-    let (connection, _running) = start_connection(vec![first], &dir, None);
+    peers.lock().extend([first_address.clone(), second_address]);
+    let (connection, _connection_task) = start_connection(vec![first_address], &dir, None);
     let pods = Resource::new("", "v1", "pods");
     let mut watch = connection.watch(&pods, &Selection::default(), 41).await.expect("watch");
     // There was no bookmark, so the watch resumes from the event's revision.
@@ -173,9 +174,9 @@ async fn a_watch_continues_on_the_next_server() {
 async fn connection_fails_over_when_the_server_has_no_quorum() {
     let dir = tempfile::tempdir().expect("dir");
     let peers = Arc::default();
-    let ((first, _one), (second, _two)) =
+    let ((first_address, _first_process), (second_address, _second_process)) =
         (serve(fake_server("one", &peers)).await, serve(fake_server("two", &peers)).await);
-    let (connection, _running) = start_connection(vec![first, second], &dir, None);
+    let (connection, _connection_task) = start_connection(vec![first_address, second_address], &dir, None);
     let mut watch = connection.watch(&Resource::new("", "v1", "pods"), &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
     let status = connection.call("PUT", "/no-quorum", "", Bytes::new()).await.expect_err("no quorum");
@@ -193,7 +194,7 @@ async fn watches_and_calls_continue_on_a_new_connection() {
     let dir = tempfile::tempdir().expect("dir");
     let server = fake_server("one", &Arc::default());
     let (address, _process) = serve(server.clone()).await;
-    let (connection, _running) = start_connection(vec![address], &dir, Some("abc.def"));
+    let (connection, _connection_task) = start_connection(vec![address], &dir, Some("abc.def"));
     let pods = Resource::new("", "v1", "pods");
     let mut watch = connection.watch(&pods, &Selection::default(), 41).await.expect("watch");
     assert_eq!(next(&mut watch).await, ("one".into(), 42));
@@ -206,7 +207,7 @@ async fn watches_and_calls_continue_on_a_new_connection() {
 #[tokio::test]
 async fn fail_fast_write_fails_immediately_without_a_server() {
     let dir = tempfile::tempdir().expect("dir");
-    let (disconnected, _running) = start_connection(vec!["127.0.0.1:1".into()], &dir, None);
+    let (disconnected, _connection_task) = start_connection(vec!["127.0.0.1:1".into()], &dir, None);
     let pods = Resource::new("", "v1", "pods");
     let target = Target {
         resource: pods,
@@ -224,7 +225,7 @@ async fn fail_fast_write_fails_immediately_without_a_server() {
     assert_eq!(write(&disconnected).await.expect_err("no server").reason, Reason::ServiceUnavailable);
 
     let (address, _process) = serve(fake_server("one", &Arc::default())).await;
-    let (connected, _running) = start_connection(vec![address], &dir, None);
+    let (connected, _connection_task) = start_connection(vec![address], &dir, None);
     connected.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     write(&connected).await.expect("written");
 }
@@ -234,7 +235,7 @@ async fn an_expired_watch_returns_the_error_and_ends() {
     let dir = tempfile::tempdir().expect("dir");
     let server = fake_server("one", &Arc::default());
     let (address, _process) = serve(server.clone()).await;
-    let (connection, _running) = start_connection(vec![address], &dir, None);
+    let (connection, _connection_task) = start_connection(vec![address], &dir, None);
     let mut watch =
         connection.watch(&Resource::new("", "v1", "expired"), &Selection::default(), 7).await.expect("watch");
     let status = watch.next().await.expect("an item").expect_err("expired");
@@ -246,7 +247,7 @@ async fn an_expired_watch_returns_the_error_and_ends() {
 async fn calls_send_the_token_and_return_the_status() {
     let dir = tempfile::tempdir().expect("dir");
     let (address, _process) = serve(fake_server("one", &Arc::default())).await;
-    let (connection, _running) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
+    let (connection, _connection_task) = start_connection(vec!["127.0.0.1:1".into(), address], &dir, Some("abc.def"));
     let body = connection.call("GET", "/api/v1/nodes", "", Bytes::new()).await.expect("a response");
     assert_eq!(body, "one GET /api/v1/nodes Bearer abc.def");
     let status = connection.call("GET", "/denied", "", Bytes::new()).await.expect_err("denied");

@@ -142,15 +142,15 @@ impl Default for AuthorityRewriter {
 }
 
 impl AuthorityRewriter {
-    /// Appends received bytes to `ready`. A HEADERS frame is held back until it is complete.
-    fn receive(&mut self, mut received: &[u8], ready: &mut BytesMut) {
+    /// Appends received bytes to `output`. A HEADERS frame is held back until it is complete.
+    fn receive(&mut self, mut received: &[u8], output: &mut BytesMut) {
         while !received.is_empty() {
-            let needed = if self.pass_through_bytes > 0 { self.pass_through_bytes } else { self.missing_bytes() };
-            let (next, rest) = received.split_at(needed.min(received.len()));
+            let needed_bytes = if self.pass_through_bytes > 0 { self.pass_through_bytes } else { self.missing_bytes() };
+            let (next, rest) = received.split_at(needed_bytes.min(received.len()));
             received = rest;
             if self.pass_through_bytes > 0 {
                 self.pass_through_bytes -= next.len();
-                ready.extend_from_slice(next);
+                output.extend_from_slice(next);
                 continue;
             }
             self.frame.extend_from_slice(next);
@@ -162,7 +162,7 @@ impl AuthorityRewriter {
             } else {
                 self.pass_through_bytes = self.payload_length();
             }
-            ready.extend_from_slice(&self.frame);
+            output.extend_from_slice(&self.frame);
             self.frame.clear();
         }
     }
@@ -189,18 +189,19 @@ impl AuthorityRewriter {
 /// Replaces the authority in a HEADERS frame, if there is one. The length is preserved, so nothing else has to change.
 fn replace_authority(frame: &mut [u8]) -> Option<()> {
     let (frame_header, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
-    let skipped = usize::from(frame_header[4] & PADDED != 0) + if frame_header[4] & PRIORITY != 0 { 5 } else { 0 };
-    let (mut offset, headers) = (0, headers.get_mut(skipped..)?);
-    while let Some(&first) = headers.get(offset) {
+    let headers_offset =
+        usize::from(frame_header[4] & PADDED != 0) + if frame_header[4] & PRIORITY != 0 { 5 } else { 0 };
+    let (mut offset, headers) = (0, headers.get_mut(headers_offset..)?);
+    while let Some(&first_byte) = headers.get(offset) {
         // The high bits of the first byte select the representation, and with it the width of the integer prefix. See
         // section 6 of RFC 7541.
-        let (prefix, has_value) = match first {
+        let (prefix_bits, has_value) = match first_byte {
             0x80.. => (7, false),
             0x40.. => (6, true),
             0x20.. => (5, false),
             _ => (4, true),
         };
-        let index = read_integer(headers, &mut offset, prefix)?;
+        let index = read_integer(headers, &mut offset, prefix_bits)?;
         if !has_value {
             continue;
         }
@@ -218,14 +219,14 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
     Some(())
 }
 
-/// Reads an HPACK integer that starts in the low `prefix` bits of the first byte.
-fn read_integer(headers: &[u8], offset: &mut usize, prefix: u32) -> Option<usize> {
+/// Reads an HPACK integer that starts in the low `prefix_bits` bits of the first byte.
+fn read_integer(headers: &[u8], offset: &mut usize, prefix_bits: u32) -> Option<usize> {
     let mut next = || {
         let byte = headers.get(*offset).copied().map(usize::from);
         *offset += 1;
         byte
     };
-    let max = (1 << prefix) - 1;
+    let max = (1 << prefix_bits) - 1;
     let mut value = next()? & max;
     if value < max {
         return Some(value);
@@ -278,11 +279,11 @@ pub(super) mod tests {
             [vec![b'P'; PREFACE_LENGTH], frames.concat()].concat()
         };
         // A Huffman-encoded value.
-        let sent = requests(&[0x41, 0x83, 1, 2, 3]);
-        for size in [1, 7, sent.len()] {
-            let (mut rewriter, mut ready) = (AuthorityRewriter::default(), BytesMut::new());
-            sent.chunks(size).for_each(|part| rewriter.receive(part, &mut ready));
-            assert_eq!(ready, requests(&header(1, "aaa")), "{size}");
+        let sent_bytes = requests(&[0x41, 0x83, 1, 2, 3]);
+        for size in [1, 7, sent_bytes.len()] {
+            let (mut rewriter, mut output) = (AuthorityRewriter::default(), BytesMut::new());
+            sent_bytes.chunks(size).for_each(|part| rewriter.receive(part, &mut output));
+            assert_eq!(output, requests(&header(1, "aaa")), "{size}");
         }
     }
 
@@ -290,9 +291,9 @@ pub(super) mod tests {
     fn malformed_headers_are_left_unchanged() {
         for headers in [&[0x41][..], &[0x41, 9, 1], &[0x41, 0x7f, 0xff, 0xff, 0xff, 0xff], &[0xff]] {
             for flags in [0, PADDED, PRIORITY] {
-                let mut changed = frame(HEADERS, flags, headers);
-                replace_authority(&mut changed);
-                assert_eq!(changed, frame(HEADERS, flags, headers));
+                let mut rewritten_frame = frame(HEADERS, flags, headers);
+                replace_authority(&mut rewritten_frame);
+                assert_eq!(rewritten_frame, frame(HEADERS, flags, headers));
             }
         }
     }

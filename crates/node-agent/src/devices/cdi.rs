@@ -62,7 +62,7 @@ impl SpecEdits {
             return Err(Error::Pod(format!("cannot use CDI device {device}: {reason}")));
         }
         let or_default = |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
-        let variable = |text: &String| {
+        let parse_env_var = |text: &String| {
             let (name, value) = text.split_once('=')?;
             Some((name.to_owned(), value.to_owned()))
         };
@@ -77,7 +77,7 @@ impl SpecEdits {
             permissions: or_default(&node.permissions, "rwm"),
         };
         Ok(ContainerEdits {
-            env: self.env.iter().filter_map(variable).collect(),
+            env: self.env.iter().filter_map(parse_env_var).collect(),
             mounts: self.mounts.iter().map(mount).collect(),
             devices: self.device_nodes.iter().map(node).collect(),
             ..ContainerEdits::default()

@@ -15,14 +15,14 @@ async fn resolve(data_dir: &Path) -> Result<Membership> {
 
 #[tokio::test]
 async fn server_that_lost_its_store_does_not_reuse_its_identity() {
-    let home = tempfile::tempdir().unwrap();
-    let (first, second) = (resolve(home.path()).await.unwrap(), resolve(home.path()).await.unwrap());
+    let data_dir = tempfile::tempdir().unwrap();
+    let (first, second) = (resolve(data_dir.path()).await.unwrap(), resolve(data_dir.path()).await.unwrap());
     assert_eq!((first.member, second.member), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
     assert_ne!(
         first.cluster, second.cluster,
         "other members must reject the new store, although the keys are the same"
     );
-    join::save_peers(home.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
-    let error = resolve(home.path()).await.err().unwrap().to_string();
+    join::save_peers(data_dir.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
+    let error = resolve(data_dir.path()).await.err().unwrap().to_string();
     assert!(error.contains("is missing") && error.contains("--server"), "{error}");
 }

@@ -1,7 +1,7 @@
 //! Compares two YAML documents line by line.
 
 /// Number of unchanged lines that are shown before and after a difference.
-const CONTEXT: usize = 3;
+const CONTEXT_LINES: usize = 3;
 /// Maximum number of line pairs to compare. Comparing this many takes a few milliseconds. Above this limit, all lines
 /// between the first and the last difference count as changed.
 const MAX_PAIRS: usize = 4 << 20;
@@ -21,13 +21,14 @@ enum Line<'a> {
 pub(super) fn differences(old: &str, new: &str) -> String {
     let lines = compare(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
     let is_changed = |line: &Line<'_>| !matches!(line, Line::Unchanged(_));
-    let changed: Vec<usize> = (0..lines.len()).filter(|index| is_changed(&lines[*index])).collect();
+    let changed_indexes: Vec<usize> = (0..lines.len()).filter(|index| is_changed(&lines[*index])).collect();
     let (mut text, mut path, mut next_change, mut was_shown) = (String::new(), FieldPath::default(), 0, false);
     for (index, line) in lines.iter().enumerate() {
-        while changed.get(next_change).is_some_and(|at| at + CONTEXT < index) {
+        while changed_indexes.get(next_change).is_some_and(|change_index| change_index + CONTEXT_LINES < index) {
             next_change += 1;
         }
-        let is_shown = changed.get(next_change).is_some_and(|at| *at <= index + CONTEXT);
+        let is_shown =
+            changed_indexes.get(next_change).is_some_and(|change_index| *change_index <= index + CONTEXT_LINES);
         let (sign, content) = match line {
             Line::Unchanged(content) => (' ', content),
             Line::Removed(content) => ('-', content),
@@ -50,10 +51,10 @@ fn compare<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<Line<'a>> {
     let prefix_len = old.iter().zip(new).take_while(|(a, b)| a == b).count();
     let (old_rest, new_rest) = (&old[prefix_len..], &new[prefix_len..]);
     let suffix_len = old_rest.iter().rev().zip(new_rest.iter().rev()).take_while(|(a, b)| a == b).count();
-    let (old_middle, old_end) = old_rest.split_at(old_rest.len() - suffix_len);
+    let (old_middle, common_suffix) = old_rest.split_at(old_rest.len() - suffix_len);
     let mut lines: Vec<Line<'a>> = old[..prefix_len].iter().copied().map(Line::Unchanged).collect();
     compare_middle(old_middle, &new_rest[..new_rest.len() - suffix_len], &mut lines);
-    lines.extend(old_end.iter().copied().map(Line::Unchanged));
+    lines.extend(common_suffix.iter().copied().map(Line::Unchanged));
     lines
 }
 
@@ -163,8 +164,8 @@ spec:
 
     #[test]
     fn large_documents_are_compared_in_bounded_time() {
-        let text = |from: usize| (from..from + 50_000).map(|n| format!("k{n}: v\n")).collect::<String>();
-        let found = differences(&text(0), &text(1));
-        assert_eq!(found.lines().filter(|line| line.starts_with(['-', '+'])).count(), 100_000);
+        let document = |from: usize| (from..from + 50_000).map(|n| format!("k{n}: v\n")).collect::<String>();
+        let diff = differences(&document(0), &document(1));
+        assert_eq!(diff.lines().filter(|line| line.starts_with(['-', '+'])).count(), 100_000);
     }
 }

@@ -132,9 +132,9 @@ impl Bucket {
         let builder = Client::builder(TokioExecutor::new());
         let client = match scheme {
             "https" => {
-                let authorities = config.certificate_authority.as_deref().map(std::fs::read).transpose();
-                let authorities = authorities.context("cannot read the file certificate-authority")?;
-                let trust = authorities.as_deref().map_or(TrustSource::System, TrustSource::Pem);
+                let ca_pem = config.certificate_authority.as_deref().map(std::fs::read).transpose();
+                let ca_pem = ca_pem.context("cannot read the file certificate-authority")?;
+                let trust = ca_pem.as_deref().map_or(TrustSource::System, TrustSource::Pem);
                 HttpClient::Tls(builder.build(Connector::new(tls_config_with_trust(trust, &PROTOCOLS)?)))
             }
             "http" => HttpClient::Plain(builder.build_http()),
@@ -192,7 +192,7 @@ impl Bucket {
     /// # Errors
     /// Fails if the service returns an error.
     pub async fn list(&self) -> Result<Vec<Entry>> {
-        let names = self.names().await.context("cannot list the snapshots in the bucket")?;
+        let names = self.list_names_and_sizes().await.context("cannot list the snapshots in the bucket")?;
         let entries = names.into_iter().map(|(name, size)| async move {
             let header = self.header(&name).await;
             Entry { name, size, header }
@@ -203,7 +203,7 @@ impl Bucket {
     }
 
     /// Returns the names and sizes of the snapshots.
-    async fn names(&self) -> Result<Vec<(String, u64)>> {
+    async fn list_names_and_sizes(&self) -> Result<Vec<(String, u64)>> {
         let (prefix, mut continuation, mut names_and_sizes) = (self.key(""), String::new(), Vec::new());
         loop {
             let query = format!("{continuation}list-type=2&prefix={}", percent_encode(&prefix, ""));
@@ -226,16 +226,16 @@ impl Bucket {
     async fn header(&self, name: &str) -> Result<Header> {
         let key = self.key(name);
         let request = S3Request { first_bytes: Some(MAX_START), ..S3Request::new(Method::GET, &key, "") };
-        let (mut body, mut start) = (self.request(request).await?.into_body(), Vec::new());
+        let (mut body, mut preamble) = (self.request(request).await?.into_body(), Vec::new());
         // Stop after `MAX_START` bytes, because the service may ignore the `Range` header and send the whole file.
-        while start.len() < MAX_START
+        while preamble.len() < MAX_START
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
         {
             if let Ok(part) = frame?.into_data() {
-                start.extend_from_slice(&part);
+                preamble.extend_from_slice(&part);
             }
         }
-        Ok(SnapshotFile::from_reader(Cursor::new(start))?.header().clone())
+        Ok(SnapshotFile::from_reader(Cursor::new(preamble))?.header().clone())
     }
 
     /// Deletes all but the newest snapshots (see [`outdated`]). Returns the names of the deleted snapshots.
@@ -243,12 +243,12 @@ impl Bucket {
     /// # Errors
     /// Fails if the service returns an error.
     pub async fn prune(&self, owner: Option<&SnapshotOwner>, keep: usize, now: Timestamp) -> Result<Vec<String>> {
-        let deleted = outdated(self.list().await?, owner, keep, now)?;
-        for name in &deleted {
+        let outdated_names = outdated(self.list().await?, owner, keep, now)?;
+        for name in &outdated_names {
             let result = self.request(S3Request::new(Method::DELETE, &self.key(name), "")).await;
             result.with_context(|| format!("cannot delete {name} in the bucket"))?;
         }
-        Ok(deleted)
+        Ok(outdated_names)
     }
 
     fn key(&self, name: &str) -> String {
@@ -271,7 +271,7 @@ impl Bucket {
         let path = format!("/{}/{}", percent_encode(bucket, ""), percent_encode(key, "/"));
         let path = path.trim_end_matches('/');
         let credentials = Credentials { access_key, secret_key, region };
-        let signed = SignedRequest {
+        let signed_request = SignedRequest {
             method: method.as_str(),
             host: &self.host,
             path,
@@ -279,7 +279,7 @@ impl Bucket {
             payload: UNSIGNED_PAYLOAD,
             time: &time,
         };
-        let authorization = authorization(&credentials, &signed);
+        let authorization = authorization(&credentials, &signed_request);
         let question_mark = if query.is_empty() { "" } else { "?" };
         let mut request = Request::builder()
             .method(method)
@@ -303,8 +303,10 @@ impl Bucket {
 
 /// Returns an error with the code and message from the service's response.
 fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
-    let text = |name| xml_elements(document, name).first().map(|text| unescape(text).replace(char::is_control, ""));
-    let reason: Vec<String> = [text("Code"), text("Message")].into_iter().flatten().collect();
+    let element_text = |name| {
+        xml_elements(document, name).first().map(|element_text| unescape(element_text).replace(char::is_control, ""))
+    };
+    let reason: Vec<String> = [element_text("Code"), element_text("Message")].into_iter().flatten().collect();
     anyhow!("the service responded with {status}: {}", reason.join(": "))
 }
 

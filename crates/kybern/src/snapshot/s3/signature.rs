@@ -35,11 +35,11 @@ pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedReque
     let SignedRequest { method, host, path, query, payload, time } = request;
     let date = time.split('T').next().unwrap_or_default();
     let scope = format!("{date}/{region}/s3/aws4_request");
-    let canonical = format!(
+    let canonical_request = format!(
         "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n\
          {SIGNED_HEADERS}\n{payload}"
     );
-    let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
+    let hash = hex::encode(digest(&SHA256, canonical_request.as_bytes()));
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
     let initial_key = format!("AWS4{secret_key}").into_bytes();
     let key = [date, region, "s3", "aws4_request"].into_iter().fold(initial_key, |key, part| sign(&key, part));

@@ -27,10 +27,10 @@ async fn start_service(objects: Objects) -> S3Config {
         secret_key: "secret".into(),
         certificate_authority: None,
     };
-    let credentials = config.clone();
+    let service_config = config.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (objects, config) = (objects.clone(), credentials.clone());
+            let (objects, config) = (objects.clone(), service_config.clone());
             let serve = service_fn(move |request| respond(objects.clone(), config.clone(), request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), serve));
         }
@@ -39,18 +39,19 @@ async fn start_service(objects: Objects) -> S3Config {
 }
 
 async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
-    let text = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
+    let header_value = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
     let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
     let S3Config { access_key, secret_key, region, .. } = &config;
-    let signed = SignedRequest {
+    let signed_request = SignedRequest {
         method: request.method().as_str(),
-        host: &text("host"),
+        host: &header_value("host"),
         path: &path,
         query: &query,
-        payload: &text("x-amz-content-sha256"),
-        time: &text("x-amz-date"),
+        payload: &header_value("x-amz-content-sha256"),
+        time: &header_value("x-amz-date"),
     };
-    let is_authentic = text("authorization") == authorization(&Credentials { access_key, secret_key, region }, &signed);
+    let is_authentic = header_value("authorization")
+        == authorization(&Credentials { access_key, secret_key, region }, &signed_request);
     let reply = |code: u16, body: Bytes| -> Result<Response<Full<Bytes>>> {
         Ok(Response::builder().status(code).body(Full::new(body))?)
     };
@@ -58,11 +59,11 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
         return reply(403, "<Error><Code>SignatureDoesNotMatch</Code><Message>a &amp; b</Message></Error>".into());
     }
     let range = request.headers().get("range").and_then(|range| range.to_str().ok());
-    let limit = range.and_then(|range| range.strip_prefix("bytes=0-")?.parse::<usize>().ok());
+    let range_end = range.and_then(|range| range.strip_prefix("bytes=0-")?.parse::<usize>().ok());
     let method = request.method().clone();
     let key = path.strip_prefix("/backups").unwrap().trim_start_matches('/').replace("%20", " ");
     if method == Method::PUT {
-        let length: usize = text("content-length").parse()?;
+        let length: usize = header_value("content-length").parse()?;
         let body = request.into_body().collect().await?.to_bytes();
         assert_eq!(body.len(), length);
         objects.lock().insert(key, body);
@@ -74,7 +75,7 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
     }
     if !key.is_empty() {
         return match objects.get(&key) {
-            Some(content) => match limit {
+            Some(content) => match range_end {
                 Some(last) => reply(206, content.slice(..content.len().min(last + 1))),
                 None => reply(200, content.clone()),
             },
@@ -82,20 +83,21 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
         };
     }
     assert!(query.ends_with("list-type=2&prefix=my%20cluster%2F"), "{query}");
-    let from = query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")?.parse().ok()).unwrap_or(0);
+    let page_start =
+        query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")?.parse().ok()).unwrap_or(0);
     let page = objects
         .iter()
-        .skip(from)
+        .skip(page_start)
         .take(PAGE_SIZE)
         .map(|(key, content)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", content.len()));
     let page: String = page.collect();
-    let has_more = from + PAGE_SIZE < objects.len();
-    let next = if has_more {
-        format!("<NextContinuationToken>{}</NextContinuationToken>", from + PAGE_SIZE)
+    let has_more = page_start + PAGE_SIZE < objects.len();
+    let next_token = if has_more {
+        format!("<NextContinuationToken>{}</NextContinuationToken>", page_start + PAGE_SIZE)
     } else {
         String::new()
     };
-    reply(200, format!("<ListBucketResult>{page}{next}</ListBucketResult>").into())
+    reply(200, format!("<ListBucketResult>{page}{next_token}</ListBucketResult>").into())
 }
 
 #[tokio::test]
@@ -145,9 +147,9 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     let stored = objects.lock()["my cluster/scheduled-3.snapshot"].to_vec();
     assert_eq!((header.revision, std::fs::read(copy).unwrap()), (3, stored));
     let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
-    let missing = format!("{:#}", bucket.download("scheduled-1.snapshot", &mut file).await.unwrap_err());
-    assert!(missing.contains("404") && missing.contains("NoSuchKey"), "{missing}");
-    let wrong_key = Bucket::new(S3Config { secret_key: "other".into(), ..config }).unwrap();
-    let error = format!("{:#}", wrong_key.list().await.err().unwrap());
+    let not_found_error = format!("{:#}", bucket.download("scheduled-1.snapshot", &mut file).await.unwrap_err());
+    assert!(not_found_error.contains("404") && not_found_error.contains("NoSuchKey"), "{not_found_error}");
+    let bucket_with_wrong_key = Bucket::new(S3Config { secret_key: "other".into(), ..config }).unwrap();
+    let error = format!("{:#}", bucket_with_wrong_key.list().await.err().unwrap());
     assert!(error.contains("SignatureDoesNotMatch: a & b"), "{error}");
 }

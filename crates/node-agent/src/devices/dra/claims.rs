@@ -134,29 +134,34 @@ pub struct ContainerClaim<'a> {
 impl<'a> ContainerClaim<'a> {
     /// Returns the devices that the container uses, each with its driver's name.
     pub fn devices(&self) -> impl Iterator<Item = (&'a String, &'a PreparedDevice)> {
-        let all = self.claim.drivers.iter().flat_map(|(driver, devices)| devices.iter().map(move |d| (driver, d)));
-        all.filter(move |(_, device)| device.belongs_to(&self.request))
+        let all_devices =
+            self.claim.drivers.iter().flat_map(|(driver, devices)| devices.iter().map(move |d| (driver, d)));
+        all_devices.filter(move |(_, device)| device.belongs_to(&self.request))
     }
 }
 
 /// Returns the claims that a container uses, skipping any that are not in `claims`.
 pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container) -> Vec<ContainerClaim<'a>> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let referenced = pod_claims(pod).unwrap_or_default();
-    let find = |name_in_pod: &str| {
-        let name = &referenced.iter().find(|claim| claim.name_in_pod == name_in_pod)?.name;
+    let referenced_claims = pod_claims(pod).unwrap_or_default();
+    let find_claim = |name_in_pod: &str| {
+        let name = &referenced_claims.iter().find(|claim| claim.name_in_pod == name_in_pod)?.name;
         claims.values().find(|claim| claim.name == *name && claim.pods.contains(uid))
     };
-    let named = container.resources.iter().flat_map(|r| r.claims.iter().flatten()).filter_map(|reference| {
+    let named_claims = container.resources.iter().flat_map(|r| r.claims.iter().flatten()).filter_map(|reference| {
         let request = reference.request.clone().unwrap_or_default();
-        Some(ContainerClaim { claim: find(&reference.name)?, name_in_pod: reference.name.clone(), request })
+        Some(ContainerClaim { claim: find_claim(&reference.name)?, name_in_pod: reference.name.clone(), request })
     });
     let extended = pod.status.iter().filter_map(|s| s.extended_resource_claim_status.as_ref());
     let mappings = extended.flat_map(|status| &status.request_mappings).filter(|m| m.container_name == container.name);
     let extended = mappings.filter_map(|mapping| {
-        Some(ContainerClaim { claim: find("")?, name_in_pod: String::new(), request: mapping.request_name.clone() })
+        Some(ContainerClaim {
+            claim: find_claim("")?,
+            name_in_pod: String::new(),
+            request: mapping.request_name.clone(),
+        })
     });
-    named.chain(extended).collect()
+    named_claims.chain(extended).collect()
 }
 
 #[cfg(test)]
@@ -167,8 +172,8 @@ mod tests {
     fn pod(status: serde_json::Value) -> Pod {
         let template = json!({"name": "b", "resourceClaimTemplateName": "t"});
         let claims = json!([{"name": "a", "resourceClaimName": "shared"}, template]);
-        let used = json!([{"name": "a", "request": "gpu"}, {"name": "b"}]);
-        let container = json!({"name": "c", "resources": {"claims": used}});
+        let container_references = json!([{"name": "a", "request": "gpu"}, {"name": "b"}]);
+        let container = json!({"name": "c", "resources": {"claims": container_references}});
         let metadata = json!({"name": "p", "namespace": "ns", "uid": "u"});
         let spec = json!({"containers": [container, {"name": "d"}], "resourceClaims": claims});
         serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
@@ -180,19 +185,22 @@ mod tests {
 
     #[test]
     fn claims_are_found_by_name_and_by_template() {
-        let missing = pod_claims(&pod(json!({}))).unwrap_err();
-        assert_eq!(missing, "pod \"ns/p\": ResourceClaim not created yet");
+        let error = pod_claims(&pod(json!({}))).unwrap_err();
+        assert_eq!(error, "pod \"ns/p\": ResourceClaim not created yet");
         let names = |status| {
             let claims = pod_claims(&pod(status)).unwrap();
             claims.into_iter().map(|c| (c.name_in_pod, c.name, c.created_for_pod)).collect::<Vec<_>>()
         };
         let claim =
             |name_in_pod: &str, name: &str, is_generated| (name_in_pod.to_owned(), name.to_owned(), is_generated);
-        let unnecessary = json!({"resourceClaimStatuses": [{"name": "b"}]});
-        assert_eq!(names(unnecessary), [claim("a", "shared", false)]);
-        let both = json!({"resourceClaimStatuses": [{"name": "b", "resourceClaimName": "p-b"}],
+        let status_without_claim = json!({"resourceClaimStatuses": [{"name": "b"}]});
+        assert_eq!(names(status_without_claim), [claim("a", "shared", false)]);
+        let status_with_both_claims = json!({"resourceClaimStatuses": [{"name": "b", "resourceClaimName": "p-b"}],
             "extendedResourceClaimStatus": {"resourceClaimName": "p-x", "requestMappings": []}});
-        assert_eq!(names(both), [claim("a", "shared", false), claim("b", "p-b", true), claim("", "p-x", true)]);
+        assert_eq!(
+            names(status_with_both_claims),
+            [claim("a", "shared", false), claim("b", "p-b", true), claim("", "p-x", true)]
+        );
     }
 
     #[test]

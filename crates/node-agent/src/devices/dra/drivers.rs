@@ -122,8 +122,8 @@ impl Drivers {
     pub(super) fn client(&self, name: &str) -> Result<DriverClient> {
         let state = self.state.lock();
         let instances = state.drivers.get(name).map(Vec::as_slice).unwrap_or_default();
-        let best = instances.iter().rev().find(|driver| driver.is_connected).or(instances.last());
-        best.map(|d| d.client.clone()).ok_or_else(|| Error::Pod(format!("DRA driver {name} is not registered")))
+        let instance = instances.iter().rev().find(|driver| driver.is_connected).or(instances.last());
+        instance.map(|d| d.client.clone()).ok_or_else(|| Error::Pod(format!("DRA driver {name} is not registered")))
     }
 
     /// Returns the health of a device.
@@ -141,9 +141,9 @@ impl Drivers {
 
     /// Applies `change` to a driver's health records, and passes the devices whose health changed to the callback.
     fn change_health(&self, driver: &str, change: impl FnOnce(&mut DriverHealth) -> Vec<DeviceKey>) {
-        let changed = change(self.state.lock().health.entry(driver.to_owned()).or_default());
-        if !changed.is_empty() {
-            (self.on_health_change)(driver, &changed);
+        let changed_devices = change(self.state.lock().health.entry(driver.to_owned()).or_default());
+        if !changed_devices.is_empty() {
+            (self.on_health_change)(driver, &changed_devices);
         }
     }
 
@@ -168,11 +168,11 @@ impl Drivers {
     pub(super) async fn delete_slices_of_absent_drivers(self: Arc<Self>) {
         tokio::time::sleep(SLICE_DELETION_DELAY).await;
         let drivers = Arc::downgrade(&self);
-        let not_registered = || -> String {
+        let exclude_registered_drivers = || -> String {
             let state = self.state.lock();
             state.drivers.keys().map(|name| format!(",spec.driver!={name}")).collect()
         };
-        delete_resource_slices(drivers, not_registered).await;
+        delete_resource_slices(drivers, exclude_registered_drivers).await;
     }
 }
 

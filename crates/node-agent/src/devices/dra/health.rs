@@ -34,7 +34,7 @@ impl DriverHealth {
 
     /// Applies a report. Returns the devices whose health has changed.
     pub(super) fn update(&mut self, report: Vec<pb::DeviceHealth>, now: Instant) -> Vec<DeviceKey> {
-        let mut changed = Vec::new();
+        let mut changed_devices = Vec::new();
         for device in report {
             let health = match device.health() {
                 pb::HealthStatus::Healthy => "Healthy",
@@ -42,22 +42,22 @@ impl DriverHealth {
                 pb::HealthStatus::Unknown => "Unknown",
             };
             let timeout = u64::try_from(device.health_check_timeout_seconds).ok().filter(|seconds| *seconds > 0);
-            let expires = now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
+            let expires_at = now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
             let id = device.device.unwrap_or_default();
             let (key, message) = ((id.pool_name, id.device_name), truncate_message(device.message));
             let health = DeviceHealth { health, message };
             if self.get(&key.0, &key.1) != health {
-                changed.push(key.clone());
+                changed_devices.push(key.clone());
             }
-            self.0.insert(key, (health, expires));
+            self.0.insert(key, (health, expires_at));
         }
-        changed.extend(self.expire(now));
-        changed
+        changed_devices.extend(self.expire(now));
+        changed_devices
     }
 
     /// Removes expired reports. Returns the devices whose health is now unknown.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<DeviceKey> {
-        let expired = self.0.iter().filter(|(_, (_, expires))| *expires <= now);
+        let expired = self.0.iter().filter(|(_, (_, expires_at))| *expires_at <= now);
         let expired: Vec<DeviceKey> = expired.map(|(key, _)| key.clone()).collect();
         expired.iter().for_each(|key| drop(self.0.remove(key)));
         expired
@@ -65,7 +65,7 @@ impl DriverHealth {
 
     /// Returns the earliest time at which a device's report expires.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        self.0.values().map(|(_, expires)| *expires).min()
+        self.0.values().map(|(_, expires_at)| *expires_at).min()
     }
 }
 
@@ -95,15 +95,15 @@ mod tests {
         use pb::HealthStatus::{Healthy, Unhealthy};
         let (mut records, start) = (DriverHealth::default(), Instant::now());
         let key = |device: &str| ("n".to_owned(), device.to_owned());
-        let first = vec![report("a", Healthy, "", 0), report("b", Unhealthy, "hot", 600)];
-        assert_eq!(records.update(first.clone(), start), [key("a"), key("b")]);
-        assert_eq!(records.update(first, start + Duration::from_secs(1)), []);
+        let first_report = vec![report("a", Healthy, "", 0), report("b", Unhealthy, "hot", 600)];
+        assert_eq!(records.update(first_report.clone(), start), [key("a"), key("b")]);
+        assert_eq!(records.update(first_report, start + Duration::from_secs(1)), []);
         assert_eq!(records.get("n", "b"), DeviceHealth { health: "Unhealthy", message: Some("hot".into()) });
         assert_eq!(records.next_expiry(), Some(start + Duration::from_secs(31)));
         assert_eq!(records.expire(start + Duration::from_secs(31)), [key("a")]);
         assert_eq!((records.get("n", "a").health, records.get("n", "b").health), ("Unknown", "Unhealthy"));
-        let long = vec![report("b", Unhealthy, &"ä".repeat(2000), -1)];
-        records.update(long, start);
+        let long_report = vec![report("b", Unhealthy, &"ä".repeat(2000), -1)];
+        records.update(long_report, start);
         let message = records.get("n", "b").message.unwrap();
         assert!(message.chars().count() == MAX_MESSAGE_LENGTH && message.ends_with("ä..."));
     }

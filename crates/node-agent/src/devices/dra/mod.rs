@@ -36,7 +36,7 @@ pub struct ClaimManager {
     /// One lock per claim UID, held while the claim is being prepared or unprepared.
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The UIDs of the pods that are waiting for a driver to register.
-    waiting: Mutex<BTreeSet<String>>,
+    waiting_pods: Mutex<BTreeSet<String>>,
     file: StateFile,
     pods: PodNotifier,
 }
@@ -55,12 +55,13 @@ impl ClaimManager {
         let on_health_change = move |driver: &str, devices: &[(String, String)]| {
             let is_changed = |d: &PreparedDevice| devices.iter().any(|(p, n)| (p, n) == (&d.pool, &d.device));
             let claims = shared_claims.lock();
-            let affected = claims.values().filter(|c| c.drivers.get(driver).into_iter().flatten().any(is_changed));
-            notifier.notify(affected.flat_map(|claim| &claim.pods).cloned().collect());
+            let affected_claims =
+                claims.values().filter(|c| c.drivers.get(driver).into_iter().flatten().any(is_changed));
+            notifier.notify(affected_claims.flat_map(|claim| &claim.pods).cloned().collect());
         };
         let drivers = Arc::new(Drivers::new(transport.clone(), node.to_owned(), Box::new(on_health_change)));
-        let (locks, waiting) = (Mutex::default(), Mutex::default());
-        Self { transport, drivers, claims, locks, waiting, file, pods }
+        let (locks, waiting_pods) = (Mutex::default(), Mutex::default());
+        Self { transport, drivers, claims, locks, waiting_pods, file, pods }
     }
 
     /// Deletes the ResourceSlices of drivers that do not register again after startup. Stops early if cancelled.
@@ -73,18 +74,18 @@ impl ClaimManager {
     /// # Errors
     /// When a claim cannot be used, or its driver is not registered or returns an error. The pod then cannot start yet.
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
-        let mut required = BTreeMap::new();
+        let mut required_claims = BTreeMap::new();
         for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
             let claim = self.check_claim(pod, &claim).await?;
-            required.insert(claim.request.uid.clone(), claim);
+            required_claims.insert(claim.request.uid.clone(), claim);
         }
-        if required.is_empty() {
+        if required_claims.is_empty() {
             return Ok(());
         }
-        let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let _locks = self.lock_claims(required.keys().cloned().collect()).await;
+        let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
+        let _locks = self.lock_claims(required_claims.keys().cloned().collect()).await;
         let mut batches: BTreeMap<&String, (&DriverClient, Vec<pb::Claim>)> = BTreeMap::new();
-        for claim in required.values().filter(|claim| !self.add_consumer(claim, &uid)) {
+        for claim in required_claims.values().filter(|claim| !self.add_consumer(claim, &pod_uid)) {
             for (name, driver) in &claim.drivers {
                 batches.entry(name).or_insert((driver, Vec::new())).1.push(claim.request.clone());
             }
@@ -92,14 +93,14 @@ impl ClaimManager {
         // Save first, so that the claims are unprepared later even if a driver fails halfway.
         self.save();
         for (name, (driver, requests)) in batches {
-            let prepared = driver.prepare(requests.clone()).await?;
-            for (claim, devices) in check_results("NodePrepareResources", &requests, prepared)? {
+            let results = driver.prepare(requests.clone()).await?;
+            for (claim, devices) in check_results("NodePrepareResources", &requests, results)? {
                 if let Some(state) = self.claims.lock().get_mut(&claim) {
                     state.drivers.insert(name.clone(), devices);
                 }
             }
         }
-        for claim in required.keys() {
+        for claim in required_claims.keys() {
             if let Some(state) = self.claims.lock().get_mut(claim) {
                 state.is_prepared = true;
             }
@@ -119,7 +120,7 @@ impl ClaimManager {
         for name in claims::claim_drivers(pod, claim, &found).map_err(Error::Pod)? {
             let client = self.drivers.client(&name).inspect_err(|_| {
                 // The pod is notified when a driver registers.
-                self.waiting.lock().extend(pod.metadata.uid.clone());
+                self.waiting_pods.lock().extend(pod.metadata.uid.clone());
             })?;
             drivers.insert(name, client);
         }
@@ -129,12 +130,12 @@ impl ClaimManager {
     }
 
     /// Records that a pod uses a claim. Returns true if the claim is already prepared.
-    fn add_consumer(&self, required: &RequiredClaim, pod_uid: &str) -> bool {
+    fn add_consumer(&self, required_claim: &RequiredClaim, pod_uid: &str) -> bool {
         let mut claims = self.claims.lock();
-        let state = claims.entry(required.request.uid.clone()).or_insert_with(|| ClaimState {
-            namespace: required.request.namespace.clone(),
-            name: required.request.name.clone(),
-            drivers: required.drivers.keys().map(|name| (name.clone(), Vec::new())).collect(),
+        let state = claims.entry(required_claim.request.uid.clone()).or_insert_with(|| ClaimState {
+            namespace: required_claim.request.namespace.clone(),
+            name: required_claim.request.name.clone(),
+            drivers: required_claim.drivers.keys().map(|name| (name.clone(), Vec::new())).collect(),
             ..ClaimState::default()
         });
         state.pods.insert(pod_uid.to_owned());
@@ -158,7 +159,7 @@ impl ClaimManager {
     /// # Errors
     /// When a driver is not registered or returns an error. The pod then cannot finish terminating yet.
     pub async fn unprepare(&self, pod_uid: &str) -> Result<()> {
-        self.waiting.lock().remove(pod_uid);
+        self.waiting_pods.lock().remove(pod_uid);
         let claims_of_pod = |claims: &Claims| -> BTreeSet<String> {
             claims.iter().filter(|(_, claim)| claim.pods.contains(pod_uid)).map(|(uid, _)| uid.clone()).collect()
         };
@@ -217,11 +218,11 @@ impl ClaimManager {
         let used_claims = container_claims(&claims, pod, container);
         let health = |driver: &String, device: &PreparedDevice| {
             let id = device.cdi_devices.first().cloned();
-            let found = self.drivers.health(driver, &device.pool, &device.device);
+            let device_health = self.drivers.health(driver, &device.pool, &device.device);
             ResourceHealth {
                 resource_id: id.unwrap_or_else(|| format!("{driver}/{}/{}", device.pool, device.device)),
-                health: Some(found.health.to_owned()),
-                message: found.message,
+                health: Some(device_health.health.to_owned()),
+                message: device_health.message,
             }
         };
         let status = |claim: &ContainerClaim<'_>| {
@@ -250,16 +251,16 @@ impl ClaimManager {
 /// Checks that a driver has returned a successful result for every requested claim, and returns the results by claim
 /// UID.
 fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -> Result<Vec<(String, T)>> {
-    let mut handled = Vec::new();
+    let mut values_by_uid = Vec::new();
     for (uid, result) in results {
         let Some(claim) = requests.iter().find(|claim| claim.uid == uid) else {
             return Err(Error::Pod(format!("{method} returned result for unknown claim UID {uid}")));
         };
         let to_error = |reason| Error::Pod(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
-        handled.push((uid, result.map_err(to_error)?));
+        values_by_uid.push((uid, result.map_err(to_error)?));
     }
-    match requests.len() - handled.len() {
-        0 => Ok(handled),
+    match requests.len() - values_by_uid.len() {
+        0 => Ok(values_by_uid),
         skipped => Err(Error::Pod(format!("{method} skipped {skipped} ResourceClaims"))),
     }
 }
@@ -274,8 +275,8 @@ impl PluginHandler for DriverHandler {
     }
     async fn register(&self, plugin: &Plugin) -> Result<()> {
         self.0.drivers.add(plugin)?;
-        let waiting = std::mem::take(&mut *self.0.waiting.lock());
-        self.0.pods.notify(waiting.into_iter().collect());
+        let waiting_pods = std::mem::take(&mut *self.0.waiting_pods.lock());
+        self.0.pods.notify(waiting_pods.into_iter().collect());
         Ok(())
     }
     fn deregister(&self, plugin: &Plugin) {

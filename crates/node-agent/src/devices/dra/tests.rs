@@ -90,14 +90,14 @@ impl DraPlugin for FakeDriver {
             cdi_device_ids: vec![format!("{DRIVER}/device=d")],
             ..Default::default()
         };
-        let prepared = |claim: pb::Claim| {
+        let prepare_claim = |claim: pb::Claim| {
             let response = match claim.name.as_str() {
                 "broken" => pb::NodePrepareResourceResponse { error: "no power".into(), ..Default::default() },
                 _ => pb::NodePrepareResourceResponse { devices: vec![device.clone()], ..Default::default() },
             };
             (claim.uid, response)
         };
-        Ok(Response::new(pb::NodePrepareResourcesResponse { claims: claims.into_iter().map(prepared).collect() }))
+        Ok(Response::new(pb::NodePrepareResourcesResponse { claims: claims.into_iter().map(prepare_claim).collect() }))
     }
     async fn node_unprepare_resources(
         &self,
@@ -105,8 +105,10 @@ impl DraPlugin for FakeDriver {
     ) -> RpcResult<pb::NodeUnprepareResourcesResponse> {
         let claims = request.into_inner().claims;
         self.record("unprepare", &claims);
-        let released = |claim: pb::Claim| (claim.uid, pb::NodeUnprepareResourceResponse::default());
-        Ok(Response::new(pb::NodeUnprepareResourcesResponse { claims: claims.into_iter().map(released).collect() }))
+        let unprepare_claim = |claim: pb::Claim| (claim.uid, pb::NodeUnprepareResourceResponse::default());
+        Ok(Response::new(pb::NodeUnprepareResourcesResponse {
+            claims: claims.into_iter().map(unprepare_claim).collect(),
+        }))
     }
 }
 
@@ -132,7 +134,7 @@ struct RunningDriver {
     plugin: Plugin,
     calls: Arc<Mutex<Vec<String>>>,
     health: watch::Sender<HealthStatus>,
-    _running: tokio_util::sync::DropGuard,
+    _stop_on_drop: tokio_util::sync::DropGuard,
 }
 
 fn start_driver(dir: &Path) -> RunningDriver {
@@ -148,7 +150,7 @@ fn start_driver(dir: &Path) -> RunningDriver {
     tokio::spawn(router.serve_with_incoming_shutdown(UnixListenerStream::new(listener), shutdown));
     let versions = ["v1alpha1.DRAResourceHealth", "v1.DRAPlugin"].map(str::to_owned).into();
     let plugin = Plugin { name: DRIVER.into(), endpoint, versions, socket: PathBuf::from("registration.sock") };
-    RunningDriver { plugin, calls, health: sender, _running: cancel.drop_guard() }
+    RunningDriver { plugin, calls, health: sender, _stop_on_drop: cancel.drop_guard() }
 }
 
 /// A node's claim manager and the commands that it sends to the pods.
@@ -207,13 +209,13 @@ async fn shared_claims_are_released_after_their_last_pod() {
     let (dir, (api, _deletions)) = (tempfile::tempdir().unwrap(), test_api());
     create_claim(&api, "shared").await;
     let mut node = TestNode::start(dir.path(), &api);
-    let (p, q) = (pod("p", "shared"), pod("q", "shared"));
-    let error = node.manager.prepare(&p).await.unwrap_err().to_string();
+    let (first_pod, second_pod) = (pod("p", "shared"), pod("q", "shared"));
+    let error = node.manager.prepare(&first_pod).await.unwrap_err().to_string();
     assert_eq!(error, format!("DRA driver {DRIVER} is not registered"));
     let driver = start_driver(dir.path());
     node.register(&driver).await;
     assert_eq!(node.next_synced_pod().await, "p", "the pod no longer has to wait");
-    for pod in [&p, &p, &q] {
+    for pod in [&first_pod, &first_pod, &second_pod] {
         node.manager.prepare(pod).await.unwrap();
         assert_eq!(cdi_devices(&node.manager, pod), [format!("{DRIVER}/device=d")]);
     }
@@ -223,7 +225,7 @@ async fn shared_claims_are_released_after_their_last_pod() {
     // The claim survives a restart of the agent.
     drop(node);
     let node = TestNode::start(dir.path(), &api);
-    assert_eq!(cdi_devices(&node.manager, &q), [format!("{DRIVER}/device=d")]);
+    assert_eq!(cdi_devices(&node.manager, &second_pod), [format!("{DRIVER}/device=d")]);
     assert!(node.manager.unprepare("q").await.is_err(), "the driver has not registered again");
     node.register(&driver).await;
     node.manager.unprepare("q").await.unwrap();
@@ -255,8 +257,8 @@ async fn unprepare_is_called_even_if_prepare_failed() {
     let node = TestNode::start(dir.path(), &api);
     let driver = start_driver(dir.path());
     node.register(&driver).await;
-    let broken = pod("p", "broken");
-    let error = node.manager.prepare(&broken).await.unwrap_err().to_string();
+    let pod_with_broken_claim = pod("p", "broken");
+    let error = node.manager.prepare(&pod_with_broken_claim).await.unwrap_err().to_string();
     assert_eq!(error, "NodePrepareResources failed for ResourceClaim broken: no power");
     assert!(node.manager.prepare(&pod("other", "broken")).await.is_err(), "the claim is not reserved for it");
     node.manager.unprepare("p").await.unwrap();
