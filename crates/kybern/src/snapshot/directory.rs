@@ -58,7 +58,8 @@ pub struct UnfinishedSnapshot {
 }
 
 impl UnfinishedSnapshot {
-    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow to `remaining_bytes` bytes.
+    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow by
+    /// `remaining_bytes`.
     ///
     /// # Errors
     /// Fails if the file system returns an error.

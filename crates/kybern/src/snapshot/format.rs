@@ -22,8 +22,8 @@ const MAGIC: &[u8; 8] = b"KYBSNAP\n";
 /// The format version. All versions begin with the magic bytes, the version and a header with the same layout.
 const FORMAT_VERSION: u32 = 1;
 const MAX_HEADER_BYTES: usize = 64 << 10;
-/// Maximum number of bytes before the first block: the magic bytes, the format version, and the header with its length
-/// and checksum.
+/// Maximum size of the preamble, which precedes the first block: the magic bytes, the format version, and the header
+/// with its length and checksum. The version, the length and the checksum take 4 bytes each.
 pub const MAX_START: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
 /// Maximum size of a block in bytes, both as stored and after decompression. Real chunks of the store's data are much
 /// smaller.
@@ -124,7 +124,7 @@ fn block_checksum(kind_and_length: [u8; 5], body: &[u8]) -> u32 {
 /// authenticated too.
 struct BlockCipher {
     key: LessSafeKey,
-    header: [u8; SHA256_OUTPUT_LEN],
+    preamble_hash: [u8; SHA256_OUTPUT_LEN],
     next_block_number: u64,
 }
 
@@ -133,7 +133,7 @@ impl BlockCipher {
         let key = UnboundKey::new(&AES_256_GCM, &key.key).map_err(|_| anyhow!("the snapshot's key cannot be used"))?;
         let mut hash = [0; SHA256_OUTPUT_LEN];
         hash.copy_from_slice(digest::digest(&SHA256, preamble).as_ref());
-        Ok(Self { key: LessSafeKey::new(key), header: hash, next_block_number: 0 })
+        Ok(Self { key: LessSafeKey::new(key), preamble_hash: hash, next_block_number: 0 })
     }
 
     /// Returns the nonce of the next block, which is its sequence number, and its additional authenticated data. Each
@@ -142,7 +142,7 @@ impl BlockCipher {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 8..].copy_from_slice(&self.next_block_number.to_be_bytes());
         self.next_block_number += 1;
-        (Nonce::assume_unique_for_key(nonce), Aad::from([&self.header[..], &[kind]].concat()))
+        (Nonce::assume_unique_for_key(nonce), Aad::from([&self.preamble_hash[..], &[kind]].concat()))
     }
 
     fn encrypt(&mut self, kind: u8, body: &mut Vec<u8>) -> Result<()> {

@@ -208,7 +208,7 @@ mod tests {
     const OBJECT_PATHS: [&str; 3] = [
         "/api/v1/namespaces/default/configmaps/settings",
         "/api/v1/namespaces/default/secrets/login",
-        "/api/v1/nodes/away",
+        "/api/v1/nodes/unreachable",
     ];
 
     /// Creates an object for each path in `OBJECT_PATHS`.
@@ -219,7 +219,7 @@ mod tests {
         let objects = [
             json!({"metadata": {"name": "settings"}, "data": {"a": "1"}}),
             json!({"metadata": {"name": "login"}, "stringData": {"password": "xyzzy"}}),
-            json!({"metadata": {"name": "away"}, "spec": {"taints": [taint]}}),
+            json!({"metadata": {"name": "unreachable"}, "spec": {"taints": [taint]}}),
         ];
         for (path, object) in OBJECT_PATHS.iter().zip(objects) {
             let (collection, _) = path.rsplit_once('/').unwrap();

@@ -46,13 +46,13 @@ impl SubscriptionTable {
 
 /// Removes the subscription when the watch is dropped.
 struct SubscriptionGuard {
-    table: Subscriptions,
+    subscriptions: Subscriptions,
     id: u32,
 }
 
 impl Drop for SubscriptionGuard {
     fn drop(&mut self) {
-        let mut table = self.table.0.lock();
+        let mut table = self.subscriptions.0.lock();
         if table.subscriptions.remove(&self.id).is_some() {
             table.send_request(feed_request::Request::Unsubscribe(self.id));
         }
@@ -70,7 +70,7 @@ impl Subscriptions {
             table.send_request(feed_request::Request::Subscribe(subscribe.clone()));
             let (id, synced) = (subscribe.id, subscribe.resource_version > 0);
             table.subscriptions.insert(id, Subscription { subscribe, synced, events: sender });
-            SubscriptionGuard { table: self.clone(), id }
+            SubscriptionGuard { subscriptions: self.clone(), id }
         };
         futures::stream::unfold((events, guard), |(mut events, guard)| async move {
             events.recv().await.map(|event| (event, (events, guard)))

@@ -72,12 +72,12 @@ pub(super) struct ClientStream {
     stream: UnixStream,
     rewriter: AuthorityRewriter,
     /// Received bytes that the server has not read yet.
-    ready: BytesMut,
+    unread_bytes: BytesMut,
 }
 
 impl ClientStream {
     fn new(stream: UnixStream) -> Self {
-        Self { stream, rewriter: AuthorityRewriter::default(), ready: BytesMut::new() }
+        Self { stream, rewriter: AuthorityRewriter::default(), unread_bytes: BytesMut::new() }
     }
 }
 
@@ -90,16 +90,16 @@ impl Connected for ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        while this.ready.is_empty() {
+        while this.unread_bytes.is_empty() {
             let mut received = [0; 4096];
             let mut received = ReadBuf::new(&mut received);
             ready!(Pin::new(&mut this.stream).poll_read(cx, &mut received))?;
             if received.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            this.rewriter.receive(received.filled(), &mut this.ready);
+            this.rewriter.receive(received.filled(), &mut this.unread_bytes);
         }
-        buf.put_slice(&this.ready.split_to(this.ready.len().min(buf.remaining())));
+        buf.put_slice(&this.unread_bytes.split_to(this.unread_bytes.len().min(buf.remaining())));
         Poll::Ready(Ok(()))
     }
 }

@@ -38,7 +38,7 @@ pub struct ClaimManager {
     /// The UIDs of the pods that are waiting for a driver to register.
     waiting_pods: Mutex<BTreeSet<String>>,
     file: StateFile,
-    pods: PodNotifier,
+    pod_notifier: PodNotifier,
 }
 
 /// A claim that a pod needs before it can start.
@@ -49,9 +49,9 @@ struct RequiredClaim {
 
 impl ClaimManager {
     /// Creates a manager and loads the claims that were saved before the agent restarted.
-    pub fn new(transport: Arc<dyn Transport>, node: &str, file: StateFile, pods: PodNotifier) -> Self {
+    pub fn new(transport: Arc<dyn Transport>, node: &str, file: StateFile, pod_notifier: PodNotifier) -> Self {
         let claims = Arc::new(Mutex::new(file.load::<Claims>()));
-        let (shared_claims, notifier) = (claims.clone(), pods.clone());
+        let (shared_claims, notifier) = (claims.clone(), pod_notifier.clone());
         let on_health_change = move |driver: &str, devices: &[(String, String)]| {
             let is_changed = |d: &PreparedDevice| devices.iter().any(|(p, n)| (p, n) == (&d.pool, &d.device));
             let claims = shared_claims.lock();
@@ -61,7 +61,7 @@ impl ClaimManager {
         };
         let drivers = Arc::new(Drivers::new(transport.clone(), node.to_owned(), Box::new(on_health_change)));
         let (locks, waiting_pods) = (Mutex::default(), Mutex::default());
-        Self { transport, drivers, claims, locks, waiting_pods, file, pods }
+        Self { transport, drivers, claims, locks, waiting_pods, file, pod_notifier }
     }
 
     /// Deletes the ResourceSlices of drivers that do not register again after startup. Stops early if cancelled.
@@ -94,14 +94,14 @@ impl ClaimManager {
         self.save();
         for (name, (driver, requests)) in batches {
             let results = driver.prepare(requests.clone()).await?;
-            for (claim, devices) in check_results("NodePrepareResources", &requests, results)? {
-                if let Some(state) = self.claims.lock().get_mut(&claim) {
+            for (claim_uid, devices) in check_results("NodePrepareResources", &requests, results)? {
+                if let Some(state) = self.claims.lock().get_mut(&claim_uid) {
                     state.drivers.insert(name.clone(), devices);
                 }
             }
         }
-        for claim in required_claims.keys() {
-            if let Some(state) = self.claims.lock().get_mut(claim) {
+        for claim_uid in required_claims.keys() {
+            if let Some(state) = self.claims.lock().get_mut(claim_uid) {
                 state.is_prepared = true;
             }
         }
@@ -112,12 +112,12 @@ impl ClaimManager {
     /// Fetches a claim, and checks that the pod may use it and that its drivers are registered.
     async fn check_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let found = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
-        let object = found.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
-        let found: ResourceClaim =
+        let result = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
+        let object = result.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
+        let resource_claim: ResourceClaim =
             object.deserialize().map_err(|source| Error::Decode { target: "ResourceClaim", source })?;
         let mut drivers = BTreeMap::new();
-        for name in claims::claim_drivers(pod, claim, &found).map_err(Error::Pod)? {
+        for name in claims::claim_drivers(pod, claim, &resource_claim).map_err(Error::Pod)? {
             let client = self.drivers.client(&name).inspect_err(|_| {
                 // The pod is notified when a driver registers.
                 self.waiting_pods.lock().extend(pod.metadata.uid.clone());
@@ -276,7 +276,7 @@ impl PluginHandler for DriverHandler {
     async fn register(&self, plugin: &Plugin) -> Result<()> {
         self.0.drivers.add(plugin)?;
         let waiting_pods = std::mem::take(&mut *self.0.waiting_pods.lock());
-        self.0.pods.notify(waiting_pods.into_iter().collect());
+        self.0.pod_notifier.notify(waiting_pods.into_iter().collect());
         Ok(())
     }
     fn deregister(&self, plugin: &Plugin) {
