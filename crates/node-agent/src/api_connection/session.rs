@@ -9,8 +9,10 @@ use tonic::transport::Channel;
 
 /// The time limit for a server to start the feed, the stream that carries all of the node's watches.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// The initial and maximum delay before the next round of attempts, after connecting has failed for every server.
-const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The initial delay before the next round of attempts, after connecting has failed for every server.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The maximum delay between rounds of attempts.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 impl ApiConnection {
     /// Keeps the node connected to a server until cancelled.
@@ -25,14 +27,14 @@ impl ApiConnection {
 
 impl ConnectionState {
     async fn run_sessions(&self) {
-        let (mut attempt, mut failures, mut backoff) = (0, 0, BACKOFF_RANGE.0);
+        let (mut attempt, mut failures, mut backoff) = (0, 0, MIN_BACKOFF);
         loop {
             if let Some(address) = self.servers.for_attempt(attempt)
                 && let Some(channel) = (self.connect)(&address)
             {
                 match self.run_session(channel, &address).await {
                     // The session had been established, so the next server is tried immediately.
-                    Ok(()) => (failures, backoff) = (0, BACKOFF_RANGE.0),
+                    Ok(()) => (failures, backoff) = (0, MIN_BACKOFF),
                     Err(status) => {
                         tracing::debug!(address, %status, "cannot connect to the server");
                         failures += 1;
@@ -44,7 +46,7 @@ impl ConnectionState {
             attempt += 1;
             if failures >= self.servers.count() {
                 tokio::time::sleep(backoff).await;
-                (failures, backoff) = (0, (backoff * 2).min(BACKOFF_RANGE.1));
+                (failures, backoff) = (0, (backoff * 2).min(MAX_BACKOFF));
             }
         }
     }
@@ -66,7 +68,7 @@ impl ConnectionState {
         let (mut events, mut servers) = streams.inspect_err(|_| self.mark_disconnected())?;
         tracing::info!(address, "connected");
         let disconnect = CancellationToken::new();
-        self.current.send_replace(Some(ConnectedServer { channel, disconnect: disconnect.clone() }));
+        self.connected_server.send_replace(Some(ConnectedServer { channel, disconnect: disconnect.clone() }));
         loop {
             tokio::select! {
                 () = &mut reconnect => break,
@@ -91,7 +93,7 @@ impl ConnectionState {
 
     fn mark_disconnected(&self) {
         self.subscriptions.detach();
-        self.current.send_replace(None);
+        self.connected_server.send_replace(None);
     }
 
     fn update_servers(&self, list: ServerList) {

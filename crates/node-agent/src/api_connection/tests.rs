@@ -269,5 +269,5 @@ fn a_removed_server_is_no_longer_unreachable() {
     api.state.servers.update(vec![remaining.into()]);
     api.forget_removed_servers();
     api.set_reachable(removed, false);
-    assert_eq!(*api.state.unreachable.borrow(), BTreeSet::from([IpAddr::from([192, 0, 2, 1])]));
+    assert_eq!(*api.state.unreachable_ips.borrow(), BTreeSet::from([IpAddr::from([192, 0, 2, 1])]));
 }
