@@ -9,8 +9,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
+const FILTER_VARIABLE: &str = "KYBERN_LOG";
+const FORMAT_VARIABLE: &str = "KYBERN_LOG_FORMAT";
 /// Environment variables for the log's filter and format.
-pub const VARIABLES: [&str; 2] = ["KYBERN_LOG", "KYBERN_LOG_FORMAT"];
+pub const VARIABLES: [&str; 2] = [FILTER_VARIABLE, FORMAT_VARIABLE];
 
 /// Keeps the trace exporter alive; spans still queued are sent when it is dropped.
 #[derive(Debug)]
@@ -47,7 +49,7 @@ impl Drop for Guard {
 fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
     // At the info level, openraft logs every step, and hickory_server every DNS query.
     let default = if is_debug { "debug,openraft=info" } else { "info,openraft=warn,hickory_server=warn" };
-    let text = std::env::var(VARIABLES[0]).unwrap_or_else(|_| default.into());
+    let text = std::env::var(FILTER_VARIABLE).unwrap_or_else(|_| default.into());
     EnvFilter::try_new(&text).with_context(|| format!("KYBERN_LOG={text}"))
 }
 
@@ -59,7 +61,7 @@ fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
 pub fn start(service: &'static str, config: &TelemetryConfig) -> Result<Guard> {
     let (filter, handle) = reload::Layer::new(parse_filter(config.debug)?);
     let log_level = LogLevel(handle);
-    let is_json = std::env::var(VARIABLES[1]).is_ok_and(|f| f == "json");
+    let is_json = std::env::var(FORMAT_VARIABLE).is_ok_and(|f| f == "json");
     let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let log_layer = if is_json { format.json().boxed() } else { format.with_ansi(false).boxed() };
     let registry = tracing_subscriber::registry().with(log_layer.with_filter(filter));

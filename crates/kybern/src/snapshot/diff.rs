@@ -96,20 +96,19 @@ pub fn compare(
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return Ok(()),
         };
-        let old_entry =
-            if order == Ordering::Greater { None } else { std::mem::replace(&mut next_old, old.advance()?) };
-        let new_entry = if order == Ordering::Less { None } else { std::mem::replace(&mut next_new, new.advance()?) };
-        let Some(key) = old_entry.as_ref().or(new_entry.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
+        let old_row = if order == Ordering::Greater { None } else { std::mem::replace(&mut next_old, old.advance()?) };
+        let new_row = if order == Ordering::Less { None } else { std::mem::replace(&mut next_new, new.advance()?) };
+        let Some(key) = old_row.as_ref().or(new_row.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
         let Some(id) = ObjectId::from_key(&key).filter(|id| options.selects(id)) else { continue };
-        if let (Some(old_entry), Some(new_entry)) = (&old_entry, &new_entry)
-            && old_entry.value == new_entry.value
+        if let (Some(old_row), Some(new_row)) = (&old_row, &new_row)
+            && old_row.value == new_row.value
         {
             continue;
         }
-        let old_entry = old_entry.map(|row| old.decode(&row, id, options.status)).transpose()?;
-        let new_entry = new_entry.map(|row| new.decode(&row, id, options.status)).transpose()?;
-        if old_entry != new_entry {
-            report(Difference { id, old: old_entry, new: new_entry })?;
+        let old_object = old_row.map(|row| old.decode(&row, id, options.status)).transpose()?;
+        let new_object = new_row.map(|row| new.decode(&row, id, options.status)).transpose()?;
+        if old_object != new_object {
+            report(Difference { id, old: old_object, new: new_object })?;
         }
     }
 }

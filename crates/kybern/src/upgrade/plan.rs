@@ -76,10 +76,11 @@ fn check_skew(from: &str, to: &str) -> Result<()> {
     if new < old {
         bail!("has version {from}, which is newer than {to}; to go back, restore a snapshot with the older version");
     }
-    let is_same_or_next_minor = new[0] == old[0] && new[1] <= old[1] + 1;
-    let is_next_major = new[0] == old[0] + 1 && new[1] == 0;
+    let ([old_major, old_minor, _], [new_major, new_minor, _]) = (old, new);
+    let is_same_or_next_minor = new_major == old_major && new_minor <= old_minor + 1;
+    let is_next_major = new_major == old_major + 1 && new_minor == 0;
     if !is_same_or_next_minor && !is_next_major {
-        bail!("has version {from}; upgrade to {}.{} first, since {to} skips a version", old[0], old[1] + 1);
+        bail!("has version {from}; upgrade to {}.{} first, since {to} skips a version", old_major, old_minor + 1);
     }
     Ok(())
 }

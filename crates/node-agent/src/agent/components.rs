@@ -364,8 +364,8 @@ impl Agent {
         cancel: &CancellationToken,
     ) -> PodContext {
         let has_hugetlb = node.cgroups.has_hugetlb();
-        let checkpoints = || Arc::new(CheckpointStore::new(&self.config.paths().pod_checkpoints()));
-        let checkpoints = self.config.offline_restart.then(checkpoints);
+        let new_checkpoint_store = || Arc::new(CheckpointStore::new(&self.config.paths().pod_checkpoints()));
+        let checkpoints = self.config.offline_restart.then(new_checkpoint_store);
         let (runtime, clock) = (components.runtime.clone(), self.clock.clone());
         let puller = ImagePuller::new(runtime, clock, components.registry_credentials, components.pull_records);
         PodContext {

@@ -189,6 +189,7 @@ impl AuthorityRewriter {
 /// Replaces the authority in a HEADERS frame, if there is one. The length is preserved, so nothing else has to change.
 fn replace_authority(frame: &mut [u8]) -> Option<()> {
     let (frame_header, headers) = frame.split_at_mut(FRAME_HEADER_LENGTH);
+    // Byte 4 holds the flags. The pad length takes 1 byte, and the priority fields take 5.
     let headers_offset =
         usize::from(frame_header[4] & PADDED != 0) + if frame_header[4] & PRIORITY != 0 { 5 } else { 0 };
     let (mut offset, headers) = (0, headers.get_mut(headers_offset..)?);
@@ -205,6 +206,7 @@ fn replace_authority(frame: &mut [u8]) -> Option<()> {
         if !has_value {
             continue;
         }
+        // Index 0 means that the header's name follows as a string.
         if index == 0 {
             read_string(headers, &mut offset)?;
         }
@@ -253,6 +255,12 @@ fn read_string(headers: &[u8], offset: &mut usize) -> Option<Range<usize>> {
 pub(super) mod tests {
     use super::*;
 
+    /// The frame types DATA and SETTINGS.
+    const DATA: u8 = 0;
+    const SETTINGS: u8 = 4;
+    /// The flag that marks the end of a request's headers.
+    const END_HEADERS: u8 = 0x4;
+
     /// Returns a frame on stream 1.
     pub(in crate::devices) fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -271,10 +279,10 @@ pub(super) mod tests {
             let headers = [&*other_headers, authority, &header(4, "/path")].concat();
             let padded = [&[2, 0, 0, 0, 0, 9][..], &headers, &[0, 0]].concat();
             let frames = [
-                frame(4, 0, &[]),
-                frame(HEADERS, 0x4, &headers),
-                frame(0, 0, &[0x41; 300]),
-                frame(HEADERS, 0x4 | PADDED | PRIORITY, &padded),
+                frame(SETTINGS, 0, &[]),
+                frame(HEADERS, END_HEADERS, &headers),
+                frame(DATA, 0, &[0x41; 300]),
+                frame(HEADERS, END_HEADERS | PADDED | PRIORITY, &padded),
             ];
             [vec![b'P'; PREFACE_LENGTH], frames.concat()].concat()
         };

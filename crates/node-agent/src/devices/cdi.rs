@@ -99,14 +99,14 @@ pub fn resolve(dirs: &[PathBuf], devices: &[String]) -> Result<ContainerEdits> {
     for name in devices {
         let (kind, device) = name.split_once('=').unwrap_or((name, ""));
         let specs_of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
-        let mut found = specs_of_kind.flat_map(|(i, spec)| spec.devices.iter().map(move |d| (i, d)));
-        let Some((index, found)) = found.find(|(_, d)| d.name == device) else {
+        let mut candidates = specs_of_kind.flat_map(|(i, spec)| spec.devices.iter().map(move |d| (i, d)));
+        let Some((spec_index, spec_device)) = candidates.find(|(_, d)| d.name == device) else {
             return Err(Error::Pod(format!("unresolvable CDI devices {name}")));
         };
-        edits.merge(found.container_edits.to_edits(name)?);
-        if !applied_specs.contains(&index) {
-            edits.merge(specs[index].container_edits.to_edits(name)?);
-            applied_specs.push(index);
+        edits.merge(spec_device.container_edits.to_edits(name)?);
+        if !applied_specs.contains(&spec_index) {
+            edits.merge(specs[spec_index].container_edits.to_edits(name)?);
+            applied_specs.push(spec_index);
         }
     }
     Ok(edits)
@@ -118,13 +118,13 @@ fn read_specs(dir: &Path) -> Vec<Spec> {
     let mut files: Vec<PathBuf> =
         entries.filter(|path| path.extension().is_some_and(|e| e == "json" || e == "yaml")).collect();
     files.sort();
-    let read = |path: &PathBuf| {
+    let read_spec = |path: &PathBuf| {
         let mut text = String::new();
-        let read = std::fs::File::open(path).and_then(|file| file.take(MAX_SPEC_SIZE).read_to_string(&mut text));
-        let spec = read.map_err(|e| e.to_string()).and_then(|_| parse(&text));
+        let result = std::fs::File::open(path).and_then(|file| file.take(MAX_SPEC_SIZE).read_to_string(&mut text));
+        let spec = result.map_err(|e| e.to_string()).and_then(|_| parse(&text));
         spec.inspect_err(|error| tracing::warn!(file = %path.display(), error, "cannot read a CDI specification")).ok()
     };
-    files.iter().filter_map(read).collect()
+    files.iter().filter_map(read_spec).collect()
 }
 
 /// Parses a specification in YAML or JSON, which is a subset of YAML.

@@ -109,9 +109,9 @@ pub fn claim_drivers(pod: &Pod, pod_claim: &PodClaim, claim: &ResourceClaim) -> 
     }
     let status = claim.status.as_ref();
     if !status.iter().flat_map(|s| s.reserved_for.iter().flatten()).any(|consumer| consumer.uid == uid) {
-        let (pod, claim) = (pod.metadata.name.as_deref(), claim.metadata.uid.as_deref());
-        let (pod, claim) = (pod.unwrap_or_default(), claim.unwrap_or_default());
-        return Err(format!("pod {pod} ({uid}) is not allowed to use ResourceClaim {name} ({claim})"));
+        let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+        let claim_uid = claim.metadata.uid.as_deref().unwrap_or_default();
+        return Err(format!("pod {pod_name} ({uid}) is not allowed to use ResourceClaim {name} ({claim_uid})"));
     }
     let Some(allocation) = status.and_then(|s| s.allocation.as_ref()) else {
         return Err(format!("ResourceClaim {name}: not allocated"));
@@ -152,16 +152,17 @@ pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container
         let request = reference.request.clone().unwrap_or_default();
         Some(ContainerClaim { claim: find_claim(&reference.name)?, name_in_pod: reference.name.clone(), request })
     });
-    let extended = pod.status.iter().filter_map(|s| s.extended_resource_claim_status.as_ref());
-    let mappings = extended.flat_map(|status| &status.request_mappings).filter(|m| m.container_name == container.name);
-    let extended = mappings.filter_map(|mapping| {
+    let extended_status = pod.status.iter().filter_map(|s| s.extended_resource_claim_status.as_ref());
+    let mappings =
+        extended_status.flat_map(|status| &status.request_mappings).filter(|m| m.container_name == container.name);
+    let extended_claims = mappings.filter_map(|mapping| {
         Some(ContainerClaim {
             claim: find_claim("")?,
             name_in_pod: String::new(),
             request: mapping.request_name.clone(),
         })
     });
-    named_claims.chain(extended).collect()
+    named_claims.chain(extended_claims).collect()
 }
 
 #[cfg(test)]

@@ -246,6 +246,7 @@ impl DriverMonitor {
                 Err(status) if status.code() == Code::Unimplemented => return,
                 Err(_) => {}
             }
+            // Without the stream, the health of all devices is unknown, so expire every report.
             let far_future = Instant::now() + Duration::from_secs(365 * 86_400);
             self.change_health(|health| health.expire(far_future));
             tokio::time::sleep(backoff).await;

@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 /// The time after which a device's health is unknown unless its driver reports it again.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The upper limit for the timeout that a driver may specify in a report.
+const MAX_TIMEOUT_SECONDS: u64 = 86_400;
 /// The maximum length of a health message in characters.
 const MAX_MESSAGE_LENGTH: usize = 1024;
 
@@ -42,7 +44,8 @@ impl DriverHealth {
                 pb::HealthStatus::Unknown => "Unknown",
             };
             let timeout = u64::try_from(device.health_check_timeout_seconds).ok().filter(|seconds| *seconds > 0);
-            let expires_at = now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
+            let expires_at =
+                now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(MAX_TIMEOUT_SECONDS)));
             let id = device.device.unwrap_or_default();
             let (key, message) = ((id.pool_name, id.device_name), truncate_message(device.message));
             let health = DeviceHealth { health, message };
