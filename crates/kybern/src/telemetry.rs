@@ -54,7 +54,7 @@ fn parse_filter(is_debug: bool) -> Result<EnvFilter> {
 }
 
 /// Starts logging. `KYBERN_LOG` is the filter (default `info,openraft=warn,hickory_server=warn`). The format is JSON if
-/// `KYBERN_LOG_FORMAT` is `is_json`. Must be called inside a Tokio runtime if an OTLP endpoint is configured.
+/// `KYBERN_LOG_FORMAT` is `json`. Must be called inside a Tokio runtime if an OTLP endpoint is configured.
 ///
 /// # Errors
 /// Fails if the filter or the endpoint is invalid.

@@ -135,7 +135,7 @@ impl CheckpointStore {
     /// Returns an object that a restored pod refers to.
     pub fn referenced_object(&self, resource: &str, namespace: &str, name: &str) -> Option<Object> {
         let restored = self.restored.lock();
-        let mut referenced = restored.values().flat_map(|object_resource| &object_resource.referenced);
+        let mut referenced = restored.values().flat_map(|restored_pod| &restored_pod.referenced);
         let is_match = |(object_resource, object): &&ReferencedObject| {
             *object_resource == resource && object.metadata.namespace == namespace && object.metadata.name == name
         };

@@ -58,8 +58,8 @@ pub struct UnfinishedSnapshot {
 }
 
 impl UnfinishedSnapshot {
-    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow by
-    /// `remaining_bytes`.
+    /// Creates a temporary file in `dir` (the current directory if `dir` is empty). The file may grow to at most
+    /// `remaining_bytes` bytes.
     ///
     /// # Errors
     /// Fails if the file system returns an error.

@@ -166,7 +166,7 @@ pub struct SnapshotFile {
     /// The checksum of everything before `position`.
     checksum: digest::Context,
     /// The bytes before the first block.
-    start: Vec<u8>,
+    preamble: Vec<u8>,
     header: Header,
 }
 
@@ -189,23 +189,23 @@ impl SnapshotFile {
     /// # Errors
     /// Fails like [`Self::open`].
     pub fn from_reader(mut input: impl Read + Send + 'static) -> Result<Self> {
-        let mut start = vec![0; MAGIC.len()];
-        match input.read_exact(&mut start) {
+        let mut preamble = vec![0; MAGIC.len()];
+        match input.read_exact(&mut preamble) {
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error.into()),
-            Ok(()) if start == MAGIC => {}
+            Ok(()) if preamble == MAGIC => {}
             _ => bail!("it is not a snapshot of Kybern"),
         }
         let (mut format, mut length) = ([0; 4], [0; 4]);
         read_exact(&mut input, &mut format)?;
         read_exact(&mut input, &mut length)?;
-        start.extend(format.into_iter().chain(length));
+        preamble.extend(format.into_iter().chain(length));
         let (format, length) = (u32::from_be_bytes(format), u32::from_be_bytes(length) as usize);
         if length > MAX_HEADER_BYTES {
             bail!("it is damaged in its header");
         }
-        start.resize(MAGIC.len() + 8 + length + 4, 0);
-        read_exact(&mut input, &mut start[MAGIC.len() + 8..])?;
-        let (checksummed_bytes, checksum) = start.split_at(start.len() - 4);
+        preamble.resize(MAGIC.len() + 8 + length + 4, 0);
+        read_exact(&mut input, &mut preamble[MAGIC.len() + 8..])?;
+        let (checksummed_bytes, checksum) = preamble.split_at(preamble.len() - 4);
         if crc32fast::hash(checksummed_bytes).to_be_bytes() != checksum {
             bail!("it is damaged in its header");
         }
@@ -217,8 +217,8 @@ impl SnapshotFile {
         let header =
             serde_json::from_slice(&checksummed_bytes[MAGIC.len() + 8..]).context("its header cannot be read")?;
         let mut checksum = digest::Context::new(&SHA256);
-        checksum.update(&start);
-        Ok(Self { input: Box::new(input), position: start.len() as u64, checksum, start, header })
+        checksum.update(&preamble);
+        Ok(Self { input: Box::new(input), position: preamble.len() as u64, checksum, preamble, header })
     }
 
     /// Returns the header.
@@ -240,7 +240,7 @@ impl SnapshotFile {
     /// # Errors
     /// Fails if the secret is wrong, or if the file is damaged.
     pub fn decrypt(mut self, secret: &SnapshotSecret) -> Result<SnapshotReader> {
-        let mut cipher = BlockCipher::new(&secret.file_key(&self.header.encryption)?, &self.start)?;
+        let mut cipher = BlockCipher::new(&secret.file_key(&self.header.encryption)?, &self.preamble)?;
         let mut first_block = self.next_block()?;
         let Some(content) = cipher.decrypt(kind::KEYS, &mut first_block.body) else {
             match self.header.encryption {

@@ -160,8 +160,7 @@ fn key_id(key: &[u8]) -> Result<String> {
 fn derive_with_hkdf(secret: &[u8], salt: &[u8], purpose: &[u8]) -> Result<[u8; 32]> {
     let mut key = [0; 32];
     let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
-    let expanded =
-        extracted.derive_with_hkdf(&[purpose], hkdf::HKDF_SHA256).and_then(|material| material.fill(&mut key));
+    let expanded = extracted.expand(&[purpose], hkdf::HKDF_SHA256).and_then(|material| material.fill(&mut key));
     expanded.map_err(|_| anyhow!("the snapshot's key cannot be derived"))?;
     Ok(key)
 }

@@ -147,13 +147,14 @@ impl ProgramFiles {
     ///
     /// # Errors
     /// Restores the old program and fails if the new one has exited too often.
-    pub fn count_start(&self, running: &Path) -> Result<bool> {
+    pub fn count_start(&self, running_program: &Path) -> Result<bool> {
         let Some(TrialRecord { starts, error, program }) = self.load_record()? else { return Ok(false) };
-        let running = FileHash::of_file(running).with_context(|| format!("cannot read {}", running.display()))?;
+        let running_hash =
+            FileHash::of_file(running_program).with_context(|| format!("cannot read {}", running_program.display()))?;
         // After a power failure, the new program may not have been installed, or the old one may already have been
         // restored.
-        let is_old_program = FileHash::of_file(&self.old_program()).is_ok_and(|old| old == running);
-        let is_replaced_by_hand = program.is_some_and(|program| program != running);
+        let is_old_program = FileHash::of_file(&self.old_program()).is_ok_and(|old| old == running_hash);
+        let is_replaced_by_hand = program.is_some_and(|program| program != running_hash);
         if is_old_program || is_replaced_by_hand {
             self.confirm()?;
             return Ok(false);
@@ -165,7 +166,7 @@ impl ProgramFiles {
             bail!("{reason}; returning to the old version");
         }
         // A full disk must not keep the server from starting.
-        if let Err(error) = self.save_record(&TrialRecord { starts: starts + 1, error, program: Some(running) }) {
+        if let Err(error) = self.save_record(&TrialRecord { starts: starts + 1, error, program: Some(running_hash) }) {
             tracing::warn!("cannot count this start of a new version: {error:#}");
         }
         Ok(true)

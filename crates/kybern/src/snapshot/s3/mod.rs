@@ -303,9 +303,8 @@ impl Bucket {
 
 /// Returns an error with the code and message from the service's response.
 fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
-    let element_text = |name| {
-        xml_elements(document, name).first().map(|element_text| unescape(element_text).replace(char::is_control, ""))
-    };
+    let element_text =
+        |name| xml_elements(document, name).first().map(|text| unescape(text).replace(char::is_control, ""));
     let reason: Vec<String> = [element_text("Code"), element_text("Message")].into_iter().flatten().collect();
     anyhow!("the service responded with {status}: {}", reason.join(": "))
 }

@@ -42,7 +42,7 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
     let header_value = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
     let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
     let S3Config { access_key, secret_key, region, .. } = &config;
-    let signed_request = SignedRequest {
+    let signed = SignedRequest {
         method: request.method().as_str(),
         host: &header_value("host"),
         path: &path,
@@ -50,8 +50,8 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
         payload: &header_value("x-amz-content-sha256"),
         time: &header_value("x-amz-date"),
     };
-    let is_authentic = header_value("authorization")
-        == authorization(&Credentials { access_key, secret_key, region }, &signed_request);
+    let is_authentic =
+        header_value("authorization") == authorization(&Credentials { access_key, secret_key, region }, &signed);
     let reply = |code: u16, body: Bytes| -> Result<Response<Full<Bytes>>> {
         Ok(Response::builder().status(code).body(Full::new(body))?)
     };
@@ -83,17 +83,16 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
         };
     }
     assert!(query.ends_with("list-type=2&prefix=my%20cluster%2F"), "{query}");
-    let page_start =
-        query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")?.parse().ok()).unwrap_or(0);
+    let start = query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")?.parse().ok()).unwrap_or(0);
     let page = objects
         .iter()
-        .skip(page_start)
+        .skip(start)
         .take(PAGE_SIZE)
         .map(|(key, content)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", content.len()));
     let page: String = page.collect();
-    let has_more = page_start + PAGE_SIZE < objects.len();
+    let has_more = start + PAGE_SIZE < objects.len();
     let next_token = if has_more {
-        format!("<NextContinuationToken>{}</NextContinuationToken>", page_start + PAGE_SIZE)
+        format!("<NextContinuationToken>{}</NextContinuationToken>", start + PAGE_SIZE)
     } else {
         String::new()
     };

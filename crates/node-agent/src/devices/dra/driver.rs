@@ -67,12 +67,12 @@ impl DriverClient {
     pub(super) async fn prepare(&self, claims: Vec<pb::Claim>) -> Result<Results<Vec<PreparedDevice>>> {
         let request = pb::NodePrepareResourcesRequest { claims };
         let response: pb::NodePrepareResourcesResponse = self.call("NodePrepareResources", request).await?;
-        let to_prepared_device = |to_prepared_device: pb::Device| PreparedDevice {
-            requests: to_prepared_device.request_names,
-            pool: to_prepared_device.pool_name,
-            device: to_prepared_device.device_name,
-            cdi_devices: to_prepared_device.cdi_device_ids,
-            share_id: to_prepared_device.share_id,
+        let to_prepared_device = |device: pb::Device| PreparedDevice {
+            requests: device.request_names,
+            pool: device.pool_name,
+            device: device.device_name,
+            cdi_devices: device.cdi_device_ids,
+            share_id: device.share_id,
         };
         let to_result = |claim: pb::NodePrepareResourceResponse| match claim.error {
             error if error.is_empty() => Ok(claim.devices.into_iter().map(to_prepared_device).collect()),
