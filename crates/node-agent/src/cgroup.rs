@@ -407,9 +407,9 @@ fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
     for part in cgroup.trim_matches('/').split('/') {
         // A cgroup gets a controller only if its parent delegates it.
         for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io", "+hugetlb"] {
-            let control_file = path.join("cgroup.subtree_control");
-            if let Err(e) = std::fs::write(&control_file, controller) {
-                tracing::debug!(path = %control_file.display(), controller, error = %e, "cgroup controller not available");
+            let file = path.join("cgroup.subtree_control");
+            if let Err(e) = std::fs::write(&file, controller) {
+                tracing::debug!(path = %file.display(), controller, error = %e, "cgroup controller not available");
             }
         }
         path.push(part);
