@@ -130,10 +130,11 @@ impl Error {
     /// Returns a function that wraps an error from the container runtime. If the gRPC status has an error source, the
     /// client created the status locally, which means that the runtime did not respond.
     pub(crate) fn runtime(call: &'static str) -> impl FnOnce(tonic::Status) -> Self {
-        move |s| {
-            let is_unavailable = std::error::Error::source(&s).is_some() || s.message().ends_with(NOT_INITIALIZED);
-            let code = if is_unavailable { tonic::Code::Unavailable } else { s.code() };
-            Self::Runtime { call, code, message: s.message().to_owned() }
+        move |status| {
+            let is_unavailable =
+                std::error::Error::source(&status).is_some() || status.message().ends_with(NOT_INITIALIZED);
+            let code = if is_unavailable { tonic::Code::Unavailable } else { status.code() };
+            Self::Runtime { call, code, message: status.message().to_owned() }
         }
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.

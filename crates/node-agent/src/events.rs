@@ -45,18 +45,18 @@ impl EventRecorder {
         Self(None)
     }
     /// Records an event of type `Normal`.
-    pub fn normal(&self, subject: &InvolvedObject, reason: &str, message: String) {
-        self.record(subject, false, reason, message);
+    pub fn normal(&self, object: &InvolvedObject, reason: &str, message: String) {
+        self.record(object, false, reason, message);
     }
     /// Records an event of type `Warning`.
-    pub fn warn(&self, subject: &InvolvedObject, reason: &str, message: String) {
-        self.record(subject, true, reason, message);
+    pub fn warn(&self, object: &InvolvedObject, reason: &str, message: String) {
+        self.record(object, true, reason, message);
     }
-    fn record(&self, subject: &InvolvedObject, warning: bool, reason: &str, message: String) {
-        tracing::debug!(%subject, warning, reason, message, "event");
+    fn record(&self, object: &InvolvedObject, warning: bool, reason: &str, message: String) {
+        tracing::debug!(%object, warning, reason, message, "event");
         if let Some(recorder) = &self.0 {
             recorder.record(EventRecord {
-                involved_object: object_reference(subject),
+                involved_object: object_reference(object),
                 warning,
                 reason: reason.into(),
                 message,
@@ -65,14 +65,14 @@ impl EventRecorder {
     }
 }
 
-fn object_reference(subject: &InvolvedObject) -> ObjectReference {
+fn object_reference(object: &InvolvedObject) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".into()),
-        kind: Some(subject.kind.into()),
-        namespace: Some(subject.namespace.clone()),
-        name: Some(subject.name.clone()),
-        uid: Some(subject.uid.clone()),
-        field_path: Some(subject.field_path.clone()).filter(|f| !f.is_empty()),
+        kind: Some(object.kind.into()),
+        namespace: Some(object.namespace.clone()),
+        name: Some(object.name.clone()),
+        uid: Some(object.uid.clone()),
+        field_path: Some(object.field_path.clone()).filter(|f| !f.is_empty()),
         ..ObjectReference::default()
     }
 }

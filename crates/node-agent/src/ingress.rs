@@ -60,7 +60,7 @@ impl IngressRunner {
     }
 
     async fn serve(self, proxy_api: ApiConnection, token: Token, cancel: CancellationToken) {
-        let all = |group, version, plural| self.informers.all(&Resource::new(group, version, plural));
+        let informer = |group, version, plural| self.informers.all(&Resource::new(group, version, plural));
         let ingress = Ingress {
             node: self.node.clone(),
             config: self.config,
@@ -68,8 +68,8 @@ impl IngressRunner {
                 proxy_client: Arc::new(proxy_api.clone()),
                 node: Arc::new(self.api.clone()),
                 nodes: self.nodes(),
-                services: all("", "v1", "services"),
-                slices: all("discovery.k8s.io", "v1", "endpointslices"),
+                services: informer("", "v1", "services"),
+                slices: informer("discovery.k8s.io", "v1", "endpointslices"),
             },
             provider: Arc::new(rustls::crypto::aws_lc_rs::default_provider()),
             metrics: self.metrics.clone(),

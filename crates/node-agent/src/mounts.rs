@@ -20,10 +20,10 @@ pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| resolve(dir)).collect();
     let table = read_mount_table()?;
     let points = table.lines().filter_map(|l| l.split(' ').nth(4)).map(|p| PathBuf::from(unescape(p)));
-    let mut found: Vec<PathBuf> = points.filter(|p| dirs.iter().any(|d| p.starts_with(d))).collect();
+    let mut matching_points: Vec<PathBuf> = points.filter(|p| dirs.iter().any(|d| p.starts_with(d))).collect();
     // The table lists mounts in the order in which they were made. Later ones must be unmounted first.
-    found.reverse();
-    Ok(found)
+    matching_points.reverse();
+    Ok(matching_points)
 }
 
 /// Returns true if a file system is mounted on this directory.
@@ -69,15 +69,15 @@ pub(crate) fn unmount_inside(dirs: &[&Path]) -> Result<()> {
 }
 
 fn unmount(points: Vec<PathBuf>, flags: MntFlags) -> Result<()> {
-    let mut outcome = Ok(());
+    let mut result = Ok(());
     for point in points {
         match umount2(&point, flags | MntFlags::UMOUNT_NOFOLLOW) {
             // A runtime that is exiting may be unmounting the same mount points.
             Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-            Err(e) => outcome = outcome.and(Err(Error::file("unmount", &point)(e.into()))),
+            Err(e) => result = result.and(Err(Error::file("unmount", &point)(e.into()))),
         }
     }
-    outcome
+    result
 }
 
 /// Decodes the octal escapes that mountinfo uses for space, tab, newline and backslash.
@@ -106,11 +106,11 @@ mod tests {
 
     #[test]
     fn mounts_are_found_through_symbolic_links() {
-        let home = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/", home.path().join("link")).unwrap();
-        assert!(is_mount_point(&home.path().join("link/proc")).unwrap());
-        assert!(!is_mount_point(&home.path().join("link")).unwrap());
-        assert!(mounts_below(&[&home.path().join("missing/proc")]).unwrap().is_empty());
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", dir.path().join("link")).unwrap();
+        assert!(is_mount_point(&dir.path().join("link/proc")).unwrap());
+        assert!(!is_mount_point(&dir.path().join("link")).unwrap());
+        assert!(mounts_below(&[&dir.path().join("missing/proc")]).unwrap().is_empty());
     }
 
     #[test]

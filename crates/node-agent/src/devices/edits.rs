@@ -140,8 +140,8 @@ mod tests {
         };
         let mut edits = ContainerEdits::from_response(response("first"), &paths);
         edits.merge(ContainerEdits::from_response(response("second"), &paths));
-        let own = cri::KeyValue { key: "A".into(), value: "own".into() };
-        let mut config = cri::ContainerConfig { envs: vec![own], ..cri::ContainerConfig::default() };
+        let container_env = cri::KeyValue { key: "A".into(), value: "own".into() };
+        let mut config = cri::ContainerConfig { envs: vec![container_env], ..cri::ContainerConfig::default() };
         edits.apply(&mut config);
         let env: Vec<&[u8]> = config.envs.iter().map(|e| &*e.value).collect();
         assert_eq!(env, [b"first".as_slice(), b"own"], "the container's own value is the last one");

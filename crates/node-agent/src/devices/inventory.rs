@@ -86,8 +86,8 @@ impl DeviceInventory {
 
     /// Returns the device counts by resource.
     pub fn counts(&self) -> DeviceCounts {
-        let healthy = |devices: &BTreeMap<String, Device>| devices.values().filter(|d| d.healthy).count();
-        self.resources.iter().map(|(name, devices)| (name.clone(), (devices.len(), healthy(devices)))).collect()
+        let count_healthy = |devices: &BTreeMap<String, Device>| devices.values().filter(|d| d.healthy).count();
+        self.resources.iter().map(|(name, devices)| (name.clone(), (devices.len(), count_healthy(devices)))).collect()
     }
 
     /// Returns how many of a resource's devices are allocated to pods.
@@ -188,9 +188,9 @@ impl DeviceInventory {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;
             let devices = self.resources.get(name);
-            let old = reported.iter().find(|status| status.name == *name);
-            if let Some(old) = old.filter(|_| devices.is_some_and(BTreeMap::is_empty)) {
-                return old.clone();
+            let reported_status = reported.iter().find(|status| status.name == *name);
+            if let Some(reported_status) = reported_status.filter(|_| devices.is_some_and(BTreeMap::is_empty)) {
+                return reported_status.clone();
             }
             let health = |id: &String| {
                 let health = match devices.and_then(|devices| devices.get(id)) {
@@ -323,15 +323,15 @@ mod tests {
     fn hints_are_given_for_devices_with_numa_nodes() {
         let machine = machine(2, 1, 1, 1);
         let mut inventory = inventory();
-        let nodes = |inventory: &DeviceInventory, count| {
+        let preferred_nodes = |inventory: &DeviceInventory, count| {
             let hints = inventory.hints(&machine, "p", GPU, count)?;
             Some(hints.into_iter().filter(|h| h.preferred).filter_map(|h| h.nodes).collect::<Vec<_>>())
         };
-        assert_eq!(nodes(&inventory, 2), Some(vec![mask(&[0]), mask(&[1])]));
-        assert_eq!(nodes(&inventory, 3), Some(vec![]), "node 0 has three devices, but one is broken");
+        assert_eq!(preferred_nodes(&inventory, 2), Some(vec![mask(&[0]), mask(&[1])]));
+        assert_eq!(preferred_nodes(&inventory, 3), Some(vec![]), "node 0 has three devices, but one is broken");
         allocate(&mut inventory, "other", "x", false, &["a0"]);
-        assert_eq!(nodes(&inventory, 2), Some(vec![mask(&[1])]));
+        assert_eq!(preferred_nodes(&inventory, 2), Some(vec![mask(&[1])]));
         inventory.resources.insert(GPU.into(), [("g".to_owned(), Device::default())].into());
-        assert_eq!(nodes(&inventory, 1), None);
+        assert_eq!(preferred_nodes(&inventory, 1), None);
     }
 }

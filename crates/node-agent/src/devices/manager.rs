@@ -44,7 +44,7 @@ struct State {
     /// The most recent plugin for each resource, even if it has exited.
     plugins: HashMap<String, PluginConnection>,
     /// Resources whose plugin has been absent for longer than `GRACE_PERIOD`.
-    removed: BTreeSet<String>,
+    removed_resources: BTreeSet<String>,
     last_connection_id: u64,
 }
 
@@ -79,12 +79,12 @@ impl DeviceManager {
     /// have to prepare the devices again.
     pub fn new(paths: Paths, file: StateFile, pods: PodNotifier) -> Self {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned();
-        let mut stored: SavedState = file.load();
-        if stored.boot_id != boot_id {
-            stored.allocations.values_mut().flatten().for_each(|a| a.edits = None);
+        let mut saved: SavedState = file.load();
+        if saved.boot_id != boot_id {
+            saved.allocations.values_mut().flatten().for_each(|a| a.edits = None);
         }
-        let resources = stored.resources.into_iter().map(|resource| (resource, BTreeMap::new())).collect();
-        let inventory = DeviceInventory { resources, allocations: stored.allocations };
+        let resources = saved.resources.into_iter().map(|resource| (resource, BTreeMap::new())).collect();
+        let inventory = DeviceInventory { resources, allocations: saved.allocations };
         let counts = watch::Sender::new(inventory.counts());
         let state = Mutex::new(State { inventory, ..State::default() });
         Self { paths, file, boot_id, state, counts, pods }
@@ -148,7 +148,7 @@ impl DeviceManager {
         }
         let connection = PluginConnection::start(id, self, plugin, client);
         state.plugins.insert(resource.clone(), connection);
-        state.removed.remove(resource);
+        state.removed_resources.remove(resource);
         tracing::info!(resource, socket = %plugin.endpoint.display(), "a device plugin has registered");
         Ok(())
     }
@@ -167,8 +167,10 @@ impl DeviceManager {
                 return;
             }
             self.publish_counts(&state);
-            let uses = |allocations: &Vec<DeviceAllocation>| allocations.iter().any(|a| a.resource == resource);
-            let affected_pods = state.inventory.allocations.iter().filter(|(_, a)| uses(a)).map(|(uid, _)| uid.clone());
+            let uses_resource =
+                |allocations: &Vec<DeviceAllocation>| allocations.iter().any(|a| a.resource == resource);
+            let affected_pods =
+                state.inventory.allocations.iter().filter(|(_, a)| uses_resource(a)).map(|(uid, _)| uid.clone());
             (affected_pods.collect::<Vec<_>>(), before.is_some() != state.inventory.resources.contains_key(resource))
         };
         if is_added_or_removed {
@@ -179,7 +181,7 @@ impl DeviceManager {
 
     fn publish_counts(&self, state: &State) {
         let mut counts = state.inventory.counts();
-        counts.extend(state.removed.iter().map(|resource| (resource.clone(), (0, 0))));
+        counts.extend(state.removed_resources.iter().map(|resource| (resource.clone(), (0, 0))));
         self.counts.send_if_modified(|published| {
             let is_changed = *published != counts;
             *published = counts;
@@ -214,7 +216,7 @@ impl DeviceManager {
     pub(super) fn remove_resource(&self, resource: &str, connection_id: u64) {
         self.apply_change(resource, connection_id, |state| {
             state.inventory.resources.remove(resource);
-            state.removed.insert(resource.to_owned());
+            state.removed_resources.insert(resource.to_owned());
         });
     }
 
@@ -223,11 +225,11 @@ impl DeviceManager {
         tokio::time::sleep(GRACE_PERIOD).await;
         {
             let mut state = self.state.lock();
-            let State { inventory, plugins, removed, .. } = &mut *state;
+            let State { inventory, plugins, removed_resources, .. } = &mut *state;
             let absent = inventory.resources.keys().filter(|resource| !plugins.contains_key(*resource));
             let absent: Vec<String> = absent.cloned().collect();
             absent.iter().for_each(|resource| drop(inventory.resources.remove(resource)));
-            removed.extend(absent);
+            removed_resources.extend(absent);
             self.publish_counts(&state);
         }
         self.save();
@@ -312,11 +314,11 @@ impl DeviceManager {
         let DeviceRequest { uid, container, resource, .. } = request;
         let devices = {
             let state = self.state.lock();
-            let existing =
-                state.inventory.allocation(uid, container, resource).filter(|existing| existing.edits.is_none());
-            let Some(existing) = existing else { return Ok(()) };
-            state.inventory.check_health(resource, &existing.devices).map_err(Error::Pod)?;
-            existing.devices.clone()
+            let allocation =
+                state.inventory.allocation(uid, container, resource).filter(|allocation| allocation.edits.is_none());
+            let Some(allocation) = allocation else { return Ok(()) };
+            state.inventory.check_health(resource, &allocation.devices).map_err(Error::Pod)?;
+            allocation.devices.clone()
         };
         self.call_allocate(&self.plugin(resource)?, request, devices).await
     }
@@ -353,14 +355,14 @@ impl DeviceManager {
         for request in requests.iter().filter(|request| self.is_managed(request.resource)) {
             self.allocate(*request).await?;
             let DeviceRequest { uid, container, resource, .. } = *request;
-            let Some(existing) = self.state.lock().inventory.allocation(uid, container, resource).cloned() else {
+            let Some(allocation) = self.state.lock().inventory.allocation(uid, container, resource).cloned() else {
                 continue;
             };
             let plugin = self.state.lock().plugins.get(resource).map(|plugin| plugin.client.clone());
             if let Some(plugin) = plugin {
-                plugin.prepare_start(existing.devices.into_iter().collect()).await?;
+                plugin.prepare_start(allocation.devices.into_iter().collect()).await?;
             }
-            edits.merge(existing.edits.unwrap_or_default());
+            edits.merge(allocation.edits.unwrap_or_default());
         }
         Ok(edits)
     }

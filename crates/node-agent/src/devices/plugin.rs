@@ -96,7 +96,7 @@ impl PluginClient {
     /// first, which can take minutes, so there is no timeout, as in the kubelet. A slow call blocks only the pod that
     /// needs the devices, and that pod can still be deleted.
     pub(super) async fn allocate(&self, devices: Vec<String>) -> Result<pb::ContainerAllocateResponse> {
-        let names = devices.join(", ");
+        let device_list = devices.join(", ");
         let request =
             pb::AllocateRequest { container_requests: vec![pb::ContainerAllocateRequest { device_ids: devices }] };
         let mut client = self.client.clone();
@@ -104,7 +104,7 @@ impl PluginClient {
         let response = match tokio::time::timeout(SLOW_ALLOCATION_THRESHOLD, &mut response).await {
             Ok(response) => response,
             Err(_) => {
-                tracing::warn!(devices = names, "a device plugin is slow to allocate devices; a pod is waiting");
+                tracing::warn!(devices = device_list, "a device plugin is slow to allocate devices; a pod is waiting");
                 response.await
             }
         };
@@ -185,8 +185,8 @@ impl PluginWatch {
         mut client: DevicePluginClient<Channel>,
         backoff: &mut Duration,
     ) -> std::result::Result<(), Status> {
-        let mut devices = client.list_and_watch(pb::Empty {}).await?.into_inner();
-        while let Some(response) = devices.message().await? {
+        let mut updates = client.list_and_watch(pb::Empty {}).await?.into_inner();
+        while let Some(response) = updates.message().await? {
             *backoff = MIN_BACKOFF;
             let Some(manager) = self.manager.upgrade() else { break };
             manager.update_devices(&self.resource, self.id, &response.devices);

@@ -120,8 +120,8 @@ impl PodResourcesLister for PodResourcesServer {
         request: Request<pb::GetPodResourcesRequest>,
     ) -> Result<Response<pb::GetPodResourcesResponse>, Status> {
         let pb::GetPodResourcesRequest { pod_name, pod_namespace } = request.into_inner();
-        let found = self.pods.get(&NamespacedName::new(&*pod_namespace, &*pod_name));
-        let pod = found.and_then(|pod| UsedResources::snapshot(&self.resources).for_object(&pod.object));
+        let cached_pod = self.pods.get(&NamespacedName::new(&*pod_namespace, &*pod_name));
+        let pod = cached_pod.and_then(|pod| UsedResources::snapshot(&self.resources).for_object(&pod.object));
         let not_found = || Status::unknown(format!("pod {pod_name} in namespace {pod_namespace} not found"));
         Ok(Response::new(pb::GetPodResourcesResponse { pod_resources: Some(pod.ok_or_else(not_found)?) }))
     }
@@ -156,7 +156,8 @@ impl UsedResources {
         }
         pod.metadata.uid = static_uid.or(pod.metadata.uid);
         // Init containers are left out, because they hold their resources only until the next container starts.
-        let containers = spec::non_ephemeral(pod.spec.as_ref()?).filter(|(_, role)| *role != ContainerType::Init);
+        let containers = spec::non_ephemeral(pod.spec.as_ref()?)
+            .filter(|(_, container_type)| *container_type != ContainerType::Init);
         let containers = containers.map(|(container, _)| self.for_container(&pod, container)).collect();
         let (name, namespace) = (pod.metadata.name.clone(), pod.metadata.namespace.clone());
         Some(pb::PodResources { name: name.unwrap_or_default(), namespace: namespace.unwrap_or_default(), containers })
@@ -296,10 +297,10 @@ mod tests {
             let metadata = json!({"name": "p", "namespace": "ns", "uid": "mirror"});
             serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
         };
-        let found = used.for_pod(pod("Running"), Some("static".into())).unwrap();
-        let names: Vec<&str> = found.containers.iter().map(|c| c.name.as_str()).collect();
-        assert_eq!((found.name.as_str(), names), ("p", vec!["sidecar", "c"]));
-        let container = &found.containers[1];
+        let pod_resources = used.for_pod(pod("Running"), Some("static".into())).unwrap();
+        let names: Vec<&str> = pod_resources.containers.iter().map(|c| c.name.as_str()).collect();
+        assert_eq!((pod_resources.name.as_str(), names), ("p", vec!["sidecar", "c"]));
+        let container = &pod_resources.containers[1];
         let nodes = |topology: &Option<pb::TopologyInfo>| -> Vec<i64> {
             topology.iter().flat_map(|t| &t.nodes).map(|node| node.id).collect()
         };

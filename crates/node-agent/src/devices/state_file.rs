@@ -25,11 +25,11 @@ impl StateFile {
     /// Reads the state. Returns the default if the file is missing or damaged.
     pub fn load<T: Default + DeserializeOwned>(&self) -> T {
         let Some(path) = &self.path else { return T::default() };
-        let read = match std::fs::read(path) {
+        let contents = match std::fs::read(path) {
             Err(e) if e.kind() == ErrorKind::NotFound => return T::default(),
-            read => read.map_err(|e| e.to_string()),
+            contents => contents.map_err(|e| e.to_string()),
         };
-        let state = read.and_then(|text| serde_json::from_slice(&text).map_err(|e| e.to_string()));
+        let state = contents.and_then(|text| serde_json::from_slice(&text).map_err(|e| e.to_string()));
         state.unwrap_or_else(|error| {
             tracing::error!(file = %path.display(), error, "cannot read saved resource allocations; ignoring them");
             T::default()

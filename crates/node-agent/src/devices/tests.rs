@@ -45,7 +45,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 struct FakePlugin {
     devices: watch::Receiver<Vec<pb::Device>>,
     /// Ends the `ListAndWatch` stream when notified.
-    interrupted: Arc<Notify>,
+    interrupt_stream: Arc<Notify>,
     /// The received calls, each with its device IDs.
     calls: Arc<Mutex<Vec<String>>>,
     /// Simulates a slow device reset: `Allocate` waits for a permit if the request includes the device named `slow`.
@@ -65,7 +65,7 @@ impl DevicePlugin for FakePlugin {
             return Err(Status::unavailable("the plugin has ended"));
         }
         let responses = WatchStream::new(self.devices.clone()).map(|devices| Ok(pb::ListAndWatchResponse { devices }));
-        Ok(Response::new(responses.take_until(self.interrupted.clone().notified_owned()).boxed()))
+        Ok(Response::new(responses.take_until(self.interrupt_stream.clone().notified_owned()).boxed()))
     }
     async fn get_preferred_allocation(
         &self,
@@ -105,7 +105,7 @@ impl DevicePlugin for FakePlugin {
 /// A running plugin. It stops when dropped.
 struct RunningPlugin {
     devices: watch::Sender<Vec<pb::Device>>,
-    interrupted: Arc<Notify>,
+    interrupt_stream: Arc<Notify>,
     calls: Arc<Mutex<Vec<String>>>,
     reset_permits: Arc<Semaphore>,
     _task: AbortOnDropHandle<()>,
@@ -153,17 +153,17 @@ impl TestNode {
         self.wait_until_ready().await;
         let listener = UnixListener::bind(self.paths.device_plugins().join("gpu.sock")).unwrap();
         let (sender, receiver) = watch::channel(devices.iter().map(|id| device(id, true)).collect());
-        let (calls, interrupted) = (Arc::new(Mutex::default()), Arc::new(Notify::new()));
+        let (calls, interrupt_stream) = (Arc::new(Mutex::default()), Arc::new(Notify::new()));
         let reset_permits = Arc::new(Semaphore::new(0));
         let plugin = FakePlugin {
             devices: receiver,
-            interrupted: interrupted.clone(),
+            interrupt_stream: interrupt_stream.clone(),
             calls: calls.clone(),
             reset_permits: reset_permits.clone(),
         };
         let task = tokio::spawn(async move {
-            let (service, sockets) = (DevicePluginServer::new(plugin), UnixListenerStream::new(listener));
-            Server::builder().add_service(service).serve_with_incoming(sockets).await.unwrap();
+            let (service, connections) = (DevicePluginServer::new(plugin), UnixListenerStream::new(listener));
+            Server::builder().add_service(service).serve_with_incoming(connections).await.unwrap();
         });
         let request = pb::RegisterRequest {
             version: "v1beta1".into(),
@@ -173,7 +173,7 @@ impl TestNode {
         };
         self.register(request).await.unwrap();
         self.wait_for_counts((devices.len(), devices.len())).await;
-        RunningPlugin { devices: sender, interrupted, calls, reset_permits, _task: AbortOnDropHandle::new(task) }
+        RunningPlugin { devices: sender, interrupt_stream, calls, reset_permits, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits until the node has the expected total and healthy device counts.
@@ -199,7 +199,7 @@ fn request(uid: &str, count: u64) -> DeviceRequest<'_> {
 }
 
 /// Returns a container's devices, from the `GPU` variable that the plugin sets.
-async fn devices(manager: &DeviceManager, request: DeviceRequest<'_>) -> String {
+async fn container_devices(manager: &DeviceManager, request: DeviceRequest<'_>) -> String {
     manager.prepare_container(&[request]).await.unwrap().env["GPU"].clone()
 }
 
@@ -209,7 +209,7 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     let mut node = TestNode::start(&dir);
     let plugin = node.start_plugin(&["a", "b", "c"]).await;
     node.manager.allocate(request("p", 2)).await.unwrap();
-    assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c");
+    assert_eq!(container_devices(&node.manager, request("p", 2)).await, "b,c");
     assert_eq!(*plugin.calls.lock(), ["allocate b,c", "prepare b,c"]);
     let error = node.manager.allocate(request("q", 2)).await.unwrap_err().to_string();
     assert_eq!(error, format!("requested number of devices unavailable for {GPU}. Requested: 2, Available: 1"));
@@ -217,38 +217,38 @@ async fn containers_keep_their_devices_when_the_agent_restarts() {
     drop(node);
     let mut node = TestNode::start(&dir);
     assert!(node.manager.is_managed(GPU) && node.counts.borrow()[GPU] == (0, 0));
-    assert_eq!(devices(&node.manager, request("p", 2)).await, "b,c", "this works without the plugin");
+    assert_eq!(container_devices(&node.manager, request("p", 2)).await, "b,c", "this works without the plugin");
     let error = node.manager.allocate(request("q", 1)).await.unwrap_err().to_string();
     assert_eq!(error, format!("no healthy devices present; cannot allocate unhealthy devices {GPU}"));
     // The socket of the old plugin has been removed, so the plugin registers again.
     let restarted_plugin = node.start_plugin(&["a", "b", "c"]).await;
     node.manager.allocate(request("q", 1)).await.unwrap();
-    assert_eq!(devices(&node.manager, request("q", 1)).await, "a");
+    assert_eq!(container_devices(&node.manager, request("q", 1)).await, "a");
     assert_eq!(*restarted_plugin.calls.lock(), ["allocate a", "prepare a"]);
     node.manager.release("p");
     node.manager.allocate(request("r", 2)).await.unwrap();
-    assert_eq!(devices(&node.manager, request("r", 2)).await, "b,c");
+    assert_eq!(container_devices(&node.manager, request("r", 2)).await, "b,c");
 }
 
 /// A kubelet may already be running, for example when someone tries Kybern on a node that belongs to another cluster.
 #[tokio::test]
 async fn sockets_of_a_running_kubelet_are_not_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let sockets = dir.path().join("k/device-plugins");
-    std::fs::create_dir_all(&sockets).unwrap();
-    let kubelet = UnixListener::bind(sockets.join("kubelet.sock")).unwrap();
-    let _plugin = UnixListener::bind(sockets.join("gpu.sock")).unwrap();
+    let plugin_dir = dir.path().join("k/device-plugins");
+    std::fs::create_dir_all(&plugin_dir).unwrap();
+    let kubelet = UnixListener::bind(plugin_dir.join("kubelet.sock")).unwrap();
+    let _plugin = UnixListener::bind(plugin_dir.join("gpu.sock")).unwrap();
     let node = TestNode::start(&dir);
     tokio::time::pause();
     for _ in 0..2 {
         tokio::time::timeout(Duration::from_secs(30), kubelet.accept()).await.unwrap().unwrap();
     }
-    assert!(sockets.join("gpu.sock").exists());
+    assert!(plugin_dir.join("gpu.sock").exists());
     drop(kubelet);
     tokio::time::sleep(Duration::from_secs(30)).await;
     tokio::time::resume();
     node.wait_until_ready().await;
-    assert!(!sockets.join("gpu.sock").exists(), "the other kubelet's plugin must now register with this node");
+    assert!(!plugin_dir.join("gpu.sock").exists(), "the other kubelet's plugin must now register with this node");
 }
 
 /// Resetting a device may take minutes.
@@ -266,8 +266,8 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
         let container = json!({"name": "c", "resources": {"limits": {GPU: "1"}}});
         serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
     };
-    let (first, task_managers) = (pod("first"), managers.clone());
-    let slow_allocation = tokio::spawn(async move { task_managers.allocate(&first).await });
+    let (first_pod, task_managers) = (pod("first"), managers.clone());
+    let slow_allocation = tokio::spawn(async move { task_managers.allocate(&first_pod).await });
     while plugin.calls.lock().is_empty() {
         tokio::task::yield_now().await;
     }
@@ -310,7 +310,7 @@ async fn devices_become_healthy_again_when_list_and_watch_reconnects() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = TestNode::start(&dir);
     let plugin = node.start_plugin(&["a", "b"]).await;
-    plugin.interrupted.notify_one();
+    plugin.interrupt_stream.notify_one();
     node.wait_for_counts((2, 0)).await;
     tokio::time::pause();
     node.wait_for_counts((2, 2)).await;

@@ -210,11 +210,11 @@ impl ImageArchive {
 fn children(json: &Value) -> Vec<(String, Descriptor)> {
     let parse = |v: &Value| serde_json::from_value::<Descriptor>(v.clone()).ok();
     let list = |key: &str| json.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
-    let mut found: Vec<(String, Descriptor)> = Vec::new();
-    found.extend(json.get("config").and_then(parse).map(|d| ("config".to_owned(), d)));
-    found.extend(list("layers").iter().filter_map(parse).enumerate().map(|(i, d)| (format!("l.{i}"), d)));
-    found.extend(list("manifests").iter().filter_map(parse).enumerate().map(|(i, d)| (format!("m.{i}"), d)));
-    found
+    let mut descriptors: Vec<(String, Descriptor)> = Vec::new();
+    descriptors.extend(json.get("config").and_then(parse).map(|d| ("config".to_owned(), d)));
+    descriptors.extend(list("layers").iter().filter_map(parse).enumerate().map(|(i, d)| (format!("l.{i}"), d)));
+    descriptors.extend(list("manifests").iter().filter_map(parse).enumerate().map(|(i, d)| (format!("m.{i}"), d)));
+    descriptors
 }
 
 fn archive_error(path: impl std::fmt::Display, cause: impl std::fmt::Display) -> Error {
@@ -267,13 +267,13 @@ type Files = BTreeMap<String, Blob>;
 
 fn read_directory(root: &Path) -> std::io::Result<Files> {
     let mut files = Files::new();
-    let mut pending = vec![PathBuf::new()];
-    while let Some(relative) = pending.pop() {
+    let mut pending_dirs = vec![PathBuf::new()];
+    while let Some(relative) = pending_dirs.pop() {
         for entry in std::fs::read_dir(root.join(&relative))? {
             let entry = entry?;
             let name = relative.join(entry.file_name());
             if entry.file_type()?.is_dir() {
-                pending.push(name);
+                pending_dirs.push(name);
             } else if entry.file_type()?.is_file() {
                 let source = BlobSource::File { path: entry.path(), offset: 0 };
                 files.insert(name.to_string_lossy().into_owned(), Blob { source, size: entry.metadata()?.len() });
@@ -286,7 +286,7 @@ fn read_directory(root: &Path) -> std::io::Result<Files> {
 fn read_tar(path: &Path, scratch: &Path) -> std::io::Result<Files> {
     let mut magic = [0; 2];
     std::fs::File::open(path)?.read_exact(&mut magic)?;
-    let plain = if magic == [0x1f, 0x8b] {
+    let tar_path = if magic == [0x1f, 0x8b] {
         let mut out = std::fs::File::create(scratch)?;
         std::io::copy(&mut flate2::read::MultiGzDecoder::new(std::fs::File::open(path)?), &mut out)?;
         scratch
@@ -295,12 +295,12 @@ fn read_tar(path: &Path, scratch: &Path) -> std::io::Result<Files> {
     };
     let mut files = Files::new();
     let mut links = Vec::new();
-    let mut archive = tar::Archive::new(std::fs::File::open(plain)?);
+    let mut archive = tar::Archive::new(std::fs::File::open(tar_path)?);
     for entry in archive.entries_with_seek()? {
         let entry = entry?;
         let name = entry.path()?.to_string_lossy().trim_start_matches("./").to_owned();
         if entry.header().entry_type().is_file() {
-            let source = BlobSource::File { path: plain.into(), offset: entry.raw_file_position() };
+            let source = BlobSource::File { path: tar_path.into(), offset: entry.raw_file_position() };
             files.insert(name, Blob { source, size: entry.size() });
         } else if let Some(target) = entry.link_name()? {
             // Older versions of `docker save` write a repeated layer as a link to the first one.
@@ -448,9 +448,9 @@ mod tests {
         let index = json!({ "manifests": [{ "mediaType": root.media_type, "digest": root.digest, "size": root.size,
             "annotations": { "org.opencontainers.image.ref.name": name } }] });
         files.push(("index.json".into(), index.to_string().into_bytes()));
-        let list: Vec<(&str, u32, &[u8])> = files.iter().map(|(n, b)| (n.as_str(), 0o644, b.as_slice())).collect();
+        let entries: Vec<(&str, u32, &[u8])> = files.iter().map(|(n, b)| (n.as_str(), 0o644, b.as_slice())).collect();
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        gzip.write_all(&build_layer(&list)).unwrap();
+        gzip.write_all(&build_layer(&entries)).unwrap();
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("i.tgz"), gzip.finish().unwrap()).unwrap();
         let archive = open(&dir.path().join("i.tgz"), &dir.path().join("scratch")).unwrap();

@@ -64,11 +64,11 @@ impl ArchiveDirectory {
         let mut events = FileEvents::new().map_err(watch_error())?;
         // A file is complete once its writer closes it. Deletions are watched too, because removing an archive allows
         // its images to be garbage-collected.
-        let (added, removed) = (
+        let (added_flags, removed_flags) = (
             AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO,
             AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM,
         );
-        events.watch(&self.dir, added | removed).map_err(watch_error())?;
+        events.watch(&self.dir, added_flags | removed_flags).map_err(watch_error())?;
         loop {
             if self.import_all().await {
                 // A closed channel means that the agent is stopping.
@@ -82,28 +82,28 @@ impl ArchiveDirectory {
     /// next time the directory changes or the agent restarts.
     async fn import_all(&self) -> bool {
         // If the record cannot be read, all archives are imported again.
-        let previous = load_record(&self.record_file);
-        let (mut current, mut imported_any) = (BTreeMap::new(), false);
+        let previous_record = load_record(&self.record_file);
+        let (mut new_record, mut imported_any) = (BTreeMap::new(), false);
         for (name, path) in archives(&self.dir) {
             let Ok(stamp) = file_stamp(&path) else { continue };
-            if let Some(old) = previous.get(&name)
-                && old.stamp == stamp
-                && self.runtime_has_images(&old.images).await
+            if let Some(recorded) = previous_record.get(&name)
+                && recorded.stamp == stamp
+                && self.runtime_has_images(&recorded.images).await
             {
-                current.insert(name, old.clone());
+                new_record.insert(name, recorded.clone());
                 continue;
             }
             match self.import(&path).await {
                 Ok(images) => {
                     tracing::info!(archive = %path.display(), ?images, "images imported");
-                    current.insert(name, ImportedArchive { stamp, images });
+                    new_record.insert(name, ImportedArchive { stamp, images });
                     imported_any = true;
                 }
                 Err(e) => tracing::warn!(archive = %path.display(), error = %e, "cannot import the image archive"),
             }
         }
-        if current != previous
-            && let Err(e) = self.save(&current)
+        if new_record != previous_record
+            && let Err(e) = self.save(&new_record)
         {
             tracing::warn!(error = %e, "cannot record the imported archives; they will be imported again later");
         }
@@ -122,17 +122,17 @@ impl ArchiveDirectory {
     async fn import(&self, path: &Path) -> Result<Vec<String>> {
         let scratch = self.record_file.with_extension("scratch");
         std::fs::create_dir_all(&scratch).map_err(Error::file("create", &scratch))?;
-        let imported = self.import_with_scratch(path, &scratch).await;
+        let result = self.import_with_scratch(path, &scratch).await;
         std::fs::remove_dir_all(&scratch).map_err(Error::file("remove", &scratch))?;
-        imported
+        result
     }
 
     async fn import_with_scratch(&self, path: &Path, scratch: &Path) -> Result<Vec<String>> {
         let name = path.display().to_string();
         let (path, scratch) = (path.to_owned(), scratch.join("plain.tar"));
         // Reading a large file blocks.
-        let opened = tokio::task::spawn_blocking(move || archive::open(&path, &scratch)).await;
-        let archive = opened.map_err(|e| Error::Archive { path: name, reason: e.to_string() })??;
+        let result = tokio::task::spawn_blocking(move || archive::open(&path, &scratch)).await;
+        let archive = result.map_err(|e| Error::Archive { path: name, reason: e.to_string() })??;
         self.importer.import(&archive, &*self.runtime, "kybern-directory").await
     }
 
@@ -146,8 +146,8 @@ impl ArchiveDirectory {
 /// Returns the archives in a directory by name. Hidden files are skipped: they may be incomplete.
 fn archives(dir: &Path) -> BTreeMap<String, PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let named = entries.map(|e| (e.file_name().to_string_lossy().into_owned(), e.path()));
-    named.filter(|(name, path)| !name.starts_with('.') && path.is_file()).collect()
+    let paths_by_name = entries.map(|e| (e.file_name().to_string_lossy().into_owned(), e.path()));
+    paths_by_name.filter(|(name, path)| !name.starts_with('.') && path.is_file()).collect()
 }
 
 fn file_stamp(path: &Path) -> std::io::Result<(u64, u64, i128)> {

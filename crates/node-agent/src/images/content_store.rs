@@ -33,8 +33,8 @@ impl ContentStore {
         let result = self.client().info(cri_request(pb::InfoRequest { digest: digest.into() })).await;
         match result {
             Ok(response) => Ok(response.into_inner().info.and_then(|i| u64::try_from(i.size).ok())),
-            Err(s) if matches!(s.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
-            Err(s) => Err(Error::runtime("ContentInfo")(s)),
+            Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
+            Err(status) => Err(Error::runtime("ContentInfo")(status)),
         }
     }
 

@@ -103,10 +103,10 @@ impl Keyring {
 
     /// Returns the credentials that match an image, most specific first. `image` must be a full reference.
     pub fn for_image(&self, image: &str) -> Vec<PullCredential> {
-        let mut found: Vec<&(String, PullCredential)> =
+        let mut entries: Vec<&(String, PullCredential)> =
             self.entries.iter().filter(|(s, _)| matches_image(s, image)).collect();
-        found.sort_by_key(|(scope, _)| std::cmp::Reverse(scope.len()));
-        found.into_iter().map(|(_, credential)| credential.clone()).collect()
+        entries.sort_by_key(|(scope, _)| std::cmp::Reverse(scope.len()));
+        entries.into_iter().map(|(_, credential)| credential.clone()).collect()
     }
 }
 
@@ -137,11 +137,11 @@ fn normalize_key(key: &str) -> String {
 fn matches_image(scope: &str, image: &str) -> bool {
     let (host, path) = scope.split_once('/').unwrap_or((scope, ""));
     let (image_host, image_path) = image.split_once('/').unwrap_or((image, ""));
-    let split =
+    let split_port =
         |h: &str| h.rsplit_once(':').map_or((h.to_owned(), String::new()), |(h, p)| (h.to_owned(), p.to_owned()));
-    let ((host, port), (image_host, image_port)) = (split(host), split(image_host));
-    let parts = |h: &str| h.split('.').map(str::to_owned).collect::<Vec<_>>();
-    let (patterns, labels) = (parts(&host), parts(&image_host));
+    let ((host, port), (image_host, image_port)) = (split_port(host), split_port(image_host));
+    let split_labels = |h: &str| h.split('.').map(str::to_owned).collect::<Vec<_>>();
+    let (patterns, labels) = (split_labels(&host), split_labels(&image_host));
     let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(p, l)| glob(p, l));
     same_host && port == image_port && image_path.starts_with(path)
 }

@@ -57,7 +57,10 @@ fn is_pinned(image: &pb::Image) -> bool {
 /// tag. An image that has lost its tag to a newer import is no longer protected.
 fn is_imported(image: &pb::Image) -> bool {
     let has_digest = |repository: &str| {
-        image.repo_digests.iter().any(|name| name.split_once('@').is_some_and(|(from, _)| from == repository))
+        image
+            .repo_digests
+            .iter()
+            .any(|name| name.split_once('@').is_some_and(|(digest_repository, _)| digest_repository == repository))
     };
     image.repo_tags.iter().any(|name| name.rsplit_once(':').is_some_and(|(repository, _)| !has_digest(repository)))
 }
@@ -69,13 +72,13 @@ pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
     if used > percent_of_disk(high) { used - percent_of_disk(low) } else { 0 }
 }
 
-/// Returns the images to remove, in order, to free `needed` bytes. If that many bytes cannot be freed, returns all
+/// Returns the images to remove, in order, to free `needed_bytes` bytes. If that many bytes cannot be freed, returns all
 /// images that may be removed.
 pub fn select_images<'a>(
     images: &'a [pb::Image],
     in_use: &BTreeSet<String>,
     last_used: &LastUsed,
-    needed: i64,
+    needed_bytes: i64,
     now: Timestamp,
 ) -> Vec<&'a pb::Image> {
     let times = |image: &pb::Image| last_used.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
@@ -85,12 +88,12 @@ pub fn select_images<'a>(
         .filter(|i| now.duration_since(times(i).first_seen) >= MIN_AGE)
         .collect();
     unused.sort_by_key(|i| (times(i).last_used, i.id.clone()));
-    let mut freed = 0i64;
+    let mut freed_bytes = 0i64;
     unused
         .into_iter()
         .take_while(|i| {
-            let needs_more = freed < needed;
-            freed = freed.saturating_add(i64::try_from(i.size).unwrap_or(i64::MAX));
+            let needs_more = freed_bytes < needed_bytes;
+            freed_bytes = freed_bytes.saturating_add(i64::try_from(i.size).unwrap_or(i64::MAX));
             needs_more
         })
         .collect()
@@ -145,16 +148,16 @@ mod tests {
         last_used.update(&images[1..2], &in_use, at(0));
         last_used.update(&images[..3], &in_use, at(100));
         last_used.update(&images, &in_use, at(500));
-        let chosen = |needed| {
+        let selected_ids = |needed| {
             select_images(&images, &in_use, &last_used, needed, at(501))
                 .iter()
                 .map(|i| i.id.as_str())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(chosen(1), ["older"]);
-        assert_eq!(chosen(11), ["older", "old"]);
-        assert_eq!(chosen(1000), ["older", "old"], "images in use and new images stay");
-        assert!(chosen(0).is_empty());
+        assert_eq!(selected_ids(1), ["older"]);
+        assert_eq!(selected_ids(11), ["older", "old"]);
+        assert_eq!(selected_ids(1000), ["older", "old"], "images in use and new images stay");
+        assert!(selected_ids(0).is_empty());
         let unused = select_images(&images, &BTreeSet::new(), &last_used, 1000, at(501));
         assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age starts when first seen");
     }

@@ -36,14 +36,14 @@ impl Registries {
         }
         text.push_str(&self.tls(registry, &upstream).map(tls_toml).unwrap_or_default());
         let mut hosts = String::new();
-        if let Some(peers) = &self.peer_mirror {
-            hosts.push_str(&format!("\n[host.{peers:?}]\ncapabilities = [\"pull\"]\n"));
+        if let Some(peer_mirror_url) = &self.peer_mirror {
+            hosts.push_str(&format!("\n[host.{peer_mirror_url:?}]\ncapabilities = [\"pull\"]\n"));
         }
         let (mirror_key, mirrors) = self.mirrors(registry).unzip();
         // containerd tries the registry itself last.
         for endpoint in mirrors.into_iter().flat_map(|m| &m.endpoints).filter(|e| **e != upstream) {
             let rewrite_index =
-                self.rewritten_mirrors().position(|(from, mirror, _)| Some(from) == mirror_key && mirror == endpoint);
+                self.rewritten_mirrors().position(|(key, mirror, _)| Some(key) == mirror_key && mirror == endpoint);
             let (url, is_api_root) = match (&self.rewriter, rewrite_index) {
                 (Some(rewriter), Some(index)) => (format!("{rewriter}/{index}"), false),
                 _ => (endpoint.url(), endpoint.is_api_root()),
@@ -151,9 +151,9 @@ mirrors:
     #[test]
     fn the_peer_mirror_is_first_and_never_resolves_tags() {
         let registries = Registries::parse("mirrors: {docker.io: {endpoint: [m.example]}}").unwrap();
-        let docker = registries.with_servers(Some("http://127.0.0.1:1/s"), None).hosts_toml("docker.io");
-        let (peers, mirror) = (docker.find("127.0.0.1").unwrap(), docker.find("m.example").unwrap());
-        assert!(peers < mirror && !docker[peers..mirror].contains("resolve"));
+        let text = registries.with_servers(Some("http://127.0.0.1:1/s"), None).hosts_toml("docker.io");
+        let (peer_mirror_offset, mirror_offset) = (text.find("127.0.0.1").unwrap(), text.find("m.example").unwrap());
+        assert!(peer_mirror_offset < mirror_offset && !text[peer_mirror_offset..mirror_offset].contains("resolve"));
     }
 
     #[test]
@@ -166,7 +166,7 @@ mirrors:
         Registries::default().write(&certs).unwrap();
         assert_eq!(std::fs::read_dir(&certs).unwrap().count(), 0);
         Registries::default().with_servers(Some("http://127.0.0.1:1/s"), None).write(&certs).unwrap();
-        let all = std::fs::read_to_string(certs.join("_default/hosts.toml")).unwrap();
-        assert_eq!(all, "\n[host.\"http://127.0.0.1:1/s\"]\ncapabilities = [\"pull\"]\n");
+        let default_hosts_toml = std::fs::read_to_string(certs.join("_default/hosts.toml")).unwrap();
+        assert_eq!(default_hosts_toml, "\n[host.\"http://127.0.0.1:1/s\"]\ncapabilities = [\"pull\"]\n");
     }
 }

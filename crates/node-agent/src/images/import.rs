@@ -42,9 +42,9 @@ impl Importer {
         let lease = self.create_lease(lease).await?;
         let result = self.import_with_lease(archive, &lease).await;
         let request = self.request(leases::DeleteRequest { id: lease.clone(), sync: false }, "");
-        let released = self.leases_client().delete(request).await.map_err(Error::runtime("DeleteLease"));
+        let release_result = self.leases_client().delete(request).await.map_err(Error::runtime("DeleteLease"));
         let names = result?;
-        released?;
+        release_result?;
         for name in &names {
             wait_for_image(runtime, name).await?;
         }
@@ -85,8 +85,8 @@ impl Importer {
         let request = self.request(leases::CreateRequest { id: id.into(), labels: HashMap::new() }, "");
         match self.leases_client().create(request).await {
             Ok(_) => Ok(id.into()),
-            Err(s) if s.code() == Code::AlreadyExists => Ok(id.into()),
-            Err(s) => Err(Error::runtime("CreateLease")(s)),
+            Err(status) if status.code() == Code::AlreadyExists => Ok(id.into()),
+            Err(status) => Err(Error::runtime("CreateLease")(status)),
         }
     }
 
@@ -94,7 +94,10 @@ impl Importer {
     async fn write(&self, blob: &Blob, node: &ContentNode, lease: &str) -> Result<()> {
         let digest = &node.descriptor.digest;
         let total = i64::try_from(blob.size()).unwrap_or(i64::MAX);
-        let labels = node.references.iter().map(|(l, d)| (format!("containerd.io/gc.ref.content.{l}"), d.clone()));
+        let labels = node
+            .references
+            .iter()
+            .map(|(label, child_digest)| (format!("containerd.io/gc.ref.content.{label}"), child_digest.clone()));
         let commit = content::WriteContentRequest {
             action: content::WriteAction::Commit.into(),
             r#ref: format!("import-{digest}"),
@@ -112,8 +115,8 @@ impl Importer {
             Ok::<(), Status>(())
         });
         match write_result {
-            Err(s) if s.code() == Code::AlreadyExists => Ok(()),
-            Err(s) => Err(Error::runtime("WriteContent")(s)),
+            Err(status) if status.code() == Code::AlreadyExists => Ok(()),
+            Err(status) => Err(Error::runtime("WriteContent")(status)),
             Ok(()) => send_result.map_err(|e| Error::Archive { path: digest.clone(), reason: e.to_string() }),
         }
     }
@@ -134,11 +137,11 @@ impl Importer {
         let create = self.request(images::CreateImageRequest { image: Some(image.clone()) }, lease);
         match client.create(create).await {
             Ok(_) => Ok(()),
-            Err(s) if s.code() == Code::AlreadyExists => {
+            Err(status) if status.code() == Code::AlreadyExists => {
                 let update = images::UpdateImageRequest { image: Some(image), update_mask: None };
                 client.update(self.request(update, lease)).await.map(drop).map_err(Error::runtime("UpdateImage"))
             }
-            Err(s) => Err(Error::runtime("CreateImage")(s)),
+            Err(status) => Err(Error::runtime("CreateImage")(status)),
         }
     }
 }

@@ -101,13 +101,13 @@ mod tests {
         let server = LoopbackServer::bind().await.unwrap();
         let port = server.port;
         let cancel = CancellationToken::new();
-        let serving = tokio::spawn(server.serve(|_| async { empty_reply(StatusCode::OK) }, cancel.clone()));
+        let server_task = tokio::spawn(server.serve(|_| async { empty_reply(StatusCode::OK) }, cancel.clone()));
         let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
         client.write_all(b"\x16\x03\x01\x00\x04\x01\x00\x00\x00\r\n\r\n").await.unwrap();
         let mut response = [0; 5];
         client.read_exact(&mut response).await.unwrap();
         assert_eq!(&response, b"HTTP/");
         cancel.cancel();
-        serving.await.unwrap();
+        server_task.await.unwrap();
     }
 }

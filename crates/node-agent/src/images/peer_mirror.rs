@@ -150,12 +150,12 @@ impl BlobFinder {
     /// Returns the blob's size and its bytes starting at the requested offset. None if no node has it.
     async fn find(&self, lookup: &BlobLookup) -> Option<(u64, Chunks)> {
         let request_index = self.next_index.fetch_add(1, Ordering::Relaxed);
-        let mut holders = self.nodes_with_image(&lookup.repository);
-        if !holders.is_empty() {
-            let first = request_index % holders.len();
-            holders.rotate_left(first);
+        let mut nodes = self.nodes_with_image(&lookup.repository);
+        if !nodes.is_empty() {
+            let first = request_index % nodes.len();
+            nodes.rotate_left(first);
         }
-        for node in holders.into_iter().take(MAX_NODES) {
+        for node in nodes.into_iter().take(MAX_NODES) {
             match timeout(RESPONSE_TIMEOUT, self.request_blob(&node, lookup, request_index)).await {
                 Ok(Ok(found)) => {
                     tracing::debug!(node, digest = lookup.digest, "getting image content from another node");
@@ -176,15 +176,15 @@ impl BlobFinder {
 
     /// Returns the other nodes whose status lists an image from `repository`. Skips nodes that have failed recently.
     fn nodes_with_image(&self, repository: &str) -> Vec<String> {
-        let failed = {
-            let mut failed = self.failed_nodes.lock();
-            failed.retain(|_, since| since.elapsed() < FAILURE_TTL);
-            failed.clone()
+        let failed_nodes = {
+            let mut failed_nodes = self.failed_nodes.lock();
+            failed_nodes.retain(|_, failed_at| failed_at.elapsed() < FAILURE_TTL);
+            failed_nodes.clone()
         };
         let store = self.peers.nodes.store();
-        let others = store.iter().map(|i| &i.object).filter(|o| o.metadata.name != self.peers.node);
-        let healthy = others.filter(|o| !failed.contains_key(o.metadata.name.as_str()));
-        healthy
+        let other_nodes = store.iter().map(|i| &i.object).filter(|o| o.metadata.name != self.peers.node);
+        let healthy_nodes = other_nodes.filter(|o| !failed_nodes.contains_key(o.metadata.name.as_str()));
+        healthy_nodes
             .filter(|o| o.deserialize().is_ok_and(|node: NodeImagesView| has_repository(&node, repository)))
             .map(|o| o.metadata.name.to_string())
             .collect()
@@ -268,22 +268,23 @@ mod tests {
     #[test]
     fn only_content_by_digest_is_served() {
         let digest = format!("sha256:{}", "0a".repeat(32));
-        let blob = format!("/s3cret/v2/library/web/blobs/{digest}?ns=docker.io");
-        let found = |offset| BlobLookup { repository: "docker.io/library/web".into(), digest: digest.clone(), offset };
-        assert_eq!(lookup_for("GET", &blob, None), Some(found(0)));
-        assert_eq!(lookup_for("GET", &blob.replace("blobs", "manifests"), None), Some(found(0)));
-        assert_eq!(lookup_for("GET", &blob, Some("bytes=17-")), Some(found(17)));
-        let with_port = blob.replace("docker.io", "reg.x%3A5000");
+        let blob_path = format!("/s3cret/v2/library/web/blobs/{digest}?ns=docker.io");
+        let lookup_at =
+            |offset| BlobLookup { repository: "docker.io/library/web".into(), digest: digest.clone(), offset };
+        assert_eq!(lookup_for("GET", &blob_path, None), Some(lookup_at(0)));
+        assert_eq!(lookup_for("GET", &blob_path.replace("blobs", "manifests"), None), Some(lookup_at(0)));
+        assert_eq!(lookup_for("GET", &blob_path, Some("bytes=17-")), Some(lookup_at(17)));
+        let with_port = blob_path.replace("docker.io", "reg.x%3A5000");
         assert_eq!(lookup_for("GET", &with_port, None).unwrap().repository, "reg.x:5000/library/web");
         for (method, path, range) in [
-            ("POST", blob.clone(), None),
-            ("GET", blob.replace("s3cret", "guess"), None),
-            ("GET", blob.replace(&digest, "1.36"), None),
-            ("GET", blob.replace("0a0a", "0A0A"), None),
-            ("GET", blob.replace("0a0a", ""), None),
-            ("GET", blob.replace("blobs", "tags"), None),
-            ("GET", blob.replace("?ns=docker.io", ""), None),
-            ("GET", blob.clone(), Some("bytes=-5")),
+            ("POST", blob_path.clone(), None),
+            ("GET", blob_path.replace("s3cret", "guess"), None),
+            ("GET", blob_path.replace(&digest, "1.36"), None),
+            ("GET", blob_path.replace("0a0a", "0A0A"), None),
+            ("GET", blob_path.replace("0a0a", ""), None),
+            ("GET", blob_path.replace("blobs", "tags"), None),
+            ("GET", blob_path.replace("?ns=docker.io", ""), None),
+            ("GET", blob_path.clone(), Some("bytes=-5")),
             ("GET", "/s3cret/v2/".into(), None),
         ] {
             assert_eq!(lookup_for(method, &path, range), None, "{method} {path} {range:?}");
@@ -314,11 +315,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_stalled_blob_ends_with_an_error() {
         let chunk = |text: &'static str| Ok(BlobChunk { size: 0, bytes: Bytes::from_static(text.as_bytes()) });
-        let whole = with_idle_timeout(Bytes::from_static(b"a"), stream::iter([chunk("b"), chunk("c")]));
-        let parts: Vec<Bytes> = whole.map(io::Result::unwrap).collect().await;
+        let complete_blob = with_idle_timeout(Bytes::from_static(b"a"), stream::iter([chunk("b"), chunk("c")]));
+        let parts: Vec<Bytes> = complete_blob.map(io::Result::unwrap).collect().await;
         assert_eq!(parts.concat(), b"abc");
-        let stuck = with_idle_timeout(Bytes::new(), stream::iter([chunk("b")]).chain(stream::pending()));
-        let results: Vec<_> = stuck.map(|p| p.map_err(|e| e.kind())).collect().await;
+        let stalled_blob = with_idle_timeout(Bytes::new(), stream::iter([chunk("b")]).chain(stream::pending()));
+        let results: Vec<_> = stalled_blob.map(|p| p.map_err(|e| e.kind())).collect().await;
         assert_eq!(results[2..], [Err(io::ErrorKind::TimedOut)]);
     }
 }

@@ -161,10 +161,10 @@ impl ImagePuller {
         };
         if policy != PullPolicy::Always {
             match self.runtime.image(&full_name).await {
-                Ok(Some(found)) => {
+                Ok(Some(local_image)) => {
                     let pulled = self.last_pull(pod_uid, image);
-                    if pulled.is_some() || self.may_use(&request, &full_name, &found.id) {
-                        return ImageReadiness::Ready { image: Some(found), pulled };
+                    if pulled.is_some() || self.may_use(&request, &full_name, &local_image.id) {
+                        return ImageReadiness::Ready { image: Some(local_image), pulled };
                     }
                     if policy == PullPolicy::Never {
                         return pull_forbidden(image);
@@ -193,7 +193,7 @@ impl ImagePuller {
 
     /// Removes the state of all of a pod's pulls.
     pub fn forget(&self, pod_uid: &str) {
-        self.pulls.lock().retain(|(p, _), _| p != pod_uid);
+        self.pulls.lock().retain(|(uid, _), _| uid != pod_uid);
     }
 
     /// Marks the finished pull of an image as used. Called when one of the pod's containers starts with the image, so
@@ -257,12 +257,12 @@ impl ImagePuller {
         let pod_attempts =
             pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::secret(credential.secret)));
         let node_auths = self.node_credentials.credentials(full_name).into_iter();
-        let mut all: Vec<PullAttempt> =
+        let mut attempts: Vec<PullAttempt> =
             pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
-        if all.is_empty() {
-            all.push((None, ImageAccess::all_pods()));
+        if attempts.is_empty() {
+            attempts.push((None, ImageAccess::all_pods()));
         }
-        all
+        attempts
     }
 
     /// Tries each credential in order. Returns the image's ID, and the pods that may use the image given the credential
@@ -287,8 +287,8 @@ impl ImagePuller {
     /// Pulls an image, and records which pods may use it. Returns the image's size.
     async fn pull_and_record(&self, full_name: &str, attempts: Vec<PullAttempt>) -> Result<u64> {
         self.records.start_pull(full_name)?;
-        let pulled = self.pull_with_credentials(full_name, attempts).await;
-        let (id, access) = pulled.inspect_err(|_| self.records.cancel_pull(full_name))?;
+        let result = self.pull_with_credentials(full_name, attempts).await;
+        let (id, access) = result.inspect_err(|_| self.records.cancel_pull(full_name))?;
         // The size only appears in an event, so a failed lookup is ignored.
         let image = self.runtime.image(full_name).await.ok().flatten();
         let (id, size) = image.map_or((id, 0), |image| (image.id, image.size));
@@ -304,12 +304,12 @@ impl ImagePuller {
         last_backoff: Option<SignedDuration>,
     ) {
         let start = tokio::time::Instant::now();
-        let pulled = catch_panic("image pull", self.pull_and_record(&full_name, attempts)).await;
-        let pulled = pulled.unwrap_or_else(|| {
+        let result = catch_panic("image pull", self.pull_and_record(&full_name, attempts)).await;
+        let result = result.unwrap_or_else(|| {
             self.records.cancel_pull(&full_name);
             Err(Error::Pod("the agent failed; see its log".into()))
         });
-        let new_state = match pulled {
+        let new_state = match result {
             Ok(size) => PullState::Done { pulled: PulledImage { took: start.elapsed(), size }, at: self.clock.now() },
             Err(e) => PullState::Failed {
                 message: e.to_string(),
@@ -347,11 +347,11 @@ mod tests {
     type Fixture = (Arc<ImagePuller>, Arc<FakeRuntime>, Arc<FixedClock>, Arc<Notify>, TempDir);
 
     fn puller(images: &[&str]) -> Fixture {
-        let (fake, dir) = (Arc::new(FakeRuntime::with_images(images)), tempfile::tempdir().unwrap());
+        let (runtime, dir) = (Arc::new(FakeRuntime::with_images(images)), tempfile::tempdir().unwrap());
         let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
         let records = Arc::new(PullRecords::new(dir.path(), VerificationPolicy::default()));
-        let puller = Arc::new(ImagePuller::new(fake.clone(), clock.clone(), Registries::default(), records));
-        (puller, fake, clock, Arc::new(Notify::new()), dir)
+        let puller = Arc::new(ImagePuller::new(runtime.clone(), clock.clone(), Registries::default(), records));
+        (puller, runtime, clock, Arc::new(Notify::new()), dir)
     }
 
     /// Returns the credentials of a Secret with this Docker configuration.
@@ -361,8 +361,8 @@ mod tests {
         keyring.add_secret(&Secret { data: Some(data), ..Secret::default() }).unwrap();
         keyring
     }
-    fn reason(r: &ImageReadiness) -> &'static str {
-        match r {
+    fn reason(readiness: &ImageReadiness) -> &'static str {
+        match readiness {
             ImageReadiness::Ready { pulled: Some(_), .. } => "Pulled",
             ImageReadiness::Ready { pulled: None, .. } => "Present",
             ImageReadiness::Pulling { .. } => "Pulling",
@@ -382,9 +382,9 @@ mod tests {
 
     #[tokio::test]
     async fn every_credential_is_tried() {
-        let (puller, fake, _, notify, _dir) = puller(&[]);
-        fake.state.lock().registry.insert("a.b/c:1".into());
-        fake.state.lock().password = Some("right".into());
+        let (puller, runtime, _, notify, _dir) = puller(&[]);
+        runtime.state.lock().registry.insert("a.b/c:1".into());
+        runtime.state.lock().password = Some("right".into());
         let keyring = keyring(
             r#"{"auths": {"a.b": {"username": "u", "password": "right"}, "a.b/c": {"username": "u", "password": "wrong"}}}"#,
         );
@@ -402,9 +402,9 @@ mod tests {
     /// Although the first pod's pull has put the image on the node, a pod without the credentials must pull it again.
     #[tokio::test]
     async fn a_private_image_is_pulled_again_for_a_pod_without_its_credentials() {
-        let (puller, fake, _, notify, _dir) = puller(&[]);
-        fake.state.lock().registry.insert("a.b/c:1".into());
-        fake.state.lock().password = Some("right".into());
+        let (puller, runtime, _, notify, _dir) = puller(&[]);
+        runtime.state.lock().registry.insert("a.b/c:1".into());
+        runtime.state.lock().password = Some("right".into());
         let credentials = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
         let (no_credentials, image) = (Keyring::default(), "a.b/c:1");
         let request = |pod_uid, policy, keyring| PullRequest { pod: pod_uid, image, policy, notify: &notify, keyring };
@@ -429,7 +429,7 @@ mod tests {
             "ErrImagePull"
         );
         // Once an anonymous pull has succeeded, any pod may use the image.
-        fake.state.lock().password = None;
+        runtime.state.lock().password = None;
         assert_eq!(
             reason(&puller.ensure(request("third", PullPolicy::IfNotPresent, &no_credentials)).await),
             "Pulling"
@@ -447,17 +447,17 @@ mod tests {
 
     #[tokio::test]
     async fn policy_is_respected_and_invalid_names_are_not_pulled() {
-        let (puller, fake, _, notify, _dir) = puller(&["a.b/c:1"]);
+        let (puller, runtime, _, notify, _dir) = puller(&["a.b/c:1"]);
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Present");
         assert_eq!(reason(&ensure_image(&puller, "a.b/d:1", PullPolicy::Never, &notify).await), "ErrImageNeverPull");
         assert_eq!(reason(&ensure_image(&puller, "a.b/D:1", PullPolicy::Always, &notify).await), "InvalidImageName");
-        assert!(fake.state.lock().calls.is_empty(), "nothing was pulled");
+        assert!(runtime.state.lock().calls.is_empty(), "nothing was pulled");
     }
 
     #[tokio::test]
     async fn backoff_doubles_after_each_failure() {
-        let (puller, fake, clock, notify, _dir) = puller(&[]);
-        for wait in [10, 20, 40] {
+        let (puller, runtime, clock, notify, _dir) = puller(&[]);
+        for backoff_seconds in [10, 20, 40] {
             assert_eq!(
                 ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
                 ImageReadiness::Pulling { started: true }
@@ -467,13 +467,13 @@ mod tests {
                 reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await),
                 "ErrImagePull"
             );
-            let later = ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await;
-            let ImageReadiness::Waiting { reason, retry_at, .. } = later else { panic!("{later:?}") };
+            let readiness = ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await;
+            let ImageReadiness::Waiting { reason, retry_at, .. } = readiness else { panic!("{readiness:?}") };
             assert_eq!(reason, "ImagePullBackOff");
-            assert_eq!(retry_at, Some(clock.now() + SignedDuration::from_secs(wait)));
-            clock.advance(Duration::from_secs(wait.unsigned_abs()));
+            assert_eq!(retry_at, Some(clock.now() + SignedDuration::from_secs(backoff_seconds)));
+            clock.advance(Duration::from_secs(backoff_seconds.unsigned_abs()));
         }
-        fake.state.lock().registry.insert("a.b/c:1".into());
+        runtime.state.lock().registry.insert("a.b/c:1".into());
         assert_eq!(
             ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await,
             ImageReadiness::Pulling { started: true }
@@ -487,9 +487,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_pull_is_repeated_after_a_panic() {
-        let (puller, fake, clock, notify, _dir) = puller(&[]);
-        fake.state.lock().registry.insert("a.b/c:1".into());
-        fake.state.lock().panicking.insert("PullImage", 1);
+        let (puller, runtime, clock, notify, _dir) = puller(&[]);
+        runtime.state.lock().registry.insert("a.b/c:1".into());
+        runtime.state.lock().panicking.insert("PullImage", 1);
         for expected in ["ErrImagePull", "Pulled"] {
             assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Pulling");
             notify.notified().await;
@@ -500,8 +500,8 @@ mod tests {
 
     #[tokio::test]
     async fn policy_always_pulls_before_each_start() {
-        let (puller, fake, clock, notify, _dir) = puller(&["a.b/c:1"]);
-        fake.state.lock().registry.insert("a.b/c:1".into());
+        let (puller, runtime, clock, notify, _dir) = puller(&["a.b/c:1"]);
+        runtime.state.lock().registry.insert("a.b/c:1".into());
         for _ in 0..2 {
             assert_eq!(
                 ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await,
@@ -515,7 +515,7 @@ mod tests {
             }
             puller.mark_pull_used("u", "a.b/c:1");
         }
-        assert_eq!(fake.state.lock().calls.len(), 2);
+        assert_eq!(runtime.state.lock().calls.len(), 2);
         assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::Always, &notify).await), "Pulling");
         notify.notified().await;
         // The finished pull expires if the container waits too long.

@@ -159,23 +159,23 @@ impl PullMonitor {
         let response = self.leases().list_resources(request).await.map_err(Error::runtime("ListResources"))?;
         let resources = response.into_inner().resources;
         let (downloads, layers) = (self.downloads().await?, self.unpacking_layers(snapshotter).await?);
-        let all = PullActivity { leased: BTreeSet::new(), downloads, layers };
+        let all_pulls = PullActivity { leased: BTreeSet::new(), downloads, layers };
         if !resources.is_empty() {
             self.uses_leases.store(true, Ordering::Relaxed);
         } else if !self.uses_leases.load(Ordering::Relaxed) {
-            return Ok(all);
+            return Ok(all_pulls);
         }
         let mut referenced = BTreeSet::new();
         for resource in resources.iter().filter(|resource| resource.r#type == CONTENT_RESOURCE_TYPE) {
             referenced.extend(self.references(&resource.id).await?);
         }
-        Ok(all.filter_for_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
+        Ok(all_pulls.filter_for_pull(resources.into_iter().map(|resource| resource.id).collect(), &referenced))
     }
 
     /// Returns the digests that a blob refers to. Only manifests refer to other blobs.
     async fn references(&self, digest: &str) -> Result<Vec<String>> {
         let response = match self.content().info(cri_request(content::InfoRequest { digest: digest.into() })).await {
-            Err(s) if s.code() == Code::NotFound => return Ok(Vec::new()),
+            Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
             response => response.map_err(Error::runtime("ContentInfo"))?,
         };
         let labels = response.into_inner().info.map(|info| info.labels).unwrap_or_default();
@@ -198,15 +198,15 @@ impl PullMonitor {
         let request =
             snapshots::ListSnapshotsRequest { snapshotter: snapshotter.into(), filters: vec![UNPACKING_FILTER.into()] };
         let response = client.list(cri_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
-        let (mut parts, mut layers) = (response.into_inner(), BTreeMap::new());
-        while let Some(part) = parts.message().await.map_err(Error::runtime("ListSnapshots"))? {
-            for snapshots::Info { name } in part.info {
+        let (mut responses, mut layers) = (response.into_inner(), BTreeMap::new());
+        while let Some(batch) = responses.message().await.map_err(Error::runtime("ListSnapshots"))? {
+            for snapshots::Info { name } in batch.info {
                 let request = snapshots::UsageRequest { snapshotter: snapshotter.into(), key: name.clone() };
                 match client.usage(cri_request(request)).await {
                     Ok(usage) => _ = layers.insert(name, usage.into_inner().size),
                     // The layer has finished unpacking since it was listed.
-                    Err(s) if s.code() == Code::NotFound => {}
-                    Err(s) => return Err(Error::runtime("SnapshotUsage")(s)),
+                    Err(status) if status.code() == Code::NotFound => {}
+                    Err(status) => return Err(Error::runtime("SnapshotUsage")(status)),
                 }
             }
         }

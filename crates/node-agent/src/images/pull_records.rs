@@ -253,8 +253,8 @@ impl PullRecords {
     /// an agent restart. `images` are the images that were on the node at `listed_at`.
     pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
         let running = self.running.lock();
-        let present: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
-        for (_, file) in files(&self.pulled).into_iter().filter(|(name, _)| !present.contains(name)) {
+        let expected_files: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
+        for (_, file) in files(&self.pulled).into_iter().filter(|(name, _)| !expected_files.contains(name)) {
             let record = read_file::<PulledRecord>(&file);
             if !record.is_ok_and(|r| r.is_some_and(|r| r.last_updated_time >= listed_at)) {
                 remove(&file);
@@ -268,8 +268,8 @@ impl PullRecords {
             let name = intent.map(|intent| reference::listed_name(&intent.image)).unwrap_or_default();
             let has_name = |image: &&pb::Image| image.repo_tags.iter().chain(&image.repo_digests).any(|n| *n == name);
             // The interrupted pull's credentials are unknown, so the record grants no access.
-            let add = |image: &pb::Image| self.add_access(&name, &image.id, ImageAccess::default(), listed_at);
-            match images.iter().find(has_name).map(add) {
+            let add_record = |image: &pb::Image| self.add_access(&name, &image.id, ImageAccess::default(), listed_at);
+            match images.iter().find(has_name).map(add_record) {
                 Some(Err(error)) => tracing::warn!(image = name, %error, "cannot record a pulled image"),
                 Some(Ok(())) | None => remove(&file),
             }

@@ -7,17 +7,17 @@ pub fn normalise(text: &str) -> Option<String> {
         Some((rest, digest)) => (rest, Some(digest)),
         None => (text, None),
     };
-    let slash = rest.rfind('/').map_or(0, |i| i + 1);
-    let (path, tag) = match rest[slash..].rfind(':') {
-        Some(colon) => (&rest[..slash + colon], Some(&rest[slash + colon + 1..])),
+    let last_segment_start = rest.rfind('/').map_or(0, |i| i + 1);
+    let (path, tag) = match rest[last_segment_start..].rfind(':') {
+        Some(colon) => (&rest[..last_segment_start + colon], Some(&rest[last_segment_start + colon + 1..])),
         None => (rest, None),
     };
     let (registry, repository) = split_registry(path);
-    let valid = is_valid_repository(&repository)
-        && tag.is_none_or(valid_tag)
+    let is_valid = is_valid_repository(&repository)
+        && tag.is_none_or(is_valid_tag)
         && digest
             .is_none_or(|d| d.strip_prefix("sha256:").is_some_and(|h| h.len() == 64 && h.bytes().all(is_lower_hex)));
-    if !valid {
+    if !is_valid {
         return None;
     }
     let name = format!("{registry}/{repository}");
@@ -36,8 +36,8 @@ pub fn is_latest(text: &str) -> bool {
 /// Returns the registry and repository in a full reference, without the tag or digest.
 pub fn repository(full: &str) -> &str {
     let name = full.split('@').next().unwrap_or(full);
-    let slash = name.rfind('/').map_or(0, |i| i + 1);
-    name[slash..].find(':').map_or(name, |colon| &name[..slash + colon])
+    let last_segment_start = name.rfind('/').map_or(0, |i| i + 1);
+    name[last_segment_start..].find(':').map_or(name, |colon| &name[..last_segment_start + colon])
 }
 
 /// Returns the name under which the runtime lists an image. That name omits the tag if the reference has a digest.
@@ -67,18 +67,20 @@ fn is_lower_hex(b: u8) -> bool {
 }
 
 fn is_valid_repository(repository: &str) -> bool {
-    let part = |p: &str| {
-        let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-        p.bytes().next().is_some_and(alphanumeric)
-            && p.bytes().last().is_some_and(alphanumeric)
-            && p.bytes().all(|b| alphanumeric(b) || matches!(b, b'.' | b'_' | b'-'))
+    let is_valid_segment = |segment: &str| {
+        let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+        segment.bytes().next().is_some_and(is_alphanumeric)
+            && segment.bytes().last().is_some_and(is_alphanumeric)
+            && segment.bytes().all(|b| is_alphanumeric(b) || matches!(b, b'.' | b'_' | b'-'))
     };
-    !repository.is_empty() && repository.len() <= 255 && repository.split('/').all(part)
+    !repository.is_empty() && repository.len() <= 255 && repository.split('/').all(is_valid_segment)
 }
 
-fn valid_tag(tag: &str) -> bool {
-    let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-    tag.len() <= 128 && tag.bytes().next().is_some_and(word) && tag.bytes().all(|b| word(b) || matches!(b, b'.' | b'-'))
+fn is_valid_tag(tag: &str) -> bool {
+    let is_word_character = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+    tag.len() <= 128
+        && tag.bytes().next().is_some_and(is_word_character)
+        && tag.bytes().all(|b| is_word_character(b) || matches!(b, b'.' | b'-'))
 }
 
 #[cfg(test)]

@@ -95,10 +95,11 @@ impl Registries {
         // Errors must not quote the file, because its lines may contain passwords.
         let options = serde_saphyr::options! { with_snippet: false };
         let file: RegistriesFile = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
-        let mut this = Self::default();
+        let mut registries = Self::default();
         // Several keys may refer to the same registry. The first one takes effect.
         for (key, entry) in file.configs.unwrap_or_default() {
-            let (config, entry) = (this.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
+            let (config, entry) =
+                (registries.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
             config.auth = config.auth.take().or(entry.auth);
             config.tls = config.tls.take().or(entry.tls);
         }
@@ -107,21 +108,21 @@ impl Registries {
             let rewrites = RewriteRules::new(entry.rewrite.unwrap_or_default());
             let rewrites = rewrites.map_err(|e| format!("mirrors.{key:?}.rewrite: {e}"))?;
             let mut endpoints: Vec<RegistryEndpoint> = Vec::new();
-            for endpoint in entry.endpoint.unwrap_or_default().iter().map(|e| this.endpoint(e)) {
+            for endpoint in entry.endpoint.unwrap_or_default().iter().map(|e| registries.endpoint(e)) {
                 if !endpoints.contains(&endpoint) {
                     endpoints.push(endpoint);
                 }
             }
-            this.mirrors.entry(registry_name(&key)).or_insert(Mirrors { endpoints, rewrites });
+            registries.mirrors.entry(registry_name(&key)).or_insert(Mirrors { endpoints, rewrites });
         }
-        Ok(this)
+        Ok(registries)
     }
 
     /// Sets the URLs of this node's two local mirror servers: the peer mirror, and the server that rewrites repository
     /// names.
     #[must_use]
-    pub fn with_servers(self, peers: Option<&str>, rewriter: Option<&str>) -> Self {
-        Self { peer_mirror: peers.map(Into::into), rewriter: rewriter.map(Into::into), ..self }
+    pub fn with_servers(self, peer_mirror: Option<&str>, rewriter: Option<&str>) -> Self {
+        Self { peer_mirror: peer_mirror.map(Into::into), rewriter: rewriter.map(Into::into), ..self }
     }
 
     /// Returns the settings without mirrors, for an external runtime that configures mirrors itself.
@@ -132,20 +133,20 @@ impl Registries {
 
     /// Returns the names of the configured registries, plus `*` if the peer mirror is enabled.
     pub(super) fn registry_names(&self) -> BTreeSet<&str> {
-        let named = self.mirrors.keys().chain(self.configs.keys()).map(String::as_str);
-        named.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
+        let names = self.mirrors.keys().chain(self.configs.keys()).map(String::as_str);
+        names.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
     }
 
     /// Returns a registry's mirrors, with the key under which they are configured: the registry's name or `*`.
     pub(super) fn mirrors(&self, registry: &str) -> Option<(&str, &Mirrors)> {
         let found = self.mirrors.get_key_value(registry).or_else(|| self.mirrors.get_key_value(WILDCARD));
-        found.map(|(entry, mirrors)| (entry.as_str(), mirrors))
+        found.map(|(key, mirrors)| (key.as_str(), mirrors))
     }
 
     /// Returns the mirrors that have rewrite rules, each with the key under which it is configured.
     pub(super) fn rewritten_mirrors(&self) -> impl Iterator<Item = (&str, &RegistryEndpoint, &RewriteRules)> {
-        let all = self.mirrors.iter().filter(|(_, mirrors)| !mirrors.rewrites.is_empty());
-        all.flat_map(|(entry, m)| m.endpoints.iter().map(move |endpoint| (entry.as_str(), endpoint, &m.rewrites)))
+        let with_rewrites = self.mirrors.iter().filter(|(_, mirrors)| !mirrors.rewrites.is_empty());
+        with_rewrites.flat_map(|(key, m)| m.endpoints.iter().map(move |endpoint| (key.as_str(), endpoint, &m.rewrites)))
     }
 
     /// Parses a registry's name or URL. A host with TLS settings uses HTTPS unless its URL has an explicit scheme.
@@ -165,7 +166,7 @@ impl Registries {
         if let Some(config) = self.configs.get(endpoint.registry()) {
             return config.tls.as_ref();
         }
-        let tls_for = |entry: &str| self.configs.get(entry)?.tls.as_ref();
+        let tls_for = |key: &str| self.configs.get(key)?.tls.as_ref();
         tls_for(registry).or_else(|| tls_for(WILDCARD))
     }
 
@@ -217,13 +218,13 @@ mod tests {
         ] {
             assert_eq!(describe_credentials(&settings, image), expected, "{image}");
         }
-        let hub = |key: &str| {
+        let hub_credentials = |key: &str| {
             describe_credentials(&format!("configs: {{{key:?}: {{auth: {{username: u}}}}}}"), "docker.io/a/b:1")
         };
         for key in ["docker.io", "registry-1.docker.io", "index.docker.io", "https://index.docker.io/v1/", "*"] {
-            assert_eq!(hub(key), ["u https://registry-1.docker.io"], "{key}");
+            assert_eq!(hub_credentials(key), ["u https://registry-1.docker.io"], "{key}");
         }
-        assert!(hub("other.example").is_empty());
+        assert!(hub_credentials("other.example").is_empty());
         assert!(
             describe_credentials("configs: {'*': {auth: {username: u}}, docker.io: }", "docker.io/a/b:1").is_empty()
         );

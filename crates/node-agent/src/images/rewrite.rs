@@ -58,8 +58,10 @@ impl Rewriter {
     /// # Errors
     /// When no port is free.
     pub async fn bind(registries: &Registries) -> Result<Option<Self>> {
-        let mirrors: Vec<_> =
-            registries.rewritten_mirrors().map(|(_, e, rewrites)| (e.clone(), rewrites.clone())).collect();
+        let mirrors: Vec<_> = registries
+            .rewritten_mirrors()
+            .map(|(_, endpoint, rewrites)| (endpoint.clone(), rewrites.clone()))
+            .collect();
         if mirrors.is_empty() {
             return Ok(None);
         }

@@ -77,24 +77,24 @@ impl Lister for RevokedCertificates {
 /// Keeps `access` up to date with the published client CAs. Notifies `changed` whenever new CAs replace earlier ones.
 pub(super) async fn follow_client_ca(sources: &CertificateSources, access: &AccessChecker, changed: &Notify) {
     let mut changes = sources.client_ca.subscribe();
-    let mut trusted = None;
+    let mut trusted_pem = None;
     while let Some(change) = changes.recv().await {
-        let published = change.new.and_then(|item| published_ca(&item.object));
-        if published.is_none() || published == trusted {
+        let published_pem = change.new.and_then(|item| published_ca(&item.object));
+        if published_pem.is_none() || published_pem == trusted_pem {
             continue;
         }
-        if let Err(error) = access.set_client_ca(published.as_deref().unwrap_or_default()) {
+        if let Err(error) = access.set_client_ca(published_pem.as_deref().unwrap_or_default()) {
             tracing::warn!(%error, "cannot use the CAs of client certificates for the kubelet's API");
             continue;
         }
-        if std::mem::replace(&mut trusted, published).is_some() {
+        if std::mem::replace(&mut trusted_pem, published_pem).is_some() {
             changed.notify_one();
         }
     }
 }
 
-fn published_ca(map: &Object) -> Option<String> {
-    map.deserialize::<ConfigMap>().ok()?.data?.remove(certificates::CLIENT_CA_KEY)
+fn published_ca(config_map: &Object) -> Option<String> {
+    config_map.deserialize::<ConfigMap>().ok()?.data?.remove(certificates::CLIENT_CA_KEY)
 }
 
 impl KubeletApi {
@@ -154,8 +154,8 @@ mod tests {
     fn has_addresses_requires_every_name_among_the_node_addresses() {
         let node = |addresses: &[&str]| {
             let addresses: Vec<_> = addresses.iter().map(|a| json!({ "type": "InternalIP", "address": a })).collect();
-            let tree = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses } });
-            Object { metadata: Arc::default(), revision: 1, bytes: tree.to_string().into() }
+            let json = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses } });
+            Object { metadata: Arc::default(), revision: 1, bytes: json.to_string().into() }
         };
         let names = ["10.0.0.2".to_owned(), "n1".to_owned()];
         assert!(has_addresses(&node(&["n1", "10.0.0.2", "fd00::2"]), &names));

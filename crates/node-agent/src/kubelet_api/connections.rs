@@ -32,7 +32,7 @@ struct OpenConnections {
 
 struct ConnectionState {
     /// The number of requests whose responses have not been sent completely.
-    requests: usize,
+    active_requests: usize,
     /// True if the last request came from an authenticated user.
     is_authenticated: bool,
     idle_since: Instant,
@@ -57,15 +57,19 @@ impl ConnectionLimit {
     fn try_admit(&self) -> Option<(u64, CancellationToken)> {
         let mut open = self.open.lock();
         if open.states.len() >= self.limit {
-            let idle = open.states.iter().filter(|(_, state)| state.requests == 0);
+            let idle = open.states.iter().filter(|(_, state)| state.active_requests == 0);
             let (id, _) = idle.min_by_key(|(_, state)| (state.is_authenticated, state.idle_since))?;
             let id = *id;
             open.states.remove(&id)?.close.cancel();
         }
         let (id, close) = (open.next_id, CancellationToken::new());
         open.next_id += 1;
-        let state =
-            ConnectionState { requests: 0, is_authenticated: false, idle_since: Instant::now(), close: close.clone() };
+        let state = ConnectionState {
+            active_requests: 0,
+            is_authenticated: false,
+            idle_since: Instant::now(),
+            close: close.clone(),
+        };
         open.states.insert(id, state);
         Some((id, close))
     }
@@ -93,7 +97,7 @@ impl Connection {
 
     /// Marks the connection as in use until the returned `ActiveRequest` is dropped.
     pub(super) fn start_request(&self) -> ActiveRequest {
-        self.limit.update(self.id, |state| state.requests += 1);
+        self.limit.update(self.id, |state| state.active_requests += 1);
         ActiveRequest { connection: self.id, limit: self.limit.clone() }
     }
 }
@@ -123,7 +127,7 @@ impl ActiveRequest {
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.limit.update(self.connection, |state| {
-            state.requests -= 1;
+            state.active_requests -= 1;
             state.idle_since = Instant::now();
         });
         self.limit.released.notify_one();
@@ -172,15 +176,19 @@ mod tests {
             drop(respond(&connections[connections.len() - 1], code));
         }
         let active_response = respond(&connections[0], StatusCode::OK);
-        let (mut closed, mut busy) = (Vec::new(), Vec::new());
+        let (mut closed_indexes, mut busy_connections) = (Vec::new(), Vec::new());
         for _ in 0..3 {
-            let new = limit.admit().await;
-            busy.push((respond(&new, StatusCode::OK), new));
-            let is_newly_closed = |i: &usize| connections[*i].close.is_cancelled() && !closed.contains(i);
-            let next: Vec<usize> = (0..connections.len()).filter(is_newly_closed).collect();
-            closed.extend(next);
+            let new_connection = limit.admit().await;
+            busy_connections.push((respond(&new_connection, StatusCode::OK), new_connection));
+            let is_newly_closed = |i: &usize| connections[*i].close.is_cancelled() && !closed_indexes.contains(i);
+            let newly_closed: Vec<usize> = (0..connections.len()).filter(is_newly_closed).collect();
+            closed_indexes.extend(newly_closed);
         }
-        assert_eq!(closed, [2, 3, 1], "unauthenticated clients first, and never a connection with an active request");
+        assert_eq!(
+            closed_indexes,
+            [2, 3, 1],
+            "unauthenticated clients first, and never a connection with an active request"
+        );
         assert!(tokio::time::timeout(Duration::from_secs(60), limit.admit()).await.is_err());
         drop(active_response);
         limit.admit().await;

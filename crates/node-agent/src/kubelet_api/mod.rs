@@ -79,8 +79,8 @@ impl KubeletApi {
     /// Serves requests until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let api = Arc::new(self);
-        let serving = supervise::restart_on_panic("kubelet API", move || api.clone().serve());
-        if let Some(Err(error)) = cancel.run_until_cancelled(serving).await {
+        let server = supervise::restart_on_panic("kubelet API", move || api.clone().serve());
+        if let Some(Err(error)) = cancel.run_until_cancelled(server).await {
             tracing::error!(%error, "cannot serve the kubelet's API");
         }
     }
@@ -162,8 +162,8 @@ async fn serve_connection(
     let chain: Arc<[Vec<u8>]> = certificates.iter().map(|certificate| certificate.to_vec()).collect();
     let service = service_fn(move |request: Request<Incoming>| {
         let (handler, chain, (request, _)) = (handler.clone(), chain.clone(), request.into_parts());
-        let active = connection.start_request();
-        async move { Ok::<_, Infallible>(active.track(handler.respond(&request, &chain).await)) }
+        let active_request = connection.start_request();
+        async move { Ok::<_, Infallible>(active_request.track(handler.respond(&request, &chain).await)) }
     });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_SIZE);

@@ -172,8 +172,8 @@ async fn clients_authenticate_with_certificates_that_the_cluster_issued() {
     let valid = certificate(&fixture.keys, "prometheus");
     assert!(fixture.send("GET /metrics", Some(&valid), "").await.starts_with("HTTP/1.1 200 "));
     assert!(fixture.send("GET /stats/summary", Some(&valid), "").await.starts_with("HTTP/1.1 403 "));
-    let unknown = certificate(&ClusterKeys::create(now()).expect("keys"), "admin");
-    for invalid in [&unknown, &fixture.revoked] {
+    let from_other_cluster = certificate(&ClusterKeys::create(now()).expect("keys"), "admin");
+    for invalid in [&from_other_cluster, &fixture.revoked] {
         assert!(fixture.send("GET /healthz", Some(invalid), "").await.starts_with("HTTP/1.1 401 "));
         let response = fixture.send("GET /healthz", Some(invalid), "admin").await;
         assert!(response.starts_with("HTTP/1.1 200 "), "a valid token is enough: {response}");
@@ -193,9 +193,9 @@ async fn the_results_of_reviews_are_cached() {
 #[tokio::test]
 async fn idle_connections_do_not_block_new_clients() {
     let fixture = Fixture::start().await;
-    let mut idle = Vec::new();
+    let mut idle_connections = Vec::new();
     for _ in 0..MAX_CONNECTIONS {
-        idle.push(fixture.connect(None).await);
+        idle_connections.push(fixture.connect(None).await);
     }
     let response = tokio::time::timeout(Duration::from_secs(30), fixture.send("GET /healthz", None, "admin")).await;
     assert!(response.expect("a response").starts_with("HTTP/1.1 200 "));

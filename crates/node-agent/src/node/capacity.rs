@@ -45,14 +45,14 @@ impl Capacity {
     }
     /// Returns the resources by name: CPU in millicores, all others in whole units.
     pub fn resource_list(&self, max_pods: u32) -> BTreeMap<String, i64> {
-        let all = [
+        let amounts = [
             ("cpu", self.cpu_milli),
             ("memory", self.memory),
             ("ephemeral-storage", self.disk),
             ("pods", i64::from(max_pods)),
         ];
-        let huge = self.huge_pages.iter().map(|(size, bytes)| (hugepages::resource_name(*size), *bytes));
-        all.into_iter().map(|(name, amount)| (name.to_owned(), amount)).chain(huge).collect()
+        let huge_page_amounts = self.huge_pages.iter().map(|(size, bytes)| (hugepages::resource_name(*size), *bytes));
+        amounts.into_iter().map(|(name, amount)| (name.to_owned(), amount)).chain(huge_page_amounts).collect()
     }
     /// Reads the resources from the kernel.
     pub fn detect(data_dir: &Path) -> Self {
@@ -85,14 +85,14 @@ impl FsStats {
     /// # Errors
     /// When the path cannot be accessed.
     pub fn read(path: &Path) -> std::io::Result<Self> {
-        let s = statvfs(path)?;
+        let stats = statvfs(path)?;
         let to_i64 = |n: u128| i64::try_from(n).unwrap_or(i64::MAX);
-        let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(s.fragment_size()));
+        let bytes = |blocks: u64| to_i64(u128::from(blocks) * u128::from(stats.fragment_size()));
         Ok(Self {
-            size: bytes(s.blocks()),
-            free: bytes(s.blocks_available()),
-            inodes: to_i64(s.files().into()),
-            free_inodes: to_i64(s.files_available().into()),
+            size: bytes(stats.blocks()),
+            free: bytes(stats.blocks_available()),
+            inodes: to_i64(stats.files().into()),
+            free_inodes: to_i64(stats.files_available().into()),
         })
     }
 }
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_machines_capacity_is_read() {
-        let c = Capacity::detect(Path::new("/"));
-        assert!(c.cpu_milli >= 1000 && c.memory > 0 && c.disk > 0);
+        let capacity = Capacity::detect(Path::new("/"));
+        assert!(capacity.cpu_milli >= 1000 && capacity.memory > 0 && capacity.disk > 0);
     }
 }

@@ -171,11 +171,11 @@ pub fn tls_config(ca: &str, credential: Option<&Credential>) -> Result<Arc<Clien
         .with_root_certificates(roots);
     let mut config = match credential {
         None => builder.with_no_client_auth(),
-        Some(c) => {
-            let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut c.key.as_bytes())
+        Some(credential) => {
+            let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut credential.key.as_bytes())
                 .map_err(certificate_error)?
                 .ok_or_else(|| certificate_error("the file has no private key"))?;
-            builder.with_client_auth_cert(certificates(&c.certificate)?, key).map_err(certificate_error)?
+            builder.with_client_auth_cert(certificates(&credential.certificate)?, key).map_err(certificate_error)?
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -207,8 +207,8 @@ async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &se
     let deadline = tokio::time::Instant::now() + AUTHORIZATION_TIMEOUT;
     loop {
         match writer.create(path, body).await {
-            Err(s)
-                if matches!(s.reason, Reason::Unauthorized | Reason::Forbidden)
+            Err(status)
+                if matches!(status.reason, Reason::Unauthorized | Reason::Forbidden)
                     && tokio::time::Instant::now() < deadline =>
             {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -322,12 +322,16 @@ async fn wait_for_certificate(
 /// pending.
 fn signing_outcome(csr: CertificateSigningRequest) -> Option<Result<Vec<u8>>> {
     let status = csr.status.unwrap_or_default();
-    let failure = status.conditions.into_iter().flatten().find(|c| matches!(c.type_.as_str(), "Denied" | "Failed"));
+    let failure = status
+        .conditions
+        .into_iter()
+        .flatten()
+        .find(|condition| matches!(condition.type_.as_str(), "Denied" | "Failed"));
     match (status.certificate, failure) {
         (Some(pem), _) => Some(Ok(pem.0)),
-        (None, Some(c)) => Some(Err(certificate_error(format!(
+        (None, Some(condition)) => Some(Err(certificate_error(format!(
             "the certificate request was refused: {}",
-            c.message.unwrap_or(c.type_)
+            condition.message.unwrap_or(condition.type_)
         )))),
         (None, None) => None,
     }
@@ -376,9 +380,11 @@ impl CertificateManager {
                 .run_until_cancelled(request_client_certificate(self.transport.clone(), &self.node, &*self.ids))
                 .await;
             let Some(result) = result else { return };
-            match result.and_then(|c| self.store.save(&c).and_then(|()| on_renewed(&c)).map(|()| c)) {
-                Ok(c) => {
-                    credential = c;
+            match result
+                .and_then(|renewed| self.store.save(&renewed).and_then(|()| on_renewed(&renewed)).map(|()| renewed))
+            {
+                Ok(renewed) => {
+                    credential = renewed;
                     renew_at = credential.renew_at();
                     CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
                     // The requester may have stopped waiting.
@@ -442,9 +448,9 @@ mod tests {
         let store = CertificateStore::new(dir.path());
         store.save(&credential()).unwrap();
         let file = dir.path().join("node.pem");
-        let good = std::fs::read_to_string(&file).unwrap();
-        for length in [0, good.len() / 4, good.len() / 2, good.len() - 60] {
-            std::fs::write(&file, &good[..length]).unwrap();
+        let pem = std::fs::read_to_string(&file).unwrap();
+        for length in [0, pem.len() / 4, pem.len() / 2, pem.len() - 60] {
+            std::fs::write(&file, &pem[..length]).unwrap();
             let message = store.load().unwrap_err().to_string();
             assert!(message.contains("node.pem is damaged"), "{length}: {message}");
         }
@@ -482,7 +488,7 @@ mod tests {
         let (log, api) = (LogMessages::default(), MemoryApi::default());
         let _guard = tracing::subscriber::set_default(log.clone());
         let transport = Arc::new(api.clone());
-        let requesting =
+        let request_task =
             tokio::spawn(async move { request_client_certificate(transport, "n1", &SystemIdGenerator).await.unwrap() });
         tokio::time::sleep(APPROVAL_WARNING_DELAY * 2).await;
         let requests = Resource::new("certificates.k8s.io", "v1", "certificatesigningrequests");
@@ -493,7 +499,7 @@ mod tests {
         let path = ObjectPath { resource: &requests, namespace: "", name: &name, subresource: "status" };
         let status = json!({ "status": { "certificate": certificate } });
         Writer::new(Arc::new(api), "test", 0).patch(path, MERGE_PATCH, &status).await.unwrap();
-        assert_eq!(requesting.await.unwrap().node(), Some("n1"));
+        assert_eq!(request_task.await.unwrap().node(), Some("n1"));
     }
 
     #[test]
@@ -503,10 +509,10 @@ mod tests {
         let (_, pem) = x509_parser::pem::parse_x509_pem(csr.as_bytes()).unwrap();
         let (_, csr) = <x509_parser::certification_request::X509CertificationRequest as x509_parser::prelude::FromDer<_>>::from_der(&pem.contents).unwrap();
         assert_eq!(csr.certification_request_info.subject.to_string(), "O=system:nodes, CN=system:node:n1");
-        let names = csr.requested_extensions().unwrap().find_map(|extension| match extension {
-            ParsedExtension::SubjectAlternativeName(names) => Some(names.general_names.len()),
+        let alt_name_count = csr.requested_extensions().unwrap().find_map(|extension| match extension {
+            ParsedExtension::SubjectAlternativeName(alt_name_count) => Some(alt_name_count.general_names.len()),
             _ => None,
         });
-        assert_eq!(names, Some(2));
+        assert_eq!(alt_name_count, Some(2));
     }
 }

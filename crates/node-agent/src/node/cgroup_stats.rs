@@ -182,7 +182,7 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     let limits = cgroups.limits(cgroup);
     let throttling = THROTTLING_METRICS.iter().filter(|_| limits.quota.is_some());
     let values = COMMON_METRICS.iter().chain(throttling);
-    let mut all: Vec<ContainerSample> =
+    let mut samples: Vec<ContainerSample> =
         values.filter_map(|(metric, v2, v1)| Some(sample(*metric, files.value(*v2, *v1)?))).collect();
     for (failure_type, v2, v1) in
         [("pgfault", "pgfault", "total_pgfault"), ("pgmajfault", "pgmajfault", "total_pgmajfault")]
@@ -190,22 +190,22 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
         if let Some(value) = files.value(("memory.stat", v2, 1.0), ("memory.stat", v1, 1.0)) {
             let labels =
                 [("failure_type", failure_type), ("scope", "container")].map(|(name, value)| (name, value.to_owned()));
-            all.push(ContainerSample { metric: PAGE_FAULTS, labels: labels.into(), value });
+            samples.push(ContainerSample { metric: PAGE_FAULTS, labels: labels.into(), value });
         }
     }
     if let Some(processes) = files.read("cgroup.procs") {
-        all.push(sample(PROCESSES, processes.lines().count() as f64));
+        samples.push(sample(PROCESSES, processes.lines().count() as f64));
         // As in cAdvisor, 0 means that there is no limit.
-        all.push(sample(MEMORY_LIMIT, limits.memory.unwrap_or(0) as f64));
+        samples.push(sample(MEMORY_LIMIT, limits.memory.unwrap_or(0) as f64));
     }
     if let Some(quota) = limits.quota {
-        all.extend([sample(CPU_QUOTA, quota as f64), sample(CPU_PERIOD_LENGTH, CPU_PERIOD as f64)]);
+        samples.extend([sample(CPU_QUOTA, quota as f64), sample(CPU_PERIOD_LENGTH, CPU_PERIOD as f64)]);
     }
-    all.extend(files.disk(Path::new(BLOCK_DEVICES)));
-    all.extend(
+    samples.extend(files.disk_samples(Path::new(BLOCK_DEVICES)));
+    samples.extend(
         PRESSURE_METRICS.iter().filter_map(|(metric, file, line)| Some(sample(*metric, files.pressure(file, line)?))),
     );
-    all
+    samples
 }
 
 /// The files of a cgroup.
@@ -229,9 +229,9 @@ impl CgroupFiles<'_> {
         Some(number.parse::<f64>().ok()? / divisor)
     }
 
-    /// Returns the samples for each block device. `devices` is the directory that maps device numbers to names.
-    fn disk(&self, devices: &Path) -> Vec<ContainerSample> {
-        let mut all = Vec::new();
+    /// Returns the samples for each block device. `devices_dir` is the directory that maps device numbers to names.
+    fn disk_samples(&self, devices_dir: &Path) -> Vec<ContainerSample> {
+        let mut samples = Vec::new();
         for (metric, key, (file, operation)) in &DISK_METRICS {
             let text = self.read(if self.cgroups.is_version_2() { "io.stat" } else { file }).unwrap_or_default();
             for (device, counters) in text.lines().filter_map(|line| line.split_once(' ')) {
@@ -239,11 +239,11 @@ impl CgroupFiles<'_> {
                 let v2_value = counters.split(' ').find_map(|counter| counter.strip_prefix(key)?.strip_prefix('='));
                 let v1_value = || counters.strip_prefix(operation)?.strip_prefix(' ');
                 let Some(value) = v2_value.or_else(v1_value).and_then(|value| value.parse().ok()) else { continue };
-                let labels = vec![("device", device_path(devices, device))];
-                all.push(ContainerSample { metric: *metric, labels, value });
+                let labels = vec![("device", device_path(devices_dir, device))];
+                samples.push(ContainerSample { metric: *metric, labels, value });
             }
         }
-        all
+        samples
     }
 
     /// Returns the total stall time in seconds, from a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
@@ -255,8 +255,8 @@ impl CgroupFiles<'_> {
 }
 
 /// Returns the path of a block device, or its `major:minor` number if the path is unknown.
-fn device_path(devices: &Path, number: &str) -> String {
-    let link = std::fs::read_link(devices.join(number)).ok();
+fn device_path(devices_dir: &Path, number: &str) -> String {
+    let link = std::fs::read_link(devices_dir.join(number)).ok();
     let name = link.as_deref().and_then(Path::file_name).map(|name| format!("/dev/{}", name.to_string_lossy()));
     name.unwrap_or_else(|| number.to_owned())
 }

@@ -25,11 +25,11 @@ pub struct NodeHealth {
 /// Returns the node's conditions, given its `old` status. The heartbeat time is `now`. A condition's transition time
 /// only changes when its `status` changes.
 pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
-    let network = match &health.runtime_network_error {
+    let network_error = match &health.runtime_network_error {
         _ if !health.network_ready => Some("waiting for the pod network"),
-        unmet => unmet.as_deref(),
+        reported_error => reported_error.as_deref(),
     };
-    let ready = match (&health.runtime_error, network) {
+    let ready = match (&health.runtime_error, network_error) {
         _ if health.shutting_down => ("False", "KubeletNotReady", "node is shutting down".to_owned()),
         (Some(error), _) => ("False", "KubeletNotReady", error.clone()),
         (None, Some(error)) => ("False", "KubeletNotReady", format!("container runtime network not ready: {error}")),
@@ -38,13 +38,15 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
             ("True", "KubeletReady", format!("kubelet is posting ready status{warning}"))
         }
     };
-    let pressure =
-        |condition_type: &'static str, resource: Pressure, good: (&'static str, &str), bad: (&'static str, &str)| {
-            let (status, (reason, message)) =
-                if health.pressures.contains(&resource) { ("True", bad) } else { ("False", good) };
-            (condition_type, (status, reason, message.to_owned()))
-        };
-    let all = [
+    let pressure = |condition_type: &'static str,
+                    resource: Pressure,
+                    without_pressure: (&'static str, &str),
+                    with_pressure: (&'static str, &str)| {
+        let (status, (reason, message)) =
+            if health.pressures.contains(&resource) { ("True", with_pressure) } else { ("False", without_pressure) };
+        (condition_type, (status, reason, message.to_owned()))
+    };
+    let kubelet_conditions = [
         pressure(
             "MemoryPressure",
             Pressure::Memory,
@@ -67,16 +69,18 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
     ];
     let existing: Vec<Value> = old.get("conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let find = |condition_type: &str| existing.iter().find(|c| c["type"] == condition_type);
-    let stamp = time::rfc3339(now);
-    let updated = all.iter().map(|(condition_type, (status, reason, message))| {
-        let since = find(condition_type).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
+    let timestamp = time::rfc3339(now);
+    let updated = kubelet_conditions.iter().map(|(condition_type, (status, reason, message))| {
+        let transition_time = find(condition_type).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
         json!({
             "type": condition_type, "status": status, "reason": reason, "message": message,
-            "lastHeartbeatTime": stamp, "lastTransitionTime": since.unwrap_or_else(|| stamp.clone().into()),
+            "lastHeartbeatTime": timestamp, "lastTransitionTime": transition_time.unwrap_or_else(|| timestamp.clone().into()),
         })
     });
-    let others =
-        existing.iter().filter(|c| !all.iter().any(|(condition_type, _)| c["type"] == *condition_type)).cloned();
+    let others = existing
+        .iter()
+        .filter(|c| !kubelet_conditions.iter().any(|(condition_type, _)| c["type"] == *condition_type))
+        .cloned();
     others.chain(updated).collect()
 }
 
@@ -84,8 +88,8 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
 mod tests {
     use super::*;
 
-    fn ready(v: &Value) -> &Value {
-        v.as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap()
+    fn ready_condition(conditions: &Value) -> &Value {
+        conditions.as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap()
     }
 
     #[test]
@@ -106,33 +110,33 @@ mod tests {
     fn ready_condition_includes_the_warning() {
         let health = NodeHealth { network_ready: true, warning: Some("no memory limits"), ..NodeHealth::default() };
         let result = conditions(&json!({}), &health, Timestamp::UNIX_EPOCH);
-        assert_eq!(ready(&result)["status"], "True");
-        assert_eq!(ready(&result)["message"], "kubelet is posting ready status. WARNING: no memory limits");
+        assert_eq!(ready_condition(&result)["status"], "True");
+        assert_eq!(ready_condition(&result)["message"], "kubelet is posting ready status. WARNING: no memory limits");
     }
 
     #[test]
     fn a_node_is_ready_once_its_runtime_and_network_are_ready() {
         let at = |s| Timestamp::from_second(s).unwrap();
         let first = conditions(&json!({}), &NodeHealth { network_ready: false, ..NodeHealth::default() }, at(0));
-        assert_eq!(ready(&first)["status"], "False");
+        assert_eq!(ready_condition(&first)["status"], "False");
         let old = json!({ "conditions": first });
         let second = conditions(&old, &NodeHealth { network_ready: true, ..NodeHealth::default() }, at(5));
         assert_eq!(
-            (&ready(&second)["status"], &ready(&second)["lastTransitionTime"]),
+            (&ready_condition(&second)["status"], &ready_condition(&second)["lastTransitionTime"]),
             (&json!("True"), &json!("1970-01-01T00:00:05Z"))
         );
         let old = json!({ "conditions": second });
         let third = conditions(&old, &NodeHealth { network_ready: true, ..NodeHealth::default() }, at(9));
-        assert_eq!(ready(&third)["lastTransitionTime"], "1970-01-01T00:00:05Z");
-        assert_eq!(ready(&third)["lastHeartbeatTime"], "1970-01-01T00:00:09Z");
+        assert_eq!(ready_condition(&third)["lastTransitionTime"], "1970-01-01T00:00:05Z");
+        assert_eq!(ready_condition(&third)["lastHeartbeatTime"], "1970-01-01T00:00:09Z");
         let network_error = Some("NetworkReady=false reason:NetworkPluginNotReady message:no plugin".to_owned());
         let no_network = conditions(
             &old,
             &NodeHealth { network_ready: true, runtime_network_error: network_error, ..NodeHealth::default() },
             at(9),
         );
-        assert_eq!(ready(&no_network)["status"], "False");
-        let message = ready(&no_network)["message"].as_str().unwrap();
+        assert_eq!(ready_condition(&no_network)["status"], "False");
+        let message = ready_condition(&no_network)["message"].as_str().unwrap();
         assert!(message.starts_with("container runtime network not ready: NetworkReady=false"), "{message}");
     }
 }

@@ -27,17 +27,17 @@ impl NodeState {
     /// Returns the reason for each event to record when this state changes to `after`. There is no event for a node
     /// that stops responding, because the node controller reports that.
     fn event_reasons(self, after: Self) -> impl Iterator<Item = &'static str> {
-        let ready = match (self.ready, after.ready) {
+        let ready_reason = match (self.ready, after.ready) {
             (Some(false) | None, Some(true)) => Some("NodeReady"),
             (Some(true), Some(false)) => Some("NodeNotReady"),
             _ => None,
         };
-        let cordoned = match (self.cordoned, after.cordoned) {
+        let cordon_reason = match (self.cordoned, after.cordoned) {
             (false, true) => Some("NodeNotSchedulable"),
             (true, false) => Some("NodeSchedulable"),
             _ => None,
         };
-        ready.into_iter().chain(cordoned)
+        ready_reason.into_iter().chain(cordon_reason)
     }
 }
 

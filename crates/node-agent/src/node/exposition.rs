@@ -204,10 +204,10 @@ pub(super) fn cadvisor_metrics(
     out.add(cadvisor::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
     let now = Some(usage.time);
-    let node = cadvisor_labels("/", "", "", [""; 3]);
-    out.add(cadvisor::CPU, &with_label(&node, "cpu", "total"), usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
-    out.add(cadvisor::MEMORY_USAGE, &node, usage.memory_bytes as f64, now);
-    out.add(cadvisor::WORKING_SET, &node, usage.working_set_bytes as f64, now);
+    let node_labels = cadvisor_labels("/", "", "", [""; 3]);
+    out.add(cadvisor::CPU, &with_label(&node_labels, "cpu", "total"), usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
+    out.add(cadvisor::MEMORY_USAGE, &node_labels, usage.memory_bytes as f64, now);
+    out.add(cadvisor::WORKING_SET, &node_labels, usage.working_set_bytes as f64, now);
     out.add(cadvisor::MACHINE_CPUS, &[], usage.cpus as f64, None);
     out.add(cadvisor::MACHINE_MEMORY, &[], usage.total_memory_bytes as f64, None);
     let sandboxes_by_id: HashMap<&str, &SandboxUsage> = sandboxes.iter().map(|s| (s.id.as_str(), s)).collect();

@@ -103,8 +103,8 @@ impl Housekeeper {
             shortages = self.find_shortages();
         }
         state.pressure_history.record(&shortages, now);
-        let active = state.pressure_history.active_pressures(now);
-        self.pressures.send_if_modified(|p| std::mem::replace(p, active.clone()) != active);
+        let active_pressures = state.pressure_history.active_pressures(now);
+        self.pressures.send_if_modified(|p| std::mem::replace(p, active_pressures.clone()) != active_pressures);
         log_failure("enforce ephemeral storage limits", self.enforce_disk_limits().await);
         if let Some(shortage) = shortages.first() {
             log_failure("evict a pod", self.evict_pod(shortage).await);
@@ -119,8 +119,8 @@ impl Housekeeper {
     fn set_qos_shares(&self) -> Result<()> {
         let pods = self.active_pods();
         let burstable = pods.iter().filter(|p| resources::qos_class(p) == QosClass::Burstable);
-        let requested: i64 = burstable.map(|p| resources::pod_requests(p).0).sum();
-        for (qos, millicores) in [(QosClass::Burstable, requested), (QosClass::BestEffort, 0)] {
+        let burstable_millicores: i64 = burstable.map(|p| resources::pod_requests(p).0).sum();
+        for (qos, millicores) in [(QosClass::Burstable, burstable_millicores), (QosClass::BestEffort, 0)] {
             let limits = Limits { shares: Some(cgroup::cpu_shares(millicores)), ..Limits::default() };
             self.cgroups.ensure(&self.cgroups.qos_cgroup(qos), &limits)?;
         }
@@ -142,8 +142,8 @@ impl Housekeeper {
         in_use.extend(archive_dir::imported_images(&self.paths.imported_images()));
         state.last_used.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
-        let needed = if under_pressure { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
-        for image in gc::select_images(&images, &in_use, &state.last_used, needed, now) {
+        let needed_bytes = if under_pressure { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
+        for image in gc::select_images(&images, &in_use, &state.last_used, needed_bytes, now) {
             tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
             match self.runtime.remove_image(&image.id).await {
                 Err(e) if e.is_unavailable() => return Err(e),
@@ -161,13 +161,13 @@ impl Housekeeper {
         let items = self.pods.list();
         let ended = items.iter().filter_map(|i| i.object.deserialize::<Pod>().ok()).filter(has_ended);
         let ended = ended.filter(|pod| spec::static_uid(pod).is_none()).filter_map(|pod| pod.metadata.uid).collect();
-        let removed = remove_ended_containers(&*self.runtime, &ended).await?;
-        for uid in &removed {
+        let cleaned_uids = remove_ended_containers(&*self.runtime, &ended).await?;
+        for uid in &cleaned_uids {
             if let Err(error) = self.paths.remove_logs(uid) {
                 tracing::warn!(uid, %error, "cannot remove the logs of an ended pod");
             }
         }
-        if !removed.is_empty() {
+        if !cleaned_uids.is_empty() {
             tokio::time::sleep(CLEANUP_DELAY).await;
         }
         Ok(())
@@ -215,12 +215,12 @@ impl Housekeeper {
     /// Evicts the pods that exceed their ephemeral storage limits.
     async fn enforce_disk_limits(&self) -> Result<()> {
         let is_limited = |pod: &Pod| !spec::is_critical(pod) && evict::has_disk_limits(pod);
-        let limited: Vec<Pod> = self.active_pods().into_iter().filter(is_limited).collect();
-        if limited.is_empty() {
+        let limited_pods: Vec<Pod> = self.active_pods().into_iter().filter(is_limited).collect();
+        if limited_pods.is_empty() {
             return Ok(());
         }
         let summary = self.stats.summary().await?;
-        for pod in limited {
+        for pod in limited_pods {
             let paths = self.paths.clone();
             let (pod_copy, stats) = (pod.clone(), pod_stats(&summary, &pod).cloned().unwrap_or_default());
             let used = tokio::task::spawn_blocking(move || disk_usage(&paths, &pod_copy, &stats)).await;
@@ -245,7 +245,7 @@ fn has_ended(pod: &Pod) -> bool {
 
 /// Removes the exited containers of these pods. Returns the UIDs of the pods for which a container was removed.
 async fn remove_ended_containers(runtime: &dyn Runtime, pods: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let mut removed = BTreeSet::new();
+    let mut cleaned_uids = BTreeSet::new();
     for container in runtime.containers(None).await? {
         let Some(uid) = container.labels.get(POD_UID).filter(|uid| pods.contains(*uid)) else { continue };
         if container.state() != pb::ContainerState::ContainerExited {
@@ -256,11 +256,11 @@ async fn remove_ended_containers(runtime: &dyn Runtime, pods: &BTreeSet<String>)
             // A container that cannot be removed must not prevent evictions.
             Err(error) => tracing::warn!(container = container.id, %error, "cannot remove an ended container"),
             Ok(()) => {
-                removed.insert(uid.clone());
+                cleaned_uids.insert(uid.clone());
             }
         }
     }
-    Ok(removed)
+    Ok(cleaned_uids)
 }
 
 fn pod_stats<'a>(summary: &'a Value, pod: &Pod) -> Option<&'a Value> {
@@ -270,8 +270,8 @@ fn pod_stats<'a>(summary: &'a Value, pod: &Pod) -> Option<&'a Value> {
 
 fn container_stat(pod_summary: &Value, name: &str, pointer: &str) -> i64 {
     let containers = pod_summary["containers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let found = containers.iter().find(|c| c["name"] == name);
-    found.and_then(|c| c.pointer(pointer)?.as_i64()).unwrap_or(0)
+    let container = containers.iter().find(|c| c["name"] == name);
+    container.and_then(|c| c.pointer(pointer)?.as_i64()).unwrap_or(0)
 }
 
 /// Describes a pod as a candidate for eviction, with its usage of the resource that `signal` measures. `pod_summary` is
@@ -285,22 +285,22 @@ fn eviction_candidate(
 ) -> EvictionCandidate {
     let spec = pod.spec.clone().unwrap_or_default();
     let requested = |name: &str, resource: &str| {
-        let found = spec::find(&spec, name).and_then(|(c, _)| resources::request(&c, resource));
-        found.map_or(0, |q| q.value())
+        let quantity = spec::find(&spec, name).and_then(|(c, _)| resources::request(&c, resource));
+        quantity.map_or(0, |q| q.value())
     };
-    let measured = |pointer: &str| {
+    let container_usage = |pointer: &str| {
         let usage_of = |name: &str| (name.to_owned(), container_stat(pod_summary, name, pointer));
         spec::non_ephemeral(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
     };
     let mut other_usage = 0;
     let (used, resource) = match signal {
-        Signal::Memory => (measured("/memory/workingSetBytes"), "memory"),
+        Signal::Memory => (container_usage("/memory/workingSetBytes"), "memory"),
         Signal::NodeFs | Signal::ImageFs => {
             let used = disk_usage(paths, pod, pod_summary);
             other_usage = used.volumes.values().sum();
             (used.containers, "ephemeral-storage")
         }
-        Signal::NodeFsInodes | Signal::ImageFsInodes => (measured("/rootfs/inodesUsed"), ""),
+        Signal::NodeFsInodes | Signal::ImageFsInodes => (container_usage("/rootfs/inodesUsed"), ""),
         Signal::Pids => {
             let cgroup = cgroups.pod_cgroup(resources::qos_class(pod), pod.metadata.uid.as_deref().unwrap_or_default());
             other_usage = i64::try_from(cgroups.processes_in(&cgroup).len()).unwrap_or(i64::MAX);
@@ -337,8 +337,8 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
     }
     let read_number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
     let task_count = std::fs::read_to_string("/proc/loadavg").ok().and_then(|t| {
-        let (_, all) = t.split_whitespace().nth(3)?.split_once('/')?;
-        all.parse::<i64>().ok()
+        let (_, total) = t.split_whitespace().nth(3)?.split_once('/')?;
+        total.parse::<i64>().ok()
     });
     if let (Some(limit), Some(task_count)) = (read_number("/proc/sys/kernel/pid_max"), task_count) {
         observations.insert(Signal::Pids, SignalObservation { available: limit - task_count, capacity: limit });
@@ -352,9 +352,10 @@ fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
     let mut used = DiskUsage::default();
     let (namespace, name, uid) = crate::pods::config::identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    for (c, _) in spec::non_ephemeral(&spec) {
-        let logs = directory_size(&paths.pod_logs(namespace, name, uid).join(&c.name));
-        used.containers.insert(c.name.clone(), container_stat(pod_summary, &c.name, "/rootfs/usedBytes") + logs);
+    for (container, _) in spec::non_ephemeral(&spec) {
+        let logs = directory_size(&paths.pod_logs(namespace, name, uid).join(&container.name));
+        used.containers
+            .insert(container.name.clone(), container_stat(pod_summary, &container.name, "/rootfs/usedBytes") + logs);
     }
     for volume in spec.volumes.iter().flatten() {
         if volume.empty_dir.as_ref().is_some_and(|e| e.medium.as_deref().unwrap_or_default().is_empty()) {
@@ -379,8 +380,8 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     /// The unit of `st_blocks`.
     const BLOCK_SIZE: u64 = 512;
     let Ok(device) = std::fs::metadata(dir).map(|meta| meta.dev()) else { return 0 };
-    let (mut total, mut todo, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
-    while let Some(current) = todo.pop() {
+    let (mut total, mut pending_dirs, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
+    while let Some(current) = pending_dirs.pop() {
         for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
             // Skip excluded entries before calling `stat`, which blocks on a mount whose file server is unresponsive.
             if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
@@ -392,7 +393,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
             }
             total += meta.blocks() * BLOCK_SIZE;
             if meta.is_dir() {
-                todo.push(entry.path());
+                pending_dirs.push(entry.path());
             }
         }
     }
@@ -433,13 +434,13 @@ mod tests {
     fn mounted_volumes_do_not_count_towards_the_pods_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let (volume, inside) = (dir.path().join("volume"), paths.pod("u").join("volumes/v/inside"));
+        let (volume, nested_mount) = (dir.path().join("volume"), paths.pod("u").join("volumes/v/inside"));
         std::fs::create_dir_all(volume.join("data")).unwrap();
         std::fs::write(volume.join("data/f"), vec![1; 1_000_000]).unwrap();
         sub_path::bind(&volume, "data", &paths.sub_paths("u").join("v/main/0")).unwrap();
-        std::fs::create_dir_all(&inside).unwrap();
-        mount(Some("tmpfs"), &inside, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
-        std::fs::write(inside.join("f"), vec![1; 1_000_000]).unwrap();
+        std::fs::create_dir_all(&nested_mount).unwrap();
+        mount(Some("tmpfs"), &nested_mount, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        std::fs::write(nested_mount.join("f"), vec![1; 1_000_000]).unwrap();
         let spec = json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}]});
         let pod = serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
         let used = disk_usage(&paths, &pod, &Value::Null);

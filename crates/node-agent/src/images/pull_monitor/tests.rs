@@ -51,9 +51,9 @@ fn keyring() -> Keyring {
 #[tokio::test(start_paused = true)]
 async fn pull_fails_if_the_registry_never_responds() {
     let pulls = Arc::new(AtomicI64::new(0));
-    let count = pulls.clone();
+    let counter = pulls.clone();
     let (channel, _dir) = serve(move |call| {
-        count.fetch_add(i64::from(call.ends_with("/PullImage")), SeqCst);
+        counter.fetch_add(i64::from(call.ends_with("/PullImage")), SeqCst);
         silent_registry(call)
     });
     let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
@@ -66,11 +66,11 @@ async fn pull_fails_if_the_registry_never_responds() {
         PullRequest { pod: "u", image: "a.b/c:1", policy: PullPolicy::Always, notify: &notify, keyring: &keyring };
     let expected = "failed to pull image \"a.b/c:1\": the registry has sent no data for 10 minutes";
     for (attempt, backoff) in [(1, 10), (2, 20)] {
-        let errors = RUNTIME_OPERATIONS.errors("pull_image");
+        let errors_before = RUNTIME_OPERATIONS.errors("pull_image");
         assert_eq!(puller.ensure(request).await, ImageReadiness::Pulling { started: true });
         notify.notified().await;
         assert_eq!(pulls.load(SeqCst), attempt, "the other credential is not tried");
-        assert!(RUNTIME_OPERATIONS.errors("pull_image") > errors, "the metrics count the failure");
+        assert!(RUNTIME_OPERATIONS.errors("pull_image") > errors_before, "the metrics count the failure");
         let retry_at = Some(clock.now() + SignedDuration::from_secs(backoff));
         let failed = ImageReadiness::Waiting { reason: "ErrImagePull", message: expected.into(), retry_at };
         assert_eq!(puller.ensure(request).await, failed);
@@ -120,8 +120,8 @@ async fn a_stall_is_detected_while_another_pull_makes_progress() {
 
 #[test]
 fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
-    let sizes = |all: &[&str]| all.iter().map(|name| ((*name).to_owned(), 1)).collect();
-    let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+    let sizes = |all_pulls: &[&str]| all_pulls.iter().map(|name| ((*name).to_owned(), 1)).collect();
+    let names = |all_pulls: &[&str]| all_pulls.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
     for (leased, referenced, downloads, layers) in [
         // The registry has not responded yet.
         (&[][..], &[][..], &[][..], &[][..]),
@@ -131,12 +131,12 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
         // Everything has been downloaded. Another pull may unpack a layer of this image.
         (&["m", "c"], &["c"], &[], &["extract-1", "extract-2"]),
     ] {
-        let all = PullActivity {
+        let all_pulls = PullActivity {
             downloads: sizes(&["layer-a", "layer-b"]),
             layers: sizes(&["extract-1", "extract-2"]),
             ..Default::default()
         };
-        let activity = all.filter_for_pull(names(leased), &names(referenced));
+        let activity = all_pulls.filter_for_pull(names(leased), &names(referenced));
         assert_eq!((activity.downloads, activity.layers), (sizes(downloads), sizes(layers)), "{leased:?}");
     }
 }

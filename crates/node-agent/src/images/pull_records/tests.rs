@@ -78,8 +78,8 @@ fn image_from_an_interrupted_pull_is_not_preloaded() {
     open(dir.path()).start_pull("r.x/both:1@sha256:00").unwrap();
     let records = open(dir.path());
     assert!(!records.allows(IMAGE, "id", &[], at(0)), "the agent died during the pull");
-    let both = pb::Image { repo_digests: vec!["r.x/both@sha256:00".into()], ..image("both", "r.x/both:2") };
-    records.reconcile(&[image("id", IMAGE), both], at(1));
+    let tag_and_digest = pb::Image { repo_digests: vec!["r.x/both@sha256:00".into()], ..image("both", "r.x/both:2") };
+    records.reconcile(&[image("id", IMAGE), tag_and_digest], at(1));
     assert!(files(&records.pulling).is_empty());
     assert!(
         !records.allows("r.x/team/app@sha256:00", "id", &[secret("a", "1")], at(2)),
