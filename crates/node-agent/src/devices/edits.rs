@@ -140,11 +140,11 @@ mod tests {
         };
         let mut edits = ContainerEdits::from_response(response("first"), &paths);
         edits.merge(ContainerEdits::from_response(response("second"), &paths));
-        let container_env = cri::KeyValue { key: "A".into(), value: "own".into() };
+        let container_env = cri::KeyValue { key: "A".into(), value: "container".into() };
         let mut config = cri::ContainerConfig { envs: vec![container_env], ..cri::ContainerConfig::default() };
         edits.apply(&mut config);
         let env: Vec<&[u8]> = config.envs.iter().map(|e| &*e.value).collect();
-        assert_eq!(env, [b"first".as_slice(), b"own"], "the container's own value is the last one");
+        assert_eq!(env, [b"first".as_slice(), b"container"], "the container's own value is the last one");
         let mounts: Vec<&str> = config.mounts.iter().map(|m| m.host_path.as_str()).collect();
         assert_eq!(mounts, ["/d/k/first"], "the path is mapped to the real kubelet directory");
         let devices: Vec<&str> = config.devices.iter().map(|d| d.container_path.as_str()).collect();

@@ -104,7 +104,7 @@ impl Keyring {
     /// Returns the credentials that match an image, most specific first. `image` must be a full reference.
     pub fn for_image(&self, image: &str) -> Vec<PullCredential> {
         let mut entries: Vec<&(String, PullCredential)> =
-            self.entries.iter().filter(|(s, _)| matches_image(s, image)).collect();
+            self.entries.iter().filter(|(scope, _)| matches_image(scope, image)).collect();
         entries.sort_by_key(|(scope, _)| std::cmp::Reverse(scope.len()));
         entries.into_iter().map(|(_, credential)| credential.clone()).collect()
     }

@@ -72,7 +72,7 @@ pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
     if used > percent_of_disk(high) { used - percent_of_disk(low) } else { 0 }
 }
 
-/// Returns the images to remove, in order, to free `needed_bytes` bytes. If that many bytes cannot be freed, returns all
+/// Returns the images to remove, in order, to free `needed_bytes`. If that many bytes cannot be freed, returns all
 /// images that may be removed.
 pub fn select_images<'a>(
     images: &'a [pb::Image],
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn an_image_in_a_pods_spec_is_in_use() {
         let digest = format!("sha256:{}", "ab".repeat(32));
-        let containers = ["r.x/waits:1".to_owned(), format!("r.x/digest:1@{digest}")];
+        let containers = ["r.x/tagged:1".to_owned(), format!("r.x/digest:1@{digest}")];
         let containers = containers.map(|image| serde_json::json!({"name": "c", "image": image}));
         let pod = serde_json::json!({"metadata": {}, "spec": {
             "containers": containers, "initContainers": [{"name": "i", "image": "r.x/init:1"}],
@@ -173,7 +173,7 @@ mod tests {
         let in_use: BTreeSet<String> = pod_images(&serde_json::from_value(pod).unwrap()).into_iter().collect();
         let with_digest =
             pb::Image { id: "digest".into(), repo_digests: vec![format!("r.x/digest@{digest}")], ..Default::default() };
-        let images = [image("volume", 10), image("waits", 10), image("init", 10), image("other", 10), with_digest];
+        let images = [image("volume", 10), image("tagged", 10), image("init", 10), image("other", 10), with_digest];
         let mut last_used = LastUsed::default();
         last_used.update(&images, &BTreeSet::new(), at(0));
         let chosen: Vec<_> =

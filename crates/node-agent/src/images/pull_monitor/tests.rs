@@ -104,13 +104,13 @@ async fn a_stall_is_detected_while_another_pull_makes_progress() {
     let count = checks.clone();
     let (channel, _dir) = serve(move |call| match call {
         "/containerd.services.leases.v1.Leases/ListResources" => {
-            let resource = leases::Resource { id: "layer-sha256:own".into(), r#type: "ingests".into() };
+            let resource = leases::Resource { id: "layer-sha256:stalled".into(), r#type: "ingests".into() };
             message(&leases::ListResourcesResponse { resources: vec![resource] })
         }
         "/containerd.services.content.v1.Content/ListStatuses" => {
             let status = |name: &str, offset| content::Status { r#ref: name.into(), offset };
             let other = status("layer-sha256:other", count.fetch_add(1, SeqCst).min(100));
-            message(&content::ListStatusesResponse { statuses: vec![status("layer-sha256:own", 5), other] })
+            message(&content::ListStatusesResponse { statuses: vec![status("layer-sha256:stalled", 5), other] })
         }
         _ => silent_registry(call),
     });
