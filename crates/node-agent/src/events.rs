@@ -46,14 +46,16 @@ impl EventRecorder {
     }
     /// Records an event of type `Normal`.
     pub fn normal(&self, object: &InvolvedObject, reason: &str, message: String) {
-        self.record(object, false, reason, message);
+        let warning = false;
+        self.record(object, warning, reason, message);
     }
     /// Records an event of type `Warning`.
     pub fn warn(&self, object: &InvolvedObject, reason: &str, message: String) {
-        self.record(object, true, reason, message);
+        let warning = true;
+        self.record(object, warning, reason, message);
     }
     fn record(&self, object: &InvolvedObject, warning: bool, reason: &str, message: String) {
-        tracing::debug!(%object, warning, reason, message, "event");
+        tracing::debug!(subject = %object, warning, reason, message, "event");
         if let Some(recorder) = &self.0 {
             recorder.record(EventRecord {
                 involved_object: object_reference(object),

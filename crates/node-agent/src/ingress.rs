@@ -22,8 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The initial and maximum delay after a failed token request.
-const TOKEN_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The initial delay after a failed token request.
+const MIN_TOKEN_BACKOFF: Duration = Duration::from_secs(1);
+/// The maximum delay after a failed token request.
+const MAX_TOKEN_BACKOFF: Duration = Duration::from_secs(60);
 /// The lifetime of a token, in seconds.
 const TOKEN_LIFETIME: i64 = 3600;
 
@@ -109,21 +111,21 @@ impl IngressRunner {
     /// Requests a token, retrying until a request succeeds. Requests fail while Ingress is disabled in the cluster,
     /// because the service account does not exist then.
     async fn request_token_with_retry(&self) -> Token {
-        let mut backoff = TOKEN_BACKOFF.0;
+        let mut backoff = MIN_TOKEN_BACKOFF;
         loop {
             match self.request_token().await {
                 Ok(token) => return token,
                 Err(e) => tracing::debug!(error = %e, "cannot get a token for the Ingress proxy"),
             }
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(TOKEN_BACKOFF.1);
+            backoff = (backoff * 2).min(MAX_TOKEN_BACKOFF);
         }
     }
 
     async fn renew_token(&self, proxy_api: &ApiConnection, mut token: Token) {
         loop {
             let remaining = token.refresh_at.duration_since(self.clock.now());
-            tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default().max(TOKEN_BACKOFF.0)).await;
+            tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default().max(MIN_TOKEN_BACKOFF)).await;
             token = self.request_token_with_retry().await;
             if let Err(e) = proxy_api.set_bearer_token(&token.text) {
                 tracing::error!(error = %e, "cannot replace the Ingress proxy's token");

@@ -19,6 +19,7 @@ pub(crate) fn read_mount_table() -> Result<String> {
 pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
     let dirs: Vec<PathBuf> = dirs.iter().map(|dir| resolve(dir)).collect();
     let table = read_mount_table()?;
+    // The mount point is the fifth field of each line.
     let points = table.lines().filter_map(|l| l.split(' ').nth(4)).map(|p| PathBuf::from(unescape(p)));
     let mut matching_points: Vec<PathBuf> = points.filter(|p| dirs.iter().any(|d| p.starts_with(d))).collect();
     // The table lists mounts in the order in which they were made. Later ones must be unmounted first.

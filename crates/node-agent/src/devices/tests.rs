@@ -364,6 +364,7 @@ async fn socket_path_is_accepted_as_the_request_authority() {
     let node = TestNode::start(&dir);
     node.wait_until_ready().await;
     let mut connection = UnixStream::connect(node.paths.device_plugins().join("kubelet.sock")).await.unwrap();
+    // The numbers are indexes into the HPACK static table. 0x83 is `:method: POST`, and 0x86 is `:scheme: http`.
     let headers = [
         vec![0x83, 0x86],
         header(4, "/v1beta1.Registration/Register"),
@@ -375,6 +376,7 @@ async fn socket_path_is_accepted_as_the_request_authority() {
     let mut settings = frame(4, 0, &[]);
     // SETTINGS frames are sent on stream 0.
     settings[8] = 0;
+    // A HEADERS frame with END_HEADERS, then a DATA frame with END_STREAM that contains an empty gRPC message.
     let request = [frame(1, 0x4, &headers.concat()), frame(0, 0x1, &[0; 5])].concat();
     connection.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &request].concat()).await.unwrap();
     let frame_type = loop {
@@ -382,8 +384,9 @@ async fn socket_path_is_accepted_as_the_request_authority() {
         connection.read_exact(&mut frame_header).await.unwrap();
         let length = u32::from_be_bytes([0, frame_header[0], frame_header[1], frame_header[2]]);
         connection.read_exact(&mut vec![0; usize::try_from(length).unwrap()]).await.unwrap();
-        if frame_header[8] == 1 {
-            break frame_header[3];
+        let (frame_type, stream_id) = (frame_header[3], frame_header[8]);
+        if stream_id == 1 {
+            break frame_type;
         }
     };
     // The response on stream 1 is a HEADERS frame (type 1), not RST_STREAM.

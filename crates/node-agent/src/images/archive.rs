@@ -15,6 +15,10 @@ const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 /// The size limit for manifests, indexes and configurations, in bytes.
 const MAX_JSON_SIZE: u64 = 8 << 20;
+/// The maximum nesting depth of indexes and manifests. Deeper references are not followed.
+const MAX_MANIFEST_DEPTH: usize = 4;
+/// The first bytes of a gzip file.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The location of a blob's bytes.
 #[derive(Debug, Clone)]
@@ -70,7 +74,7 @@ impl Blob {
     }
     fn is_gzip(&self) -> std::io::Result<bool> {
         let mut magic = [0; 2];
-        Ok(self.size > 2 && self.open()?.read_exact(&mut magic).is_ok() && magic == [0x1f, 0x8b])
+        Ok(self.size > 2 && self.open()?.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC)
     }
 }
 
@@ -177,7 +181,7 @@ impl ImageArchive {
         };
         let mut references = Vec::new();
         let is_manifest = descriptor.media_type.contains("manifest") || descriptor.media_type.contains("index");
-        if is_manifest && depth < 4 {
+        if is_manifest && depth < MAX_MANIFEST_DEPTH {
             let json = blob.json().map_err(|e| archive_error(&descriptor.digest, e))?;
             for (label, child) in children(&json) {
                 self.visit(&child, depth + 1, nodes)?;
@@ -286,7 +290,7 @@ fn read_directory(root: &Path) -> std::io::Result<Files> {
 fn read_tar(path: &Path, scratch: &Path) -> std::io::Result<Files> {
     let mut magic = [0; 2];
     std::fs::File::open(path)?.read_exact(&mut magic)?;
-    let tar_path = if magic == [0x1f, 0x8b] {
+    let tar_path = if magic == GZIP_MAGIC {
         let mut out = std::fs::File::create(scratch)?;
         std::io::copy(&mut flate2::read::MultiGzDecoder::new(std::fs::File::open(path)?), &mut out)?;
         scratch
@@ -443,7 +447,7 @@ mod tests {
         for (digest, blob) in &original.blobs {
             let mut bytes = Vec::new();
             blob.open().unwrap().read_to_end(&mut bytes).unwrap();
-            files.push((format!("blobs/sha256/{}", &digest[7..]), bytes));
+            files.push((format!("blobs/sha256/{}", digest.trim_start_matches("sha256:")), bytes));
         }
         let index = json!({ "manifests": [{ "mediaType": root.media_type, "digest": root.digest, "size": root.size,
             "annotations": { "org.opencontainers.image.ref.name": name } }] });

@@ -20,6 +20,8 @@ use tonic::{Code, Request, Status};
 const MANAGED_LABEL: (&str, &str) = ("io.cri-containerd.image", "managed");
 /// The number of bytes sent in one write request. containerd accepts messages of up to 16 MiB.
 const CHUNK_SIZE: usize = 1 << 20;
+/// The lease ID for a request that needs no lease.
+const NO_LEASE: &str = "";
 
 /// Imports images through containerd's native API.
 #[derive(Debug, Clone)]
@@ -41,7 +43,7 @@ impl Importer {
     pub async fn import(&self, archive: &ImageArchive, runtime: &dyn Runtime, lease: &str) -> Result<Vec<String>> {
         let lease = self.create_lease(lease).await?;
         let result = self.import_with_lease(archive, &lease).await;
-        let request = self.request(leases::DeleteRequest { id: lease.clone(), sync: false }, "");
+        let request = self.request(leases::DeleteRequest { id: lease.clone(), sync: false }, NO_LEASE);
         let release_result = self.leases_client().delete(request).await.map_err(Error::runtime("DeleteLease"));
         let names = result?;
         release_result?;
@@ -82,7 +84,7 @@ impl Importer {
     /// Creates the lease that protects written blobs from garbage collection. A lease left behind by an interrupted
     /// import is reused.
     async fn create_lease(&self, id: &str) -> Result<String> {
-        let request = self.request(leases::CreateRequest { id: id.into(), labels: HashMap::new() }, "");
+        let request = self.request(leases::CreateRequest { id: id.into(), labels: HashMap::new() }, NO_LEASE);
         match self.leases_client().create(request).await {
             Ok(_) => Ok(id.into()),
             Err(status) if status.code() == Code::AlreadyExists => Ok(id.into()),

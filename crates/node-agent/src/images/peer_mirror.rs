@@ -91,7 +91,10 @@ impl PeerMirror {
             Arc::new((prefix, BlobFinder { peers, next_index: AtomicUsize::new(0), failed_nodes: Mutex::default() }));
         let handler = move |request| {
             let shared = shared.clone();
-            async move { handle_request(&request, &shared.0, &shared.1).await }
+            async move {
+                let (prefix, finder) = &*shared;
+                handle_request(&request, prefix, finder).await
+            }
         };
         self.server.serve(handler, cancel).await;
     }

@@ -235,7 +235,8 @@ impl ImagePuller {
             }
             Some(PullState::Failed { message, at, backoff, reported }) if now < *at + *backoff => {
                 let retry_at = Some(*at + *backoff);
-                if std::mem::replace(reported, true) {
+                let was_reported = std::mem::replace(reported, true);
+                if was_reported {
                     let message = format!("Back-off pulling image {image:?}: ErrImagePull: {message}");
                     return ImageReadiness::Waiting { reason: "ImagePullBackOff", message, retry_at };
                 }

@@ -62,6 +62,7 @@ impl PullActivity {
     /// `referenced` holds the digests that the pull's manifests refer to. A layer that is shared with another image
     /// counts even if another pull downloads or unpacks it.
     fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
+        // containerd names a download `TYPE-DIGEST`, for example `layer-sha256:...`.
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
         if !self.downloads.is_empty() || referenced.is_empty() {

@@ -510,7 +510,7 @@ mod tests {
         let (_, csr) = <x509_parser::certification_request::X509CertificationRequest as x509_parser::prelude::FromDer<_>>::from_der(&pem.contents).unwrap();
         assert_eq!(csr.certification_request_info.subject.to_string(), "O=system:nodes, CN=system:node:n1");
         let alt_name_count = csr.requested_extensions().unwrap().find_map(|extension| match extension {
-            ParsedExtension::SubjectAlternativeName(alt_name_count) => Some(alt_name_count.general_names.len()),
+            ParsedExtension::SubjectAlternativeName(names) => Some(names.general_names.len()),
             _ => None,
         });
         assert_eq!(alt_name_count, Some(2));

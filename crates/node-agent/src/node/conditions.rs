@@ -71,10 +71,12 @@ pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
     let find = |condition_type: &str| existing.iter().find(|c| c["type"] == condition_type);
     let timestamp = time::rfc3339(now);
     let updated = kubelet_conditions.iter().map(|(condition_type, (status, reason, message))| {
-        let transition_time = find(condition_type).filter(|c| c["status"] == *status).map(|c| c["lastTransitionTime"].clone());
+        let unchanged_condition = find(condition_type).filter(|c| c["status"] == *status);
+        let transition_time = unchanged_condition.map(|c| c["lastTransitionTime"].clone());
         json!({
             "type": condition_type, "status": status, "reason": reason, "message": message,
-            "lastHeartbeatTime": timestamp, "lastTransitionTime": transition_time.unwrap_or_else(|| timestamp.clone().into()),
+            "lastHeartbeatTime": timestamp,
+            "lastTransitionTime": transition_time.unwrap_or_else(|| timestamp.clone().into()),
         })
     });
     let others = existing

@@ -176,15 +176,15 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     for (container, stats) in &usage.containers {
         let [name, namespace, pod] = container_identity(container);
         let labels = [("container", name), ("namespace", namespace), ("pod", pod)];
-        let total = pods.entry([labels[1], labels[2]]).or_default();
+        let (pod_cpu_nanos, pod_memory_bytes) = pods.entry([("namespace", namespace), ("pod", pod)]).or_default();
         out.add(resource::START, &labels, container.created_at as f64 / NANOS_PER_SECOND, None);
         if let Some((nanos, time)) = cpu_time(stats, usage.time) {
-            total.0 += nanos;
+            *pod_cpu_nanos += nanos;
             out.add(resource::CPU, &labels, nanos as f64 / NANOS_PER_SECOND, Some(time));
         }
         let memory = stats.memory.as_ref();
         if let Some((memory, bytes)) = memory.and_then(|m| Some((m, m.working_set_bytes.as_ref()?.value))) {
-            total.1 += bytes;
+            *pod_memory_bytes += bytes;
             out.add(resource::MEMORY, &labels, bytes as f64, Some(measured_at(memory.timestamp, usage.time)));
         }
     }
@@ -204,6 +204,7 @@ pub(super) fn cadvisor_metrics(
     out.add(cadvisor::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
     let now = Some(usage.time);
+    // The node is reported as the root cgroup, with all other labels empty.
     let node_labels = cadvisor_labels("/", "", "", [""; 3]);
     out.add(cadvisor::CPU, &with_label(&node_labels, "cpu", "total"), usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
     out.add(cadvisor::MEMORY_USAGE, &node_labels, usage.memory_bytes as f64, now);

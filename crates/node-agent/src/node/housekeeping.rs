@@ -336,6 +336,7 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
         }
     }
     let read_number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
+    // The fourth field of `/proc/loadavg` is `RUNNABLE/TOTAL`, counting processes and threads.
     let task_count = std::fs::read_to_string("/proc/loadavg").ok().and_then(|t| {
         let (_, total) = t.split_whitespace().nth(3)?.split_once('/')?;
         total.parse::<i64>().ok()

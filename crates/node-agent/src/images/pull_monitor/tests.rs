@@ -115,13 +115,14 @@ async fn a_stall_is_detected_while_another_pull_makes_progress() {
         _ => silent_registry(call),
     });
     PullMonitor::new(channel).wait_for_stall(Some("l")).await;
+    // The downloads are also listed twice before the first check.
     assert_eq!(checks.load(SeqCst), 2 + i64::from(MAX_IDLE_CHECKS));
 }
 
 #[test]
 fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
-    let sizes = |all_pulls: &[&str]| all_pulls.iter().map(|name| ((*name).to_owned(), 1)).collect();
-    let names = |all_pulls: &[&str]| all_pulls.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
+    let sizes = |list: &[&str]| list.iter().map(|name| ((*name).to_owned(), 1)).collect();
+    let names = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
     for (leased, referenced, downloads, layers) in [
         // The registry has not responded yet.
         (&[][..], &[][..], &[][..], &[][..]),
