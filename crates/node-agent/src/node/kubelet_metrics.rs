@@ -57,10 +57,14 @@ fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     // proc(5) uses.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    let (cpu, start) = (ticks(14)? + ticks(15)?, ticks(22)?);
-    write_metric(text, CPU, [unlabelled_sample(format!("{}.{:02}", cpu / TICKS_PER_SECOND, cpu % TICKS_PER_SECOND))]);
-    let boot: u64 = read("stat")?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    write_metric(text, START_TIME, [unlabelled_sample(boot + start / TICKS_PER_SECOND)]);
+    let (cpu_ticks, start_ticks) = (ticks(14)? + ticks(15)?, ticks(22)?);
+    write_metric(
+        text,
+        CPU,
+        [unlabelled_sample(format!("{}.{:02}", cpu_ticks / TICKS_PER_SECOND, cpu_ticks % TICKS_PER_SECOND))],
+    );
+    let boot_time: u64 = read("stat")?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    write_metric(text, START_TIME, [unlabelled_sample(boot_time + start_ticks / TICKS_PER_SECOND)]);
     let status = read("self/status")?;
     let kibibytes = |name: &str| -> Option<u64> {
         status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()

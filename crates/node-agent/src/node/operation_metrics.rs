@@ -207,10 +207,10 @@ x_errors_total{operation_type="exec"} 1
 "#;
         assert_eq!(text, expected);
 
-        let single = Durations::new(&[0.5]);
-        single.observe("", Duration::from_millis(250), true);
+        let unlabelled = Durations::new(&[0.5]);
+        unlabelled.observe("", Duration::from_millis(250), true);
         let mut text = String::new();
-        single.write_histogram(&mut text, "y", "Help.");
+        unlabelled.write_histogram(&mut text, "y", "Help.");
         assert!(text.ends_with("y_bucket{le=\"0.5\"} 1\ny_bucket{le=\"+Inf\"} 1\ny_sum 0.25\ny_count 1\n"), "{text}");
     }
 

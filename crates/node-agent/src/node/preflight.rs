@@ -13,13 +13,13 @@ const MIN_CONTAINERD_VERSION: [u32; 3] = [1, 6, 0];
 /// # Errors
 /// When a program is missing or too old. The message says how to fix it.
 pub fn check_runtime() -> Result<String, String> {
-    let found = ["containerd", "runc"].map(|name| (name, program_version(name)));
-    let missing: Vec<&str> =
-        found.iter().filter_map(|(_, version)| version.as_ref().err().map(String::as_str)).collect();
-    if !missing.is_empty() {
-        return Err(missing.join("; "));
+    let versions = ["containerd", "runc"].map(|name| (name, program_version(name)));
+    let errors: Vec<&str> =
+        versions.iter().filter_map(|(_, version)| version.as_ref().err().map(String::as_str)).collect();
+    if !errors.is_empty() {
+        return Err(errors.join("; "));
     }
-    let [containerd, runc] = found.map(|(_, version)| version.unwrap_or_default());
+    let [containerd, runc] = versions.map(|(_, version)| version.unwrap_or_default());
     if parse_version(&containerd) < MIN_CONTAINERD_VERSION {
         return Err(format!("containerd {containerd} is older than 1.6: install a newer containerd package"));
     }

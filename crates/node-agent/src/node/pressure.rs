@@ -98,7 +98,7 @@ impl Thresholds {
     /// # Errors
     /// When a threshold is invalid. The message describes the first invalid threshold.
     pub fn parse(texts: &[String]) -> Result<Self, String> {
-        let mut all = BTreeMap::new();
+        let mut thresholds = BTreeMap::new();
         for text in texts {
             let (name, value) = text
                 .split_once('<')
@@ -108,12 +108,12 @@ impl Thresholds {
             let threshold = match value.strip_suffix('%') {
                 // As in the kubelet, `100%` disables the threshold.
                 Some("100") => continue,
-                Some(p) => ThresholdValue::Percent(p.parse().map_err(|e| format!("{text}: {e}"))?),
+                Some(percent) => ThresholdValue::Percent(percent.parse().map_err(|e| format!("{text}: {e}"))?),
                 None => ThresholdValue::Amount(value.parse().map_err(|e| format!("{text}: {e}"))?),
             };
-            all.insert(*signal, threshold);
+            thresholds.insert(*signal, threshold);
         }
-        Ok(Self(all))
+        Ok(Self(thresholds))
     }
 
     /// Returns the part of `capacity` that pods cannot use, because they would be evicted before they reach it.
@@ -156,12 +156,12 @@ pub struct Shortage {
 /// Returns the signals that are below their thresholds. Memory comes first, because it takes priority as a reason for
 /// eviction.
 pub fn thresholds_met(observations: &BTreeMap<Signal, SignalObservation>, thresholds: &Thresholds) -> Vec<Shortage> {
-    let below = |(signal, observation): (&Signal, &SignalObservation)| {
+    let to_shortage = |(signal, observation): (&Signal, &SignalObservation)| {
         let threshold = thresholds.threshold(*signal, observation.capacity)?;
         let available = Quantity::from_bytes(observation.available);
         (available < threshold).then_some(Shortage { signal: *signal, threshold, available })
     };
-    observations.iter().filter_map(below).collect()
+    observations.iter().filter_map(to_shortage).collect()
 }
 
 /// How long a pressure condition stays set after the shortage ends, so that new pods do not immediately cause another
@@ -210,8 +210,8 @@ impl EvictionCandidate {
 /// and then by the largest excess over the request.
 pub fn select_victim(candidates: &[EvictionCandidate]) -> Option<&EvictionCandidate> {
     let rank = |c: &&EvictionCandidate| {
-        let over = c.usage() > c.request;
-        (std::cmp::Reverse(over), c.priority, std::cmp::Reverse(c.usage() - c.request))
+        let exceeds_request = c.usage() > c.request;
+        (std::cmp::Reverse(exceeds_request), c.priority, std::cmp::Reverse(c.usage() - c.request))
     };
     candidates.iter().filter(|c| !c.critical).min_by_key(rank)
 }
@@ -284,9 +284,9 @@ mod tests {
         let far_over = candidate("far-over", 0, 90, 20);
         let important = candidate("important", 100, 900, 0);
         let critical = EvictionCandidate { critical: true, ..candidate("critical", -9, 999, 0) };
-        let victim = |all: &[&EvictionCandidate]| {
-            let all: Vec<EvictionCandidate> = all.iter().map(|c| (*c).clone()).collect();
-            select_victim(&all).map(|v| v.uid.clone())
+        let victim = |candidates: &[&EvictionCandidate]| {
+            let candidates: Vec<EvictionCandidate> = candidates.iter().map(|c| (*c).clone()).collect();
+            select_victim(&candidates).map(|v| v.uid.clone())
         };
         assert_eq!(victim(&[&within, &over, &far_over, &important, &critical]).as_deref(), Some("far-over"));
         assert_eq!(

@@ -65,7 +65,7 @@ impl CertificateRotation {
         };
         let informer = Informer::start(self.writer.transport().clone(), config_maps, selection, None, cancel.clone());
         let mut changes = informer.subscribe();
-        let mut pending = None;
+        let mut rotation_to_retry = None;
         loop {
             let desired = tokio::select! {
                 () = cancel.cancelled() => return,
@@ -73,10 +73,10 @@ impl CertificateRotation {
                     Some(change) => change.new.and_then(|item| PublishedRotation::from_object(&item.object)),
                     None => return,
                 },
-                () = tokio::time::sleep(RETRY_DELAY), if pending.is_some() => pending.take(),
+                () = tokio::time::sleep(RETRY_DELAY), if rotation_to_retry.is_some() => rotation_to_retry.take(),
             };
             let Some(desired) = desired else { continue };
-            pending = match cancel.run_until_cancelled(self.apply(&desired)).await {
+            rotation_to_retry = match cancel.run_until_cancelled(self.apply(&desired)).await {
                 None => return,
                 Some(Ok(())) => None,
                 Some(Err(error)) => {
@@ -173,16 +173,16 @@ mod tests {
                 (GENERATION_KEY, generation.to_string()),
                 (MIN_GENERATION_KEY, min_generation.to_string()),
             ]);
-            let map = json!({
+            let config_map = json!({
                 "apiVersion": "v1", "kind": "ConfigMap", "data": data,
                 "metadata": { "name": CONFIG_MAP, "namespace": NAMESPACE },
             });
             let config_maps = Resource::new("", "v1", "configmaps");
             let path = |name| ObjectPath { resource: &config_maps, namespace: NAMESPACE, name, subresource: "" };
             if self.api.tree(&config_maps, NAMESPACE, CONFIG_MAP).is_none() {
-                self.writer.create(path(""), &map).await.expect("published");
+                self.writer.create(path(""), &config_map).await.expect("published");
             } else {
-                self.writer.patch(path(CONFIG_MAP), MERGE_PATCH, &map).await.expect("published");
+                self.writer.patch(path(CONFIG_MAP), MERGE_PATCH, &config_map).await.expect("published");
             }
         }
 
@@ -200,10 +200,10 @@ mod tests {
         let mut fixture = Fixture::start(&old).await;
         fixture.publish(&old, 0, 0).await;
         assert_eq!(fixture.node_annotation().await, Value::Null, "no rotation has started yet");
-        let before = fixture.node_tls.client_config();
+        let config_before = fixture.node_tls.client_config();
         fixture.publish(&format!("{old}{new}"), 1, 0).await;
         assert_eq!(fixture.node_annotation().await, "1");
-        assert!(!Arc::ptr_eq(&before, &fixture.node_tls.client_config()), "both CAs are trusted");
+        assert!(!Arc::ptr_eq(&config_before, &fixture.node_tls.client_config()), "both CAs are trusted");
         fixture.publish(&format!("{old}{new}"), 2, 2).await;
         let request = fixture.renewals.recv().await.expect("a renewal request");
         assert_eq!(fixture.node_annotation().await, "1", "the new certificate is not in use yet");
@@ -220,10 +220,10 @@ mod tests {
     async fn unrelated_cas_are_rejected() {
         let (cluster_ca, other_ca) = (ca(), ca());
         let fixture = Fixture::start(&cluster_ca).await;
-        let before = fixture.node_tls.client_config();
+        let config_before = fixture.node_tls.client_config();
         fixture.publish(&other_ca, 1, 0).await;
         assert_eq!(fixture.node_annotation().await, Value::Null);
-        assert!(Arc::ptr_eq(&before, &fixture.node_tls.client_config()));
+        assert!(Arc::ptr_eq(&config_before, &fixture.node_tls.client_config()));
         fixture.publish(&cluster_ca, 2, 0).await;
         assert_eq!(fixture.node_annotation().await, "2", "later valid CAs are accepted");
     }

@@ -40,9 +40,9 @@ impl SandboxUsage {
 pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> {
     let mut sandboxes = runtime.sandboxes(None).await?;
     sandboxes.retain(|s| s.state() == pb::PodSandboxState::SandboxReady);
-    let found = try_join_all(sandboxes.into_iter().map(|s| sandbox_info(runtime, s))).await?;
+    let sandbox_infos = try_join_all(sandboxes.into_iter().map(|s| sandbox_info(runtime, s))).await?;
     let task = tokio::task::spawn_blocking(move || {
-        found.into_iter().flatten().map(|(sandbox, info)| read_sandbox(sandbox, &info)).collect::<Vec<_>>()
+        sandbox_infos.into_iter().flatten().map(|(sandbox, info)| read_sandbox(sandbox, &info)).collect::<Vec<_>>()
     });
     task.await.map_err(|e| Error::Api(Status::internal(e.to_string())))
 }
@@ -102,8 +102,8 @@ mod tests {
             ..Default::default()
         };
         let id = fake.run_sandbox(config.clone(), "").await.unwrap();
-        let ended = fake.run_sandbox(config, "").await.unwrap();
-        fake.stop_sandbox(&ended).await.unwrap();
+        let stopped_id = fake.run_sandbox(config, "").await.unwrap();
+        fake.stop_sandbox(&stopped_id).await.unwrap();
         fake.state.lock().namespaces.insert(id.clone(), "/proc/self/ns/net".into());
         let found = read_sandboxes(&fake).await.unwrap();
         let [sandbox] = &found[..] else { panic!("{found:?}") };

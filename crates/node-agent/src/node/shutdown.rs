@@ -68,7 +68,7 @@ impl ShutdownManager {
     fn active_pods(&self, predicate: impl Fn(&Pod) -> bool) -> Vec<Pod> {
         let pods = self.pods.list();
         pods.iter()
-            .filter_map(|i| i.object.deserialize::<Pod>().ok())
+            .filter_map(|item| item.object.deserialize::<Pod>().ok())
             .filter(|p| !is_terminal(p) && predicate(p))
             .collect()
     }
@@ -79,28 +79,29 @@ impl ShutdownManager {
         let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
         // For a static pod, the API has only the mirror pod, whose UID differs from the pod's UID on the node.
         let local_uid = |pod: &Pod| static_uid(pod).map_or_else(|| api_uid(pod), str::to_owned);
-        let unmounted = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
+        let wait_for_unmounts = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
         for pod in pods {
             let command = Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, max_grace) };
             // A closed channel means that the agent is already stopping.
             self.commands.send(command).await.ok();
         }
-        let mut waiting: BTreeSet<String> = pods.iter().map(api_uid).collect();
+        let mut active_uids: BTreeSet<String> = pods.iter().map(api_uid).collect();
         let mut changes = self.pods.subscribe();
-        let terminated = async {
-            while !waiting.is_empty()
+        let wait_for_termination = async {
+            while !active_uids.is_empty()
                 && let Some(change) = changes.recv().await
             {
-                let uid = change.new.as_ref().or(change.old.as_ref()).map(|i| i.object.metadata.uid.to_string());
+                let uid = change.new.as_ref().or(change.old.as_ref()).map(|item| item.object.metadata.uid.to_string());
                 let is_active =
-                    change.new.is_some_and(|i| i.object.deserialize::<Pod>().is_ok_and(|p| !is_terminal(&p)));
+                    change.new.is_some_and(|item| item.object.deserialize::<Pod>().is_ok_and(|p| !is_terminal(&p)));
                 if !is_active && let Some(uid) = uid {
-                    waiting.remove(&uid);
+                    active_uids.remove(&uid);
                 }
             }
         };
         let timeout = Duration::try_from(max_grace).unwrap_or_default() + REPORT_MARGIN;
-        if tokio::time::timeout(timeout, async { tokio::join!(terminated, unmounted) }).await.is_err() {
+        if tokio::time::timeout(timeout, async { tokio::join!(wait_for_termination, wait_for_unmounts) }).await.is_err()
+        {
             tracing::warn!("some pods have not terminated in time, or their volumes are still mounted");
         }
     }
@@ -202,8 +203,8 @@ mod tests {
             panic!("expected a Terminate command")
         };
         assert_eq!(uid, "static");
-        let ended = json!({"status": {"phase": "Failed"}});
-        writer.patch(path("p", "status"), MERGE_PATCH, &ended).await.unwrap();
+        let failed_status = json!({"status": {"phase": "Failed"}});
+        writer.patch(path("p", "status"), MERGE_PATCH, &failed_status).await.unwrap();
         shutdown.await.unwrap();
         assert!(start.elapsed() < Duration::from_secs(1), "the shutdown continues as soon as the pod has ended");
         cancel.cancel();

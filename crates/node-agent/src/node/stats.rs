@@ -64,18 +64,19 @@ pub struct StatsProvider {
     samples: Mutex<HashMap<String, CpuSample>>,
 }
 
-/// Returns the sample to keep, with the current rate. `used` is the total CPU time in nanoseconds since `start`.
-fn next_sample(previous: Option<CpuSample>, now: Timestamp, used: u64, start: Timestamp) -> CpuSample {
-    let rate_since = |since: Timestamp, from: u64| {
+/// Returns the sample to keep, with the current rate. `cpu_nanos` is the total CPU time in nanoseconds since `start`.
+fn next_sample(previous: Option<CpuSample>, now: Timestamp, cpu_nanos: u64, start: Timestamp) -> CpuSample {
+    let rate_since = |since: Timestamp, cpu_nanos_before: u64| {
         let window = now.duration_since(since).as_nanos().max(1);
-        u64::try_from(i128::from(used.saturating_sub(from)) * 1_000_000_000 / window).unwrap_or(u64::MAX)
+        u64::try_from(i128::from(cpu_nanos.saturating_sub(cpu_nanos_before)) * 1_000_000_000 / window)
+            .unwrap_or(u64::MAX)
     };
     match previous {
         // The counter was reset.
-        Some(last) if used < last.usage => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
+        Some(last) if cpu_nanos < last.usage => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(start, 0) },
         Some(last) if now.duration_since(last.time).as_nanos() < MIN_WINDOW_NANOS => last,
-        Some(last) => CpuSample { time: now, usage: used, rate: rate_since(last.time, last.usage) },
-        None => CpuSample { time: now, usage: used, rate: rate_since(start, 0) },
+        Some(last) => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(last.time, last.usage) },
+        None => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(start, 0) },
     }
 }
 
@@ -93,14 +94,14 @@ impl StatsProvider {
         let now = self.clock.now();
         let running = self.running_containers().await?;
         let mut pods: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
-        for (c, stats) in &running {
-            let label = |key: &str| c.labels.get(key).cloned().unwrap_or_default();
+        for (container, stats) in &running {
+            let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
             let reference =
                 json!({ "name": label(POD_NAME), "namespace": label(POD_NAMESPACE), "uid": label(POD_UID) });
-            let entry = self.container_stats(&label(CONTAINER_NAME), c, stats, now);
+            let entry = self.container_stats(&label(CONTAINER_NAME), container, stats, now);
             pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new())).1.push(entry);
         }
-        let ids: HashSet<&str> = running.iter().map(|(c, _)| c.id.as_str()).collect();
+        let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id == NODE_KEY || ids.contains(id.as_str()));
         let pods: Vec<Value> =
             pods.into_values().map(|(reference, containers)| pod_stats(reference, containers, now)).collect();
@@ -159,52 +160,58 @@ impl StatsProvider {
         Ok(containers.into_iter().filter_map(|c| stats.remove(&c.id).map(|s| (c, s))).collect())
     }
 
-    fn container_stats(&self, name: &str, c: &pb::Container, stats: &pb::ContainerStats, now: Timestamp) -> Value {
+    fn container_stats(
+        &self,
+        name: &str,
+        container: &pb::Container,
+        stats: &pb::ContainerStats,
+        now: Timestamp,
+    ) -> Value {
         let value = |v: &Option<pb::UInt64Value>| v.as_ref().map_or(0, |v| v.value);
-        let start = Timestamp::from_nanosecond(i128::from(c.created_at)).unwrap_or(now);
-        let used = stats.cpu.as_ref().map_or(0, |cpu| value(&cpu.usage_core_nano_seconds));
+        let start = Timestamp::from_nanosecond(i128::from(container.created_at)).unwrap_or(now);
+        let cpu_nanos = stats.cpu.as_ref().map_or(0, |cpu| value(&cpu.usage_core_nano_seconds));
         let memory = stats.memory.as_ref();
         let disk = stats.writable_layer.as_ref();
-        let stamp = time::rfc3339(now);
+        let timestamp = time::rfc3339(now);
         json!({
             "name": name,
             "startTime": time::rfc3339(start),
-            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(&c.id, now, used, start), "usageCoreNanoSeconds": used },
+            "cpu": { "time": timestamp, "usageNanoCores": self.cpu_rate(&container.id, now, cpu_nanos, start), "usageCoreNanoSeconds": cpu_nanos },
             "memory": {
-                "time": stamp,
+                "time": timestamp,
                 "usageBytes": memory.map_or(0, |m| value(&m.usage_bytes)),
                 "workingSetBytes": memory.map_or(0, |m| value(&m.working_set_bytes)),
             },
             "rootfs": {
-                "time": stamp,
+                "time": timestamp,
                 "usedBytes": disk.map_or(0, |d| value(&d.used_bytes)),
                 "inodesUsed": disk.map_or(0, |d| value(&d.inodes_used)),
             },
         })
     }
 
-    fn cpu_rate(&self, key: &str, now: Timestamp, used: u64, start: Timestamp) -> u64 {
+    fn cpu_rate(&self, key: &str, now: Timestamp, cpu_nanos: u64, start: Timestamp) -> u64 {
         let mut samples = self.samples.lock();
-        let sample = next_sample(samples.get(key).copied(), now, used, start);
+        let sample = next_sample(samples.get(key).copied(), now, cpu_nanos, start);
         samples.insert(key.to_owned(), sample);
         sample.rate
     }
 
     fn node_stats(&self, now: Timestamp) -> Value {
-        let (used, uptime) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
-        let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime).unwrap_or(i64::MAX));
+        let (cpu_nanos, uptime_nanos) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
+        let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime_nanos).unwrap_or(i64::MAX));
         let memory = MemInfo::read();
         let disk = super::capacity::FsStats::read(&self.data_dir).unwrap_or_default();
-        let stamp = time::rfc3339(now);
+        let timestamp = time::rfc3339(now);
         json!({
             "nodeName": self.node,
-            "cpu": { "time": stamp, "usageNanoCores": self.cpu_rate(NODE_KEY, now, used, start), "usageCoreNanoSeconds": used },
+            "cpu": { "time": timestamp, "usageNanoCores": self.cpu_rate(NODE_KEY, now, cpu_nanos, start), "usageCoreNanoSeconds": cpu_nanos },
             "memory": {
-                "time": stamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
+                "time": timestamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
                 "workingSetBytes": memory.total - memory.available,
             },
             "fs": {
-                "time": stamp, "availableBytes": disk.free, "capacityBytes": disk.size,
+                "time": timestamp, "availableBytes": disk.free, "capacityBytes": disk.size,
                 "usedBytes": disk.size - disk.free, "inodesFree": disk.free_inodes, "inodes": disk.inodes,
             },
         })
@@ -229,15 +236,15 @@ async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSam
 /// Returns a pod's entry in the summary: its containers' stats and their totals.
 fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value {
     let sum = |pointer: &str| containers.iter().filter_map(|c| c.pointer(pointer)?.as_u64()).sum::<u64>();
-    let stamp = time::rfc3339(now);
-    let (cpu, used) = (sum("/cpu/usageNanoCores"), sum("/cpu/usageCoreNanoSeconds"));
-    let (usage, working_set) = (sum("/memory/usageBytes"), sum("/memory/workingSetBytes"));
+    let timestamp = time::rfc3339(now);
+    let (nano_cores, cpu_nanos) = (sum("/cpu/usageNanoCores"), sum("/cpu/usageCoreNanoSeconds"));
+    let (memory_usage, working_set) = (sum("/memory/usageBytes"), sum("/memory/workingSetBytes"));
     let disk = sum("/rootfs/usedBytes");
     json!({
         "podRef": reference, "containers": containers,
-        "cpu": { "time": stamp, "usageNanoCores": cpu, "usageCoreNanoSeconds": used },
-        "memory": { "time": stamp, "usageBytes": usage, "workingSetBytes": working_set },
-        "ephemeral-storage": { "time": stamp, "usedBytes": disk },
+        "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
+        "memory": { "time": timestamp, "usageBytes": memory_usage, "workingSetBytes": working_set },
+        "ephemeral-storage": { "time": timestamp, "usedBytes": disk },
     })
 }
 
@@ -248,10 +255,10 @@ fn cpu_time(stat: &str) -> (u64, u64) {
     let line = stat.lines().find_map(|l| l.strip_prefix("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().filter_map(|t| t.parse().ok()).collect();
     // The columns are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is included in user.
-    let all: u64 = ticks.iter().take(8).sum();
+    let total: u64 = ticks.iter().take(8).sum();
     let idle: u64 = ticks.iter().skip(3).take(2).sum();
     let cpus = stat.lines().filter(|l| l.starts_with("cpu") && !l.starts_with("cpu ")).count().max(1) as u64;
-    ((all - idle) * NANOS_PER_TICK, all * NANOS_PER_TICK / cpus)
+    ((total - idle) * NANOS_PER_TICK, total * NANOS_PER_TICK / cpus)
 }
 
 /// The machine's memory in bytes.

@@ -146,7 +146,9 @@ impl NodeStatusUpdater {
         let mut last_write: Option<(NodeHealth, tokio::time::Instant)> = None;
         loop {
             let health = self.health().await;
-            let due = last_write.as_ref().is_none_or(|(h, at)| *h != health || at.elapsed() >= REPORT_INTERVAL);
+            let due = last_write
+                .as_ref()
+                .is_none_or(|(reported_health, at)| *reported_health != health || at.elapsed() >= REPORT_INTERVAL);
             let mut delay = UPDATE_INTERVAL;
             if due {
                 match self.write_status(&health).await {
@@ -207,8 +209,9 @@ impl NodeStatusUpdater {
         let mut delay = MIN_NETWORK_WAIT;
         loop {
             let conditions = self.runtime.status().await?.status.unwrap_or_default().conditions;
-            let is_lagging = network_ready && conditions.iter().any(|c| c.r#type == "NetworkReady" && !c.status);
-            if !is_lagging || delay > MAX_NETWORK_WAIT {
+            let is_runtime_lagging =
+                network_ready && conditions.iter().any(|c| c.r#type == "NetworkReady" && !c.status);
+            if !is_runtime_lagging || delay > MAX_NETWORK_WAIT {
                 return Ok(conditions);
             }
             tokio::time::sleep(delay).await;
@@ -238,8 +241,8 @@ impl NodeStatusUpdater {
         let old = node.get("status").cloned().unwrap_or_else(|| json!({}));
         let mut new = old.clone();
         let ips = self.config.node_ips().into_iter().map(|ip| json!({ "type": "InternalIP", "address": ip }));
-        let name = json!({ "type": "Hostname", "address": self.config.name });
-        new["addresses"] = ips.chain([name]).collect();
+        let hostname = json!({ "type": "Hostname", "address": self.config.name });
+        new["addresses"] = ips.chain([hostname]).collect();
         let (capacity, allocatable) = self.resources(&old);
         (new["capacity"], new["allocatable"]) = (capacity, allocatable);
         let port = self.config.kubelet_address.map_or(0, |address| address.port());
@@ -249,7 +252,7 @@ impl NodeStatusUpdater {
         let mut version = kybern_api::tree::text(&old, "nodeInfo.containerRuntimeVersion").to_owned();
         if health.runtime_error.is_none() {
             match self.runtime.images().await {
-                Ok(listed) => new["images"] = images(listed),
+                Ok(runtime_images) => new["images"] = images(runtime_images),
                 Err(error) => tracing::warn!(%error, "cannot list the images for the node's status"),
             }
             match self.runtime.version().await {
@@ -314,8 +317,8 @@ fn merge_objects(mut base: Value, overlay: Value) -> Value {
 
 /// Adds devices to a node's capacity and allocatable resources. Only healthy devices are allocatable.
 fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCounts) -> (Value, Value) {
-    for (resource, (all, healthy)) in devices {
-        capacity[resource.as_str()] = all.to_string().into();
+    for (resource, (total, healthy)) in devices {
+        capacity[resource.as_str()] = total.to_string().into();
         allocatable[resource.as_str()] = healthy.to_string().into();
     }
     (capacity, allocatable)
@@ -323,16 +326,16 @@ fn with_devices(mut capacity: Value, mut allocatable: Value, devices: &DeviceCou
 
 /// Formats resources as JSON for a node's `status.capacity` or `status.allocatable`.
 pub fn resources(capacity: &Capacity, max_pods: u32) -> Value {
-    let mut all = json!({
+    let mut resource_list = json!({
         "cpu": Quantity::from_milli(capacity.cpu_milli).to_string(),
         "memory": format!("{}Ki", capacity.memory / 1024),
         "ephemeral-storage": format!("{}Ki", capacity.disk / 1024),
         "pods": max_pods.to_string(),
     });
     for (size, bytes) in &capacity.huge_pages {
-        all[hugepages::resource_name(*size)] = Quantity::from_bytes(*bytes).to_string().into();
+        resource_list[hugepages::resource_name(*size)] = Quantity::from_bytes(*bytes).to_string().into();
     }
-    all
+    resource_list
 }
 
 /// Returns the node's largest images in descending order of size. Like the kubelet, it reports at most 50.
@@ -341,9 +344,10 @@ fn images(mut images: Vec<pb::Image>) -> Value {
     /// The maximum number of names reported per image.
     const MAX_NAMES_PER_IMAGE: usize = 5;
     images.sort_by(|a, b| (b.size, &a.id).cmp(&(a.size, &b.id)));
-    let reported = images.into_iter().take(MAX_IMAGES).map(|i| {
-        let names: Vec<String> = i.repo_digests.into_iter().chain(i.repo_tags).take(MAX_NAMES_PER_IMAGE).collect();
-        json!({ "names": names, "sizeBytes": i.size })
+    let reported = images.into_iter().take(MAX_IMAGES).map(|image| {
+        let names: Vec<String> =
+            image.repo_digests.into_iter().chain(image.repo_tags).take(MAX_NAMES_PER_IMAGE).collect();
+        json!({ "names": names, "sizeBytes": image.size })
     });
     reported.collect()
 }
@@ -363,12 +367,13 @@ fn system_uuid(read: impl Fn(&str) -> String) -> String {
 
 fn node_info(runtime_version: &str) -> Value {
     let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default().trim().to_owned();
-    let os = read("/etc/os-release");
-    let pretty = os.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).map(|v| v.trim_matches('"').to_owned());
+    let os_release = read("/etc/os-release");
+    let pretty_name =
+        os_release.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).map(|v| v.trim_matches('"').to_owned());
     json!({
         "architecture": arch(),
         "operatingSystem": "linux",
-        "osImage": pretty.unwrap_or_else(|| "Linux".into()),
+        "osImage": pretty_name.unwrap_or_else(|| "Linux".into()),
         "kernelVersion": read("/proc/sys/kernel/osrelease"),
         "machineID": read("/etc/machine-id"),
         "systemUUID": system_uuid(read),

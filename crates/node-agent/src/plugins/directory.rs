@@ -41,9 +41,9 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     let (mount_count, none) = (count_mounts(&canonical)?, None::<&str>);
     let mount_error = |e: Errno| Error::file("share the mounts below", dir)(e.into());
     // Skip the bind mount if an earlier run created it but exited before making it shared.
-    if original_mount_count(paths).is_none_or(|before| mount_count <= before) {
-        let record = paths.kubelet_mount();
-        std::fs::write(&record, mount_count.to_string()).map_err(Error::file("write", &record))?;
+    if original_mount_count(paths).is_none_or(|original_count| mount_count <= original_count) {
+        let count_file = paths.kubelet_mount();
+        std::fs::write(&count_file, mount_count.to_string()).map_err(Error::file("write", &count_file))?;
         mount(Some(&canonical), &canonical, none, MsFlags::MS_BIND | MsFlags::MS_REC, none).map_err(mount_error)?;
     }
     mount(none, &canonical, none, MsFlags::MS_SHARED, none).map_err(mount_error)
@@ -95,12 +95,12 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
         unmount_inside(&[&dir])?;
         flags |= MntFlags::MNT_DETACH;
     }
-    let Some(before) = original_mount_count(paths) else { return Ok(()) };
-    while count_mounts(&dir)? > before {
+    let Some(original_count) = original_mount_count(paths) else { return Ok(()) };
+    while count_mounts(&dir)? > original_count {
         umount2(&dir, flags).map_err(|e| Error::file("unmount", &dir)(e.into()))?;
     }
-    let record = paths.kubelet_mount();
-    std::fs::remove_file(&record).map_err(Error::file("remove", &record))
+    let count_file = paths.kubelet_mount();
+    std::fs::remove_file(&count_file).map_err(Error::file("remove", &count_file))
 }
 
 /// Removes the directory if Kybern created it and nothing else uses it.
@@ -112,8 +112,8 @@ pub fn remove(dir: &Path) -> Result<()> {
     if !is_owned_by_kybern(&canonical) {
         return Ok(());
     }
-    if let Some(mounted) = mounts_below(&[&canonical])?.first() {
-        return Err(Error::file("remove", mounted)(ErrorKind::ResourceBusy.into()));
+    if let Some(mount_point) = mounts_below(&[&canonical])?.first() {
+        return Err(Error::file("remove", mount_point)(ErrorKind::ResourceBusy.into()));
     }
     std::fs::remove_dir_all(&canonical).map_err(Error::file("remove", &canonical))?;
     // If `dir` was a symbolic link, remove the link too.
@@ -130,9 +130,9 @@ fn is_shared(mountinfo: &str, dir: &Path) -> bool {
         let is_shared = fields.skip(1).take_while(|f| *f != "-").any(|f| f.starts_with("shared:"));
         Some((point, is_shared))
     };
-    let containing = mountinfo.lines().filter_map(parse).filter(|(point, _)| dir.starts_with(point));
+    let enclosing_mounts = mountinfo.lines().filter_map(parse).filter(|(point, _)| dir.starts_with(point));
     // If several mounts are stacked on a directory, the last one is visible.
-    containing.max_by_key(|(point, _)| point.as_os_str().len()).is_some_and(|(_, is_shared)| is_shared)
+    enclosing_mounts.max_by_key(|(point, _)| point.as_os_str().len()).is_some_and(|(_, is_shared)| is_shared)
 }
 
 #[cfg(test)]
@@ -169,43 +169,43 @@ mod tests {
     #[test]
     fn a_directory_created_by_kybern_is_mounted_once_and_can_be_removed() {
         let (dir, paths) = private_node_dirs();
-        let kubelet = paths.kubelet_dir();
+        let kubelet_dir = paths.kubelet_dir();
         prepare(&paths).unwrap();
         // Simulate an agent that exited between the bind mount and making it shared.
-        mount(None::<&str>, kubelet, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        mount(None::<&str>, kubelet_dir, None::<&str>, MsFlags::MS_PRIVATE, None::<&str>).unwrap();
         for _ in 0..2 {
             prepare(&paths).unwrap();
-            assert_eq!(mounts_below(&[kubelet]).unwrap(), [kubelet]);
-            assert!(is_shared(&std::fs::read_to_string("/proc/self/mountinfo").unwrap(), kubelet));
+            assert_eq!(mounts_below(&[kubelet_dir]).unwrap(), [kubelet_dir]);
+            assert!(is_shared(&std::fs::read_to_string("/proc/self/mountinfo").unwrap(), kubelet_dir));
         }
-        assert!(kubelet.join("plugins_registry").is_dir());
-        assert!(remove(kubelet).is_err(), "it is still mounted");
+        assert!(kubelet_dir.join("plugins_registry").is_dir());
+        assert!(remove(kubelet_dir).is_err(), "it is still mounted");
         unmount(&paths).unwrap();
-        assert_eq!(count_mounts(kubelet).unwrap(), 0);
+        assert_eq!(count_mounts(kubelet_dir).unwrap(), 0);
 
         // A kubelet was installed in the meantime.
-        std::fs::write(kubelet.join("config.yaml"), "").unwrap();
-        remove(kubelet).unwrap();
-        assert!(kubelet.join("plugins_registry").is_dir());
-        std::fs::remove_file(kubelet.join("config.yaml")).unwrap();
-        remove(kubelet).unwrap();
-        assert!(!kubelet.exists());
+        std::fs::write(kubelet_dir.join("config.yaml"), "").unwrap();
+        remove(kubelet_dir).unwrap();
+        assert!(kubelet_dir.join("plugins_registry").is_dir());
+        std::fs::remove_file(kubelet_dir.join("config.yaml")).unwrap();
+        remove(kubelet_dir).unwrap();
+        assert!(!kubelet_dir.exists());
         crate::mounts::unmount_below(&[dir.path()]).unwrap();
     }
 
     #[test]
     fn the_directory_of_another_kubelet_is_not_removed() {
         let (dir, paths) = private_node_dirs();
-        let kubelet = paths.kubelet_dir();
-        std::fs::create_dir(kubelet).unwrap();
+        let kubelet_dir = paths.kubelet_dir();
+        std::fs::create_dir(kubelet_dir).unwrap();
         let none = None::<&str>;
-        mount(Some(kubelet), kubelet, none, MsFlags::MS_BIND, none).unwrap();
+        mount(Some(kubelet_dir), kubelet_dir, none, MsFlags::MS_BIND, none).unwrap();
         prepare(&paths).unwrap();
-        assert_eq!(count_mounts(kubelet).unwrap(), 2);
+        assert_eq!(count_mounts(kubelet_dir).unwrap(), 2);
         unmount(&paths).unwrap();
-        assert_eq!(count_mounts(kubelet).unwrap(), 1);
-        remove(kubelet).unwrap();
-        assert!(kubelet.join("pods").is_dir());
+        assert_eq!(count_mounts(kubelet_dir).unwrap(), 1);
+        remove(kubelet_dir).unwrap();
+        assert!(kubelet_dir.join("pods").is_dir());
         crate::mounts::unmount_below(&[dir.path()]).unwrap();
     }
 }

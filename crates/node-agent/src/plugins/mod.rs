@@ -148,8 +148,8 @@ impl PluginManager {
 
     /// Watches a directory and its subdirectories, and adds their sockets.
     fn scan(&mut self, events: &FileEvents, root: PathBuf) {
-        let mut todo = vec![root];
-        while let Some(dir) = todo.pop() {
+        let mut dirs_to_scan = vec![root];
+        while let Some(dir) = dirs_to_scan.pop() {
             if is_hidden(&dir) {
                 continue;
             }
@@ -160,7 +160,7 @@ impl PluginManager {
             }
             for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
                 if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
-                    todo.push(entry.path());
+                    dirs_to_scan.push(entry.path());
                 } else {
                     self.add(entry.path());
                 }

@@ -108,83 +108,83 @@ fn start_plugin(paths: &Paths, file: &str, plugin_type: &str, name: &str) -> Run
 #[tokio::test]
 async fn plugins_are_registered_until_their_socket_is_removed() {
     let mut first = None;
-    let mut node = Fixture::start(|paths| first = Some(start_plugin(paths, "a.sock", "CSIPlugin", "a")));
+    let mut fixture = Fixture::start(|paths| first = Some(start_plugin(paths, "a.sock", "CSIPlugin", "a")));
     let mut first = first.unwrap();
-    let register_call = |name: &str, node: &Fixture| {
-        format!("register {name} {}/k/plugins/{name}.sock 1.0.0", node.dir.path().display())
+    let register_call = |name: &str, fixture: &Fixture| {
+        format!("register {name} {}/k/plugins/{name}.sock 1.0.0", fixture.dir.path().display())
     };
-    assert_eq!(node.next_call().await, register_call("a", &node));
+    assert_eq!(fixture.next_call().await, register_call("a", &fixture));
     assert!(first.results.recv().await.unwrap().plugin_registered);
     assert!(
-        matches!(node.commands.recv().await, Some(Command::RetryRemovals)),
+        matches!(fixture.commands.recv().await, Some(Command::RetryRemovals)),
         "deleted pods may be waiting for the plugin"
     );
 
-    let mut second = start_plugin(&node.paths, "b.sock", "CSIPlugin", "b");
-    assert_eq!(node.next_call().await, register_call("b", &node));
+    let mut second = start_plugin(&fixture.paths, "b.sock", "CSIPlugin", "b");
+    assert_eq!(fixture.next_call().await, register_call("b", &fixture));
     assert!(second.results.recv().await.unwrap().plugin_registered);
     std::fs::remove_file(&second.socket).unwrap();
-    assert_eq!(node.next_call().await, "deregister b");
+    assert_eq!(fixture.next_call().await, "deregister b");
 
     // The plugin has crashed. Its successor replaces the socket.
     drop(first.task);
     std::fs::remove_file(&first.socket).unwrap();
-    let _successor = start_plugin(&node.paths, "a.sock", "CSIPlugin", "a");
-    assert_eq!(node.next_call().await, "deregister a");
-    assert_eq!(node.next_call().await, register_call("a", &node));
+    let _successor = start_plugin(&fixture.paths, "a.sock", "CSIPlugin", "a");
+    assert_eq!(fixture.next_call().await, "deregister a");
+    assert_eq!(fixture.next_call().await, register_call("a", &fixture));
 }
 
 #[tokio::test]
 async fn plugins_in_subdirectories_are_registered() {
     let mut first = None;
-    let mut node = Fixture::start(|paths| {
+    let mut fixture = Fixture::start(|paths| {
         std::fs::create_dir_all(paths.plugin_registry().join("vendor/one")).unwrap();
         first = Some(start_plugin(paths, "vendor/one/a.sock", "CSIPlugin", "a"));
     });
     let _first = first.unwrap();
-    assert!(node.next_call().await.starts_with("register a "));
+    assert!(fixture.next_call().await.starts_with("register a "));
     // Whether the agent sees the directories before or after the socket is created makes no difference.
-    std::fs::create_dir_all(node.paths.plugin_registry().join("later/two")).unwrap();
-    let second = start_plugin(&node.paths, "later/two/b.sock", "CSIPlugin", "b");
-    assert!(node.next_call().await.starts_with("register b "));
-    let third = start_plugin(&node.paths, "later/two/c.sock", "CSIPlugin", "c");
-    assert!(node.next_call().await.starts_with("register c "));
+    std::fs::create_dir_all(fixture.paths.plugin_registry().join("later/two")).unwrap();
+    let second = start_plugin(&fixture.paths, "later/two/b.sock", "CSIPlugin", "b");
+    assert!(fixture.next_call().await.starts_with("register b "));
+    let third = start_plugin(&fixture.paths, "later/two/c.sock", "CSIPlugin", "c");
+    assert!(fixture.next_call().await.starts_with("register c "));
     std::fs::remove_file(&third.socket).unwrap();
-    assert_eq!(node.next_call().await, "deregister c");
-    std::fs::rename(second.socket.parent().unwrap(), node.dir.path().join("gone")).unwrap();
-    assert_eq!(node.next_call().await, "deregister b");
+    assert_eq!(fixture.next_call().await, "deregister c");
+    std::fs::rename(second.socket.parent().unwrap(), fixture.dir.path().join("gone")).unwrap();
+    assert_eq!(fixture.next_call().await, "deregister b");
 }
 
 #[tokio::test]
 async fn registration_errors_are_reported_to_the_plugin() {
-    let mut node = Fixture::start(|_| {});
-    let mut unknown_plugin = start_plugin(&node.paths, "x.sock", "OtherPlugin", "x");
+    let mut fixture = Fixture::start(|_| {});
+    let mut unknown_plugin = start_plugin(&fixture.paths, "x.sock", "OtherPlugin", "x");
     let result = unknown_plugin.results.recv().await.unwrap();
     assert!(!result.plugin_registered);
     let message = "no handler registered for plugin type: OtherPlugin at socket ";
     assert!(result.error.starts_with(message), "{}", result.error);
 
-    node.handler.errors.lock().push("registration refused".into());
-    let mut rejected_plugin = start_plugin(&node.paths, "y.sock", "CSIPlugin", "y");
+    fixture.handler.errors.lock().push("registration refused".into());
+    let mut rejected_plugin = start_plugin(&fixture.paths, "y.sock", "CSIPlugin", "y");
     let result = rejected_plugin.results.recv().await.unwrap();
     assert!(!result.plugin_registered && result.error.ends_with("registration refused"), "{}", result.error);
     // The next attempt succeeds.
     assert!(rejected_plugin.results.recv().await.unwrap().plugin_registered);
     for expected in ["register y", "deregister y", "register y"] {
-        let call = node.next_call().await;
+        let call = fixture.next_call().await;
         assert!(call.starts_with(expected), "{call}");
     }
 }
 
 #[tokio::test]
 async fn a_plugin_that_hangs_does_not_affect_others() {
-    let mut node = Fixture::start(|paths| {
+    let mut fixture = Fixture::start(|paths| {
         // Regular files and hidden sockets are ignored.
         std::fs::write(paths.plugin_registry().join("file"), "").unwrap();
     });
-    let _hidden = start_plugin(&node.paths, ".h.sock", "CSIPlugin", "hidden");
-    let _unresponsive = UnixListener::bind(node.paths.plugin_registry().join("silent.sock")).unwrap();
-    let mut plugin = start_plugin(&node.paths, "z.sock", "CSIPlugin", "z");
+    let _hidden = start_plugin(&fixture.paths, ".h.sock", "CSIPlugin", "hidden");
+    let _unresponsive = UnixListener::bind(fixture.paths.plugin_registry().join("silent.sock")).unwrap();
+    let mut plugin = start_plugin(&fixture.paths, "z.sock", "CSIPlugin", "z");
     assert!(plugin.results.recv().await.unwrap().plugin_registered);
-    assert!(node.next_call().await.starts_with("register z "));
+    assert!(fixture.next_call().await.starts_with("register z "));
 }

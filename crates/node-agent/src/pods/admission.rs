@@ -50,8 +50,8 @@ impl PodWorker {
             };
         }
         match admission.and_then(|()| ctx.admit_pod(pod, is_running, self.is_static, &self.resources)) {
-            Ok(preempted) => {
-                self.preempt(&preempted).await;
+            Ok(preempted_uids) => {
+                self.preempt(&preempted_uids).await;
                 self.apply(StateEvent::Admitted);
             }
             Err(rejection) => {

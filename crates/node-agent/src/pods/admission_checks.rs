@@ -177,7 +177,7 @@ pub fn fit_rejection(
 }
 
 fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String> {
-    let is_set = |o: Option<bool>| o.unwrap_or(false);
+    let is_true = |o: Option<bool>| o.unwrap_or(false);
     for sysctl in spec.security_context.iter().flat_map(|c| c.sysctls.iter().flatten()) {
         // Sysctl names may use either `.` or `/` as the separator.
         let name = sysctl.name.replace('/', ".");
@@ -188,11 +188,11 @@ fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String
         if !SAFE_SYSCTLS.contains(&name.as_str()) && !features.unsafe_sysctls.iter().any(matches) {
             return Some(format!("forbidden sysctl: {:?} not allowlisted", sysctl.name));
         }
-        if name.starts_with("net.") && is_set(spec.host_network) {
+        if name.starts_with("net.") && is_true(spec.host_network) {
             return Some(format!("forbidden sysctl: {:?} not allowed with host net enabled", sysctl.name));
         }
         let is_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."].iter().any(|p| name.starts_with(p));
-        if is_ipc && is_set(spec.host_ipc) {
+        if is_ipc && is_true(spec.host_ipc) {
             return Some(format!("forbidden sysctl: {:?} not allowed with host ipc enabled", sysctl.name));
         }
     }
@@ -214,9 +214,9 @@ mod tests {
     #[test]
     fn pods_that_need_missing_features_are_rejected_with_the_kubelets_reasons() {
         let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
-        let merge = |mut a: serde_json::Value, b: serde_json::Value| {
-            a.as_object_mut().unwrap().extend(b.as_object().unwrap().clone());
-            a
+        let merge = |mut base: serde_json::Value, overlay: serde_json::Value| {
+            base.as_object_mut().unwrap().extend(overlay.as_object().unwrap().clone());
+            base
         };
         let host_net = merge(sysctl("net.ipv4.tcp_syncookies"), json!({"hostNetwork": true}));
         let host_ipc = merge(sysctl("kernel.shm_rmid_forced"), json!({"hostIPC": true}));
@@ -287,8 +287,8 @@ mod tests {
         let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}, "containers": []});
         let strict = serde_json::from_value(json!({"metadata": {}, "spec": strict})).unwrap();
         assert!(feature_rejection(&strict, &features).is_none());
-        let old = RuntimeFeatures::default().with_status(&pb::StatusResponse::default());
-        assert!(!old.handler("").user_namespaces && feature_rejection(&strict, &old).is_some());
+        let old_runtime = RuntimeFeatures::default().with_status(&pb::StatusResponse::default());
+        assert!(!old_runtime.handler("").user_namespaces && feature_rejection(&strict, &old_runtime).is_some());
     }
 
     #[test]
@@ -341,13 +341,13 @@ mod tests {
         };
         assert_eq!(rejection(&best_effort, false, &[]), None);
         assert_eq!(rejection(&best_effort, true, &[]).as_deref(), Some("NodeShutdown"));
-        let memory = node_state_rejection(
+        let memory_rejection = node_state_rejection(
             &best_effort,
             &NodeAdmissionState { shutting_down: false, pressures: &[Pressure::Memory] },
         )
         .unwrap();
         assert_eq!(
-            (memory.reason.as_str(), memory.message.as_str()),
+            (memory_rejection.reason.as_str(), memory_rejection.message.as_str()),
             ("Evicted", "The node had condition: [MemoryPressure]. ")
         );
         let burstable = pod(json!({"containers": [{"name": "a", "resources": {"requests": {"memory": "1Mi"}}}]}));

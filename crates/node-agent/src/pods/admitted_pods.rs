@@ -79,7 +79,7 @@ impl PodRequests {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let long_running = spec::non_ephemeral(spec).filter(|(_, role)| *role != ContainerType::Init);
+    let long_running = spec::non_ephemeral(spec).filter(|(_, container_type)| *container_type != ContainerType::Init);
     let ports = long_running.flat_map(|(c, _)| c.ports.iter().flatten());
     ports
         .filter_map(|p| {
@@ -201,9 +201,9 @@ mod tests {
             InsufficientResource { resource: "cpu".into(), requested: 600, used: 1500, capacity: 2000 }
         );
         assert_eq!(first_shortage(&requesting(json!({"memory": "1"})), &[&other]).unwrap().resource, "memory");
-        let none = requesting(json!({}));
-        assert_eq!(first_shortage(&none, &[&other]), None, "a pod without requests fits");
-        assert_eq!(first_shortage(&none, &[&other, &none, &none]).unwrap().resource, PODS);
+        let no_requests = requesting(json!({}));
+        assert_eq!(first_shortage(&no_requests, &[&other]), None, "a pod without requests fits");
+        assert_eq!(first_shortage(&no_requests, &[&other, &no_requests, &no_requests]).unwrap().resource, PODS);
         // The node has no huge pages. Unknown extended resources are ignored.
         assert_eq!(
             first_shortage(&requesting(json!({"hugepages-2Mi": "2Mi"})), &[]).unwrap().resource,

@@ -15,20 +15,20 @@ impl PodWorker {
         if self.state.is_terminating() {
             return Ok(resize::with_allocated_resources(pod, &self.resources));
         }
-        let before = self.resources.clone();
+        let old_resources = self.resources.clone();
         {
             // The lock prevents two pods from getting the same free resources.
             let mut admitted = self.context.admitted_pods.lock();
             self.resize.pending = resize::allocate_resources(&mut self.resources, pod, || {
                 self.context.available_resources(&admitted, &self.involved_object.uid)
             });
-            if self.resources != before {
+            if self.resources != old_resources {
                 let mut requests = PodRequests::from_pod(&resize::with_allocated_resources(pod, &self.resources));
                 requests.rank.critical |= self.is_static;
                 admitted.insert(&self.involved_object.uid, requests);
             }
         }
-        if self.resources != before {
+        if self.resources != old_resources {
             // Another pod may be waiting for resources that this one has given up.
             self.context.pod_released.notify_waiters();
             self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
@@ -38,15 +38,15 @@ impl PodWorker {
 
     /// Applies new resources to a running container.
     pub(super) async fn resize_container(&mut self, pod: &Pod, id: &str, name: &str) -> Result<()> {
-        let Some((c, _)) = pod.spec.as_ref().and_then(|s| spec::find(s, name)) else { return Ok(()) };
-        self.check_container_memory_usage(pod, id, &c).await?;
+        let Some((container, _)) = pod.spec.as_ref().and_then(|s| spec::find(s, name)) else { return Ok(()) };
+        self.check_container_memory_usage(pod, id, &container).await?;
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
         self.raise_pod_limits(pod)?;
-        let desired = resources::linux_resources(pod, &c, self.context.node_resources(&cgroup));
+        let desired = resources::linux_resources(pod, &container, self.context.node_resources(&cgroup));
         self.context.runtime.update_container(id, desired).await?;
         self.apply_pod_limits(pod, name)?;
-        self.record_applied_resources(pod, &c)?;
+        self.record_applied_resources(pod, &container)?;
         let message = format!("Container {name} has been resized");
         self.context.events.normal(&self.involved_object, "ResizeCompleted", message);
         Ok(())
@@ -117,10 +117,10 @@ impl PodWorker {
     }
 
     /// Rejects a memory limit below the container's current usage, because the container would be killed.
-    async fn check_container_memory_usage(&self, pod: &Pod, id: &str, c: &Container) -> Result<()> {
-        let limit = resources::limit(c, "memory").or_else(|| resources::pod_level_limit(pod, "memory"));
+    async fn check_container_memory_usage(&self, pod: &Pod, id: &str, container: &Container) -> Result<()> {
+        let limit = resources::limit(container, "memory").or_else(|| resources::pod_level_limit(pod, "memory"));
         let Some(desired) = limit.map(Quantity::value) else { return Ok(()) };
-        let applied = self.resources.applied.get(&c.name).and_then(|r| r.limits.as_ref()?.get("memory"));
+        let applied = self.resources.applied.get(&container.name).and_then(|r| r.limits.as_ref()?.get("memory"));
         let current_limit = applied.and_then(|q| q.0.parse::<Quantity>().ok()).map_or(i64::MAX, Quantity::value);
         if desired >= current_limit {
             return Ok(());
@@ -131,17 +131,17 @@ impl PodWorker {
         if used <= desired.unsigned_abs() {
             return Ok(());
         }
-        let name = &c.name;
+        let name = &container.name;
         Err(Error::Pod(format!(
             "attempting to set container {name:?} memory limit ({desired}) below current usage ({used})"
         )))
     }
 
     /// Records that a container's resources have been applied in the runtime.
-    pub(super) fn record_applied_resources(&mut self, pod: &Pod, c: &Container) -> Result<()> {
+    pub(super) fn record_applied_resources(&mut self, pod: &Pod, container: &Container) -> Result<()> {
         let pod_level = pod.spec.as_ref().and_then(|s| s.resources.clone()).unwrap_or_default();
-        let applied = resize::with_inherited_limits(&c.resources.clone().unwrap_or_default(), &pod_level);
-        self.resources.applied.insert(c.name.clone(), applied);
+        let applied = resize::with_inherited_limits(&container.resources.clone().unwrap_or_default(), &pod_level);
+        self.resources.applied.insert(container.name.clone(), applied);
         self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
     }
 }

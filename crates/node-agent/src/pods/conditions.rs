@@ -10,14 +10,14 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodSpec, PodStat
 /// The status of a condition: true, or false with a reason and a message.
 type ConditionResult = Result<(), (&'static str, String)>;
 
-/// Returns the pod's conditions. Conditions set by other components are kept. `init` and `main` are the statuses of the
+/// Returns the pod's conditions. Conditions set by other components are kept. `init` and `app` are the statuses of the
 /// init containers and of the app containers.
 pub(super) fn conditions(
     ctx: &StatusContext<'_>,
     old: &PodStatus,
     spec: &PodSpec,
     phase: &str,
-    (init, main): (&[ContainerStatus], &[ContainerStatus]),
+    (init, app): (&[ContainerStatus], &[ContainerStatus]),
 ) -> Vec<PodCondition> {
     let sidecars = spec::sidecars(spec);
     let is_sidecar = |s: &&ContainerStatus| sidecars.contains(&s.name.as_str());
@@ -38,7 +38,7 @@ pub(super) fn conditions(
         Err(("ContainersNotInitialized", format!("containers with incomplete status: [{}]", uninitialized.join(" "))))
     };
     let unready: Vec<&str> =
-        init.iter().filter(is_sidecar).chain(main).filter(|s| !s.ready).map(|s| s.name.as_str()).collect();
+        init.iter().filter(is_sidecar).chain(app).filter(|s| !s.ready).map(|s| s.name.as_str()).collect();
     let containers_ready: ConditionResult = match phase {
         "Succeeded" => Err(("PodCompleted", String::new())),
         "Failed" => Err(("PodFailed", String::new())),
@@ -46,7 +46,7 @@ pub(super) fn conditions(
         _ => Err(("ContainersNotReady", format!("containers with unready status: [{}]", unready.join(" ")))),
     };
     let ready = containers_ready.clone().and_then(|()| check_readiness_gates(spec, old));
-    let mut out = old.conditions.clone().unwrap_or_default();
+    let mut conditions = old.conditions.clone().unwrap_or_default();
     let results: [(&str, ConditionResult); 4] = [
         ("PodReadyToStartContainers", if is_sandbox_ready { Ok(()) } else { Err(("", String::new())) }),
         ("Initialized", initialized),
@@ -54,26 +54,26 @@ pub(super) fn conditions(
         ("ContainersReady", containers_ready),
     ];
     for (condition_type, result) in results {
-        set_condition(&mut out, condition_type, result, ctx);
+        set_condition(&mut conditions, condition_type, result, ctx);
     }
     if spec::non_ephemeral(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
-        set_restarting(&mut out, phase, ctx);
+        set_restarting(&mut conditions, phase, ctx);
     }
-    if ctx.termination.is_some_and(|e| e.disruption) {
-        let message = ctx.termination.map(|e| e.message.clone()).unwrap_or_default();
-        set_if_true(&mut out, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
+    if ctx.termination.is_some_and(|termination| termination.disruption) {
+        let message = ctx.termination.map(|termination| termination.message.clone()).unwrap_or_default();
+        set_if_true(&mut conditions, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
     }
     let pending = ctx.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
-    set_if_true(&mut out, "PodResizePending", pending, ctx);
-    let running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
-    let in_progress = resize::is_in_progress(ctx.resources, running).then(|| ("", String::new()));
+    set_if_true(&mut conditions, "PodResizePending", pending, ctx);
+    let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
+    let in_progress = resize::is_in_progress(ctx.resources, is_running).then(|| ("", String::new()));
     set_if_true(
-        &mut out,
+        &mut conditions,
         "PodResizeInProgress",
         ctx.resize_error.map(|error| ("Error", error.to_owned())).or(in_progress),
         ctx,
     );
-    out
+    conditions
 }
 
 /// Sets the `AllContainersRestarting` condition.
@@ -132,8 +132,8 @@ fn set_condition(
             ("False", non_empty(reason.to_owned()), non_empty(message))
         }
     };
-    let old = conditions.iter().position(|c| c.type_ == condition_type);
-    let unchanged = old.and_then(|i| conditions.get(i)).filter(|c| c.status == status);
+    let old_index = conditions.iter().position(|c| c.type_ == condition_type);
+    let unchanged = old_index.and_then(|i| conditions.get(i)).filter(|c| c.status == status);
     let since = unchanged.and_then(|c| c.last_transition_time.clone()).or(Some(to_time(ctx.now)));
     let condition = PodCondition {
         type_: condition_type.to_owned(),
@@ -144,7 +144,7 @@ fn set_condition(
         observed_generation: ctx.pod.metadata.generation,
         ..Default::default()
     };
-    match old {
+    match old_index {
         Some(i) => conditions[i] = condition,
         None => conditions.push(condition),
     }

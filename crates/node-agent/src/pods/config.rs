@@ -35,11 +35,11 @@ pub fn host_network(pod: &Pod) -> bool {
 
 /// Returns the pod's namespace, name and UID.
 pub fn identity(pod: &Pod) -> (&str, &str, &str) {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     (
-        m.namespace.as_deref().unwrap_or_default(),
-        m.name.as_deref().unwrap_or_default(),
-        m.uid.as_deref().unwrap_or_default(),
+        metadata.namespace.as_deref().unwrap_or_default(),
+        metadata.name.as_deref().unwrap_or_default(),
+        metadata.uid.as_deref().unwrap_or_default(),
     )
 }
 
@@ -58,7 +58,7 @@ pub fn sandbox_config(
     pod: &Pod,
     attempt: u32,
     cgroup: &str,
-    seccomp: bool,
+    supports_seccomp: bool,
 ) -> Result<(pb::PodSandboxConfig, Vec<String>)> {
     let (namespace, name, uid) = identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
@@ -81,7 +81,7 @@ pub fn sandbox_config(
         annotations: pod.metadata.annotations.clone().unwrap_or_default().into_iter().collect(),
         linux: Some(pb::LinuxPodSandboxConfig {
             cgroup_parent: cgroup.into(),
-            security_context: Some(security::sandbox_security_context(&spec, seccomp)),
+            security_context: Some(security::sandbox_security_context(&spec, supports_seccomp)),
             sysctls: security::sysctls(&spec),
             resources: None,
         }),
@@ -277,74 +277,82 @@ fn stop_signal(c: &Container) -> i32 {
 }
 
 fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)> {
-    let c = params.container;
+    let container = params.container;
     let (mut mounts, mut sub_paths) = (Vec::new(), Vec::new());
-    for (index, m) in c.volume_mounts.iter().flatten().enumerate() {
-        let (mount, sub_path) = volume_mount(params, index, m)?;
+    for (index, spec_mount) in container.volume_mounts.iter().flatten().enumerate() {
+        let (mount, sub_path) = volume_mount(params, index, spec_mount)?;
         mounts.push(mount);
         sub_paths.extend(sub_path);
     }
-    let is_mounted = |mounts: &[pb::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
+    let is_mounted =
+        |mounts: &[pb::Mount], path: &str| mounts.iter().any(|spec_mount| spec_mount.container_path == path);
     let (_, _, uid) = identity(params.pod);
     if !is_mounted(&mounts, "/etc/hosts") {
         let hosts = params.paths.pod(uid).join("etc-hosts");
         mounts.push(bind_mount("/etc/hosts", &hosts, false));
     }
-    let log = c.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
-    let file = termination_log(params.paths, uid, &c.name, params.attempt);
+    let message_path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
+    let file = termination_log(params.paths, uid, &container.name, params.attempt);
     let parent = file.parent().unwrap_or(&file);
     std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
     std::fs::write(&file, "").map_err(Error::file("create", &file))?;
     use std::os::unix::fs::PermissionsExt;
     // The file is world-writable, because the container may run as any user.
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o666)).map_err(Error::file("chmod", &file))?;
-    mounts.push(bind_mount(log, &file, false));
+    mounts.push(bind_mount(message_path, &file, false));
     Ok((mounts, sub_paths))
 }
 
-fn volume_mount(params: &ContainerParams<'_>, index: usize, m: &VolumeMount) -> Result<(pb::Mount, Option<SubPath>)> {
-    let path_in_volume = match (m.sub_path.as_deref(), m.sub_path_expr.as_deref()) {
+fn volume_mount(
+    params: &ContainerParams<'_>,
+    index: usize,
+    spec_mount: &VolumeMount,
+) -> Result<(pb::Mount, Option<SubPath>)> {
+    let path_in_volume = match (spec_mount.sub_path.as_deref(), spec_mount.sub_path_expr.as_deref()) {
         (Some(s), _) if !s.is_empty() => s.to_owned(),
         (_, Some(e)) if !e.is_empty() => {
             super::expand::expand(e, |n| params.vars.iter().find(|(k, _)| k == n).map(|(_, v)| v.clone()))
         }
         _ => String::new(),
     };
-    if let Some(id) = params.volumes.images.get(&m.name) {
+    if let Some(id) = params.volumes.images.get(&spec_mount.name) {
         let image = Some(pb::ImageSpec { image: id.clone(), ..Default::default() });
-        let container_path = m.mount_path.clone();
+        let container_path = spec_mount.mount_path.clone();
         let mount =
             pb::Mount { container_path, readonly: true, image, image_sub_path: path_in_volume, ..Default::default() };
         return Ok((mount, None));
     }
-    let volume = params.volumes.paths.get(&m.name).ok_or_else(|| {
-        Error::Pod(format!("cannot find volume {:?} to mount into container {:?}", m.name, params.container.name))
+    let volume = params.volumes.paths.get(&spec_mount.name).ok_or_else(|| {
+        Error::Pod(format!(
+            "cannot find volume {:?} to mount into container {:?}",
+            spec_mount.name, params.container.name
+        ))
     })?;
     let sub_path = (!path_in_volume.is_empty()).then(|| {
         let (_, _, uid) = identity(params.pod);
         let mount_point =
-            params.paths.sub_paths(uid).join(&m.name).join(&params.container.name).join(index.to_string());
+            params.paths.sub_paths(uid).join(&spec_mount.name).join(&params.container.name).join(index.to_string());
         SubPath { volume: volume.clone(), path: path_in_volume, mount_point }
     });
     let host = sub_path.as_ref().map_or(volume, |p| &p.mount_point);
-    let propagation = match m.mount_propagation.as_deref() {
+    let propagation = match spec_mount.mount_propagation.as_deref() {
         Some("HostToContainer") => pb::MountPropagation::PropagationHostToContainer,
         Some("Bidirectional") => pb::MountPropagation::PropagationBidirectional,
         _ => pb::MountPropagation::PropagationPrivate,
     };
-    let read_only = m.read_only.unwrap_or(false) || params.volumes.read_only.contains(&m.name);
-    let recursive_read_only = is_recursive_read_only(m, params.recursive_read_only)?;
-    let mount = bind_mount(&m.mount_path, host, read_only);
+    let read_only = spec_mount.read_only.unwrap_or(false) || params.volumes.read_only.contains(&spec_mount.name);
+    let recursive_read_only = is_recursive_read_only(spec_mount, params.recursive_read_only)?;
+    let mount = bind_mount(&spec_mount.mount_path, host, read_only);
     Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, ..mount }, sub_path))
 }
 
 /// Returns true if the mounts below a read-only volume should be read-only too.
-fn is_recursive_read_only(m: &VolumeMount, is_supported: bool) -> Result<bool> {
-    let name = &m.name;
+fn is_recursive_read_only(mount: &VolumeMount, is_supported: bool) -> Result<bool> {
+    let name = &mount.name;
     let reject = |reason| Err(Error::Pod(format!("volume {name:?} requested recursive read-only mode, but {reason}")));
-    match m.recursive_read_only.as_deref() {
+    match mount.recursive_read_only.as_deref() {
         None | Some("Disabled") => Ok(false),
-        _ if m.read_only != Some(true) => reject("it is not read-only"),
+        _ if mount.read_only != Some(true) => reject("it is not read-only"),
         Some("IfPossible") => Ok(is_supported),
         _ if !is_supported => reject("it is not supported by the runtime"),
         _ => Ok(true),
@@ -353,12 +361,15 @@ fn is_recursive_read_only(m: &VolumeMount, is_supported: bool) -> Result<bool> {
 
 /// Returns the volumes that the container uses as raw block devices.
 fn volume_devices(params: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
-    let device = |d: &VolumeDevice| {
-        let host = params.volumes.paths.get(&d.name).ok_or_else(|| {
-            Error::Pod(format!("cannot find volume {:?} to pass into container {:?}", d.name, params.container.name))
+    let device = |spec_device: &VolumeDevice| {
+        let host = params.volumes.paths.get(&spec_device.name).ok_or_else(|| {
+            Error::Pod(format!(
+                "cannot find volume {:?} to pass into container {:?}",
+                spec_device.name, params.container.name
+            ))
         })?;
-        let permissions = if params.volumes.read_only.contains(&d.name) { "r" } else { "mrw" };
-        let (container_path, host_path) = (d.device_path.clone(), host.display().to_string());
+        let permissions = if params.volumes.read_only.contains(&spec_device.name) { "r" } else { "mrw" };
+        let (container_path, host_path) = (spec_device.device_path.clone(), host.display().to_string());
         Ok(pb::Device { container_path, host_path, permissions: permissions.into() })
     };
     params.container.volume_devices.iter().flatten().map(device).collect()
@@ -415,8 +426,9 @@ mod tests {
             seccomp: false,
             recursive_read_only: false,
         };
-        let mounts = container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
-        assert_eq!(mounts.collect::<Vec<_>>(), [true, false, true]);
+        let read_only_flags =
+            container.volume_mounts.iter().flatten().map(|m| volume_mount(&params, 0, m).unwrap().0.readonly);
+        assert_eq!(read_only_flags.collect::<Vec<_>>(), [true, false, true]);
         // Building a subPath mount does not access the volume, whose file server might not respond.
         let sub_path = VolumeMount { name: "w".into(), sub_path: Some("sub".into()), ..VolumeMount::default() };
         let (mount, sub_path) = volume_mount(&params, 3, &sub_path).unwrap();

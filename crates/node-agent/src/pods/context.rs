@@ -207,15 +207,15 @@ impl PodContext {
         let node = self.own_node();
         let allocatable = self.allocatable_resources(node.as_ref());
         let mut admitted = self.admitted_pods.lock();
-        let untracked = self.previously_admitted(&admitted, uid);
-        let mut preempted: Vec<String> = Vec::new();
+        let untracked_pods = self.previously_admitted(&admitted, uid);
+        let mut preempted_uids: Vec<String> = Vec::new();
         if !is_running {
             let others: Vec<OtherPod<'_>> =
-                admitted.others(uid).chain(untracked.iter().map(|(uid, r)| (uid.as_str(), r))).collect();
+                admitted.others(uid).chain(untracked_pods.iter().map(|(uid, r)| (uid.as_str(), r))).collect();
             let victims =
                 requests.rank.critical.then(|| preempt::pods_to_preempt(&requests, &others, &allocatable)).flatten();
-            preempted.extend(victims.unwrap_or_default().into_iter().map(str::to_owned));
-            let remains = |(uid, _): &&OtherPod<'_>| !preempted.iter().any(|victim| victim == uid);
+            preempted_uids.extend(victims.unwrap_or_default().into_iter().map(str::to_owned));
+            let remains = |(uid, _): &&OtherPod<'_>| !preempted_uids.iter().any(|victim| victim == uid);
             let others: Vec<&PodRequests> = others.iter().filter(remains).map(|(_, r)| *r).collect();
             let target = AdmissionNode {
                 name: &self.config.name,
@@ -227,9 +227,9 @@ impl PodContext {
                 return Err(rejection);
             }
         }
-        preempted.iter().for_each(|victim| admitted.mark_preempted(victim));
+        preempted_uids.iter().for_each(|victim| admitted.mark_preempted(victim));
         admitted.insert(uid, requests);
-        Ok(preempted)
+        Ok(preempted_uids)
     }
     /// Releases the resources of a pod.
     pub(super) fn release_pod(&self, uid: &str) {
@@ -249,21 +249,21 @@ impl PodContext {
     }
     /// Returns the resources that the node's other pods leave available for the pod with this UID.
     pub(super) fn available_resources(&self, admitted: &AdmittedPods, uid: &str) -> AvailableResources {
-        let untracked = self.previously_admitted(admitted, uid);
+        let untracked_pods = self.previously_admitted(admitted, uid);
         let others: Vec<&PodRequests> =
-            admitted.others(uid).map(|(_, r)| r).chain(untracked.iter().map(|(_, r)| r)).collect();
-        let taken = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
+            admitted.others(uid).map(|(_, r)| r).chain(untracked_pods.iter().map(|(_, r)| r)).collect();
+        let requested_by_others = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);
         let allocatable = (self.allocatable.cpu_milli, self.allocatable.memory);
-        let requested = (taken("cpu"), taken("memory"));
+        let requested = (requested_by_others("cpu"), requested_by_others("memory"));
         AvailableResources { allocatable, requested, static_policy: self.resources.policy_preventing_resize() }
     }
     /// Returns the Services from which a pod's environment variables are generated.
     pub(super) fn services_for(&self, pod: &Pod) -> Vec<Service> {
         let store = self.services.store();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let api = store.get(&NamespacedName::new("default", "kubernetes")).filter(|_| namespace != "default");
+        let api_service = store.get(&NamespacedName::new("default", "kubernetes")).filter(|_| namespace != "default");
         // A Service that cannot be decoded is skipped, because it should not keep the pod from starting.
-        store.in_namespace(namespace).chain(api).filter_map(|i| i.object.deserialize().ok()).collect()
+        store.in_namespace(namespace).chain(api_service).filter_map(|i| i.object.deserialize().ok()).collect()
     }
 }
 

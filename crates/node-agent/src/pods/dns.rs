@@ -22,7 +22,7 @@ pub struct PodDnsConfig {
 /// Returns a pod's DNS configuration. `node_resolv_conf` is the text of the node's resolv.conf.
 pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_conf: &str) -> PodDnsConfig {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let mut out = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
+    let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => pb::DnsConfig::default(),
         "ClusterFirst" if host_network(pod) => parse_resolv_conf(node_resolv_conf),
         "ClusterFirst" | "ClusterFirstWithHostNet" => {
@@ -36,15 +36,15 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_co
         _ => parse_resolv_conf(node_resolv_conf),
     };
     if let Some(overrides) = spec.dns_config.clone() {
-        append_unique(&mut out.servers, overrides.nameservers.unwrap_or_default());
-        append_unique(&mut out.searches, overrides.searches.unwrap_or_default());
+        append_unique(&mut dns.servers, overrides.nameservers.unwrap_or_default());
+        append_unique(&mut dns.searches, overrides.searches.unwrap_or_default());
         for option in overrides.options.unwrap_or_default() {
             let name = option.name.unwrap_or_default();
-            out.options.retain(|o| o.split(':').next() != Some(name.as_str()));
-            out.options.push(option.value.map_or(name.clone(), |v| format!("{name}:{v}")));
+            dns.options.retain(|o| o.split(':').next() != Some(name.as_str()));
+            dns.options.push(option.value.map_or(name.clone(), |v| format!("{name}:{v}")));
         }
     }
-    apply_limits(out)
+    apply_limits(dns)
 }
 
 fn append_unique(list: &mut Vec<String>, additions: Vec<String>) {
@@ -57,17 +57,17 @@ fn append_unique(list: &mut Vec<String>, additions: Vec<String>) {
 
 /// Parses a resolv.conf. If there are several `search` lines, the last one wins, as in the C library.
 fn parse_resolv_conf(text: &str) -> pb::DnsConfig {
-    let mut out = pb::DnsConfig::default();
+    let mut config = pb::DnsConfig::default();
     for line in text.lines() {
         let mut words = line.split_whitespace().map(str::to_owned);
         match words.next().as_deref() {
-            Some("nameserver") => out.servers.extend(words.next()),
-            Some("search") => out.searches = words.filter(|s| s != ".").collect(),
-            Some("options") => out.options.extend(words),
+            Some("nameserver") => config.servers.extend(words.next()),
+            Some("search") => config.searches = words.filter(|s| s != ".").collect(),
+            Some("options") => config.options.extend(words),
             _ => {}
         }
     }
-    out
+    config
 }
 
 fn apply_limits(mut config: pb::DnsConfig) -> PodDnsConfig {
@@ -79,10 +79,10 @@ fn apply_limits(mut config: pb::DnsConfig) -> PodDnsConfig {
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {applied}"
         ));
     }
-    let chars = |s: &[String]| s.iter().map(|d| d.len() + 1).sum::<usize>().saturating_sub(1);
-    if config.searches.len() > MAX_SEARCHES || chars(&config.searches) > MAX_SEARCH_CHARS {
+    let line_length = |s: &[String]| s.iter().map(|d| d.len() + 1).sum::<usize>().saturating_sub(1);
+    if config.searches.len() > MAX_SEARCHES || line_length(&config.searches) > MAX_SEARCH_CHARS {
         config.searches.truncate(MAX_SEARCHES);
-        while chars(&config.searches) > MAX_SEARCH_CHARS {
+        while line_length(&config.searches) > MAX_SEARCH_CHARS {
             config.searches.pop();
         }
         let applied = config.searches.join(" ");
@@ -116,13 +116,13 @@ mod tests {
         assert_eq!(cluster.servers, ["10.43.0.10"]);
         assert_eq!(cluster.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local"]);
         assert_eq!(cluster.options, ["ndots:5"]);
-        let node = pb::DnsConfig {
+        let node_dns = pb::DnsConfig {
             servers: vec!["192.0.2.53".into()],
             searches: vec!["corp.example".into()],
             options: vec!["edns0".into(), "ndots:2".into()],
         };
-        assert_eq!(dns_for(json!({"dnsPolicy": "Default"})).config, node);
-        assert_eq!(dns_for(json!({"hostNetwork": true})).config, node);
+        assert_eq!(dns_for(json!({"dnsPolicy": "Default"})).config, node_dns);
+        assert_eq!(dns_for(json!({"hostNetwork": true})).config, node_dns);
         assert_eq!(dns_for(json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"})).config, cluster);
         let custom =
             dns_for(json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"], "searches": ["x.y"]}}));

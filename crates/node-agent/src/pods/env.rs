@@ -34,13 +34,13 @@ pub fn environment(sources: &EnvSources<'_>, container: &Container) -> Result<Ve
     let mut vars: Vec<(String, String)> = service_variables(sources);
     for from in container.env_from.iter().flatten() {
         let prefix = from.prefix.as_deref().unwrap_or_default();
-        let values = if let Some(r) = &from.config_map_ref {
-            sources.read_entries("configmap", &r.name, r.optional, |l, ns, n| {
-                l.config_map(ns, n).map(|m| m.data.unwrap_or_default())
+        let values = if let Some(reference) = &from.config_map_ref {
+            sources.read_entries("configmap", &reference.name, reference.optional, |lookup, ns, n| {
+                lookup.config_map(ns, n).map(|m| m.data.unwrap_or_default())
             })?
-        } else if let Some(r) = &from.secret_ref {
-            sources.read_entries("secret", &r.name, r.optional, |l, ns, n| {
-                l.secret(ns, n).map(|s| secret_entries(s.data))
+        } else if let Some(reference) = &from.secret_ref {
+            sources.read_entries("secret", &reference.name, reference.optional, |lookup, ns, n| {
+                lookup.secret(ns, n).map(|s| secret_entries(s.data))
             })?
         } else {
             BTreeMap::new()
@@ -105,14 +105,14 @@ impl EnvSources<'_> {
     }
 
     /// Returns a value from a file in one of the pod's volumes.
-    fn file_value(&self, r: &FileKeySelector) -> Result<Option<String>> {
-        let FileKeySelector { key, path, volume_name, .. } = r;
+    fn file_value(&self, selector: &FileKeySelector) -> Result<Option<String>> {
+        let FileKeySelector { key, path, volume_name, .. } = selector;
         let volume = self
             .volumes
             .get(volume_name)
             .ok_or_else(|| Error::Pod(format!("cannot find the volume {volume_name:?} referenced by FileKeyRef")))?;
         match env_file::read_value(volume, path, key)? {
-            None if r.optional != Some(true) => {
+            None if selector.optional != Some(true) => {
                 Err(Error::Pod(format!("environment variable key {key:?} not found in file {path:?}")))
             }
             value => Ok(value),
@@ -124,26 +124,26 @@ impl EnvSources<'_> {
         if let Some(f) = &source.field_ref {
             return fields::field_value(self.pod, self.context, &f.field_path).map(Some);
         }
-        if let Some(r) = &source.resource_field_ref {
+        if let Some(selector) = &source.resource_field_ref {
             let spec = self.pod.spec.as_ref();
-            let container_name = r.container_name.as_deref().filter(|n| !n.is_empty());
+            let container_name = selector.container_name.as_deref().filter(|n| !n.is_empty());
             let named_container = container_name.and_then(|n| super::spec::find(spec?, n));
             let target = named_container.as_ref().map_or(container, |(c, _)| c);
-            return fields::resource_value(target, self.context, r).map(Some);
+            return fields::resource_value(target, self.context, selector).map(Some);
         }
-        if let Some(r) = &source.file_key_ref {
-            return self.file_value(r);
+        if let Some(selector) = &source.file_key_ref {
+            return self.file_value(selector);
         }
-        let (kind, name, key, optional, entries) = if let Some(r) = &source.config_map_key_ref {
-            let entries = self.read_entries("configmap", &r.name, r.optional, |l, ns, n| {
-                l.config_map(ns, n).map(|m| m.data.unwrap_or_default())
+        let (kind, name, key, optional, entries) = if let Some(selector) = &source.config_map_key_ref {
+            let entries = self.read_entries("configmap", &selector.name, selector.optional, |lookup, ns, n| {
+                lookup.config_map(ns, n).map(|m| m.data.unwrap_or_default())
             })?;
-            ("ConfigMap", &r.name, &r.key, r.optional, entries)
-        } else if let Some(r) = &source.secret_key_ref {
-            let entries = self.read_entries("secret", &r.name, r.optional, |l, ns, n| {
-                l.secret(ns, n).map(|s| secret_entries(s.data))
+            ("ConfigMap", &selector.name, &selector.key, selector.optional, entries)
+        } else if let Some(selector) = &source.secret_key_ref {
+            let entries = self.read_entries("secret", &selector.name, selector.optional, |lookup, ns, n| {
+                lookup.secret(ns, n).map(|s| secret_entries(s.data))
             })?;
-            ("Secret", &r.name, &r.key, r.optional, entries)
+            ("Secret", &selector.name, &selector.key, selector.optional, entries)
         } else {
             return Ok(None);
         };
@@ -175,22 +175,26 @@ fn add_service_variables(service: &Service, name: &str, vars: &mut Vec<(String, 
     let Some(spec) = &service.spec else { return };
     let ip = spec.cluster_ip.as_deref().unwrap_or_default();
     let ports = spec.ports.as_deref().unwrap_or_default();
-    let Some(first) = ports.first().filter(|_| !matches!(ip, "" | "None")) else { return };
-    let base = name.to_uppercase().replace('-', "_");
-    set_var(vars, format!("{base}_SERVICE_HOST"), ip.to_owned());
-    set_var(vars, format!("{base}_SERVICE_PORT"), first.port.to_string());
+    let Some(first_port) = ports.first().filter(|_| !matches!(ip, "" | "None")) else { return };
+    let service_prefix = name.to_uppercase().replace('-', "_");
+    set_var(vars, format!("{service_prefix}_SERVICE_HOST"), ip.to_owned());
+    set_var(vars, format!("{service_prefix}_SERVICE_PORT"), first_port.port.to_string());
     for port in ports {
         if let Some(n) = port.name.as_deref().filter(|n| !n.is_empty()) {
-            set_var(vars, format!("{base}_SERVICE_PORT_{}", n.to_uppercase().replace('-', "_")), port.port.to_string());
+            set_var(
+                vars,
+                format!("{service_prefix}_SERVICE_PORT_{}", n.to_uppercase().replace('-', "_")),
+                port.port.to_string(),
+            );
         }
     }
     for (i, port) in ports.iter().enumerate() {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let url = format!("{}://{}", protocol.to_lowercase(), join_host_port(ip, port.port));
         if i == 0 {
-            set_var(vars, format!("{base}_PORT"), url.clone());
+            set_var(vars, format!("{service_prefix}_PORT"), url.clone());
         }
-        let prefix = format!("{base}_PORT_{}_{protocol}", port.port);
+        let prefix = format!("{service_prefix}_PORT_{}_{protocol}", port.port);
         set_var(vars, prefix.clone(), url);
         set_var(vars, format!("{prefix}_PROTO"), protocol.to_lowercase());
         set_var(vars, format!("{prefix}_PORT"), port.port.to_string());
@@ -252,12 +256,12 @@ mod tests {
 
     #[test]
     fn missing_values_are_errors() {
-        let e = environment_for(
+        let result = environment_for(
             json!({"name": "c", "env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "q"}}}]}),
         );
-        assert_eq!(e.unwrap_err().to_string(), "couldn't find key q in Secret n/s");
-        let e = environment_for(json!({"name": "c", "envFrom": [{"configMapRef": {"name": "gone"}}]}));
-        assert_eq!(e.unwrap_err().to_string(), "configmap \"gone\" not found");
+        assert_eq!(result.unwrap_err().to_string(), "couldn't find key q in Secret n/s");
+        let result = environment_for(json!({"name": "c", "envFrom": [{"configMapRef": {"name": "gone"}}]}));
+        assert_eq!(result.unwrap_err().to_string(), "configmap \"gone\" not found");
         let file = |optional: bool| json!({"volumeName": "v", "path": "env", "key": "k", "optional": optional});
         let from_file = |optional| {
             environment_for(json!({"name": "c", "env": [{"name": "A", "valueFrom": {"fileKeyRef": file(optional)}}]}))

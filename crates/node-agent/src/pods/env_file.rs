@@ -50,14 +50,14 @@ fn find_value<'a>(text: &'a str, key: &str) -> std::result::Result<Option<&'a st
             None if raw_value.starts_with(BLANK) => ("", &rest[line.len()..]),
             None => return Err(syntax_error("value must be enclosed in single quotes")),
         };
-        let (tail, next) = after.split_once('\n').unwrap_or((after, ""));
-        if !matches!(tail.trim_start().chars().next(), None | Some('#')) {
+        let (rest_of_line, next_lines) = after.split_once('\n').unwrap_or((after, ""));
+        if !matches!(rest_of_line.trim_start().chars().next(), None | Some('#')) {
             return Err(syntax_error("unexpected content after closing quote"));
         }
         if name == key {
             return Ok(Some(value));
         }
-        rest = next;
+        rest = next_lines;
     }
 }
 

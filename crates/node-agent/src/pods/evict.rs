@@ -48,11 +48,14 @@ pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     {
         return evicted(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
-    for c in &spec.containers {
-        let size = usage.containers.get(&c.name).copied().unwrap_or(0);
-        let limit = resources::limit(c, EPHEMERAL_STORAGE);
+    for container in &spec.containers {
+        let size = usage.containers.get(&container.name).copied().unwrap_or(0);
+        let limit = resources::limit(container, EPHEMERAL_STORAGE);
         if let Some(limit) = limit.filter(|l| !l.is_zero() && size > l.value()) {
-            return evicted(format!("Container {} exceeded its local ephemeral storage limit \"{limit}\". ", c.name));
+            return evicted(format!(
+                "Container {} exceeded its local ephemeral storage limit \"{limit}\". ",
+                container.name
+            ));
         }
     }
     None
@@ -100,8 +103,8 @@ mod tests {
             message(&pod([Some("500"), Some("900")], None)),
             "Container a exceeded its local ephemeral storage limit \"500\". "
         );
-        let files = DiskUsage { files: 2000, ..DiskUsage::default() };
-        assert!(limit_violation(&pod([Some("500"), Some("500")], None), &files).is_some(), "see CVE-2020-8557");
+        let file_usage = DiskUsage { files: 2000, ..DiskUsage::default() };
+        assert!(limit_violation(&pod([Some("500"), Some("500")], None), &file_usage).is_some(), "see CVE-2020-8557");
         assert!(has_disk_limits(&pod([Some("1"), None], None)) && has_disk_limits(&pod([None, None], Some("1"))));
         assert!(!has_disk_limits(&pod([None, None], None)));
     }

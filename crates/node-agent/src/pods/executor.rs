@@ -18,13 +18,13 @@ impl PodWorker {
     /// event.
     pub(super) async fn run_plan(&mut self, pod: &Pod, observed: &ObservedPod, plan: &PodActions) -> Result<bool> {
         let mut acted = false;
-        let starting: Vec<&str> = plan
+        let names_to_start: Vec<&str> = plan
             .actions
             .iter()
             .filter_map(|a| if let Action::Start { name, .. } = a { Some(name.as_str()) } else { None })
             .collect();
         self.waiting_containers
-            .retain(|name, _| starting.contains(&name.as_str()) || plan.backing_off.contains_key(name));
+            .retain(|name, _| names_to_start.contains(&name.as_str()) || plan.backing_off.contains_key(name));
         for (name, seconds) in &plan.backing_off {
             self.report_backoff(pod, name, *seconds, plan.requeue_at);
         }
@@ -43,7 +43,7 @@ impl PodWorker {
         Ok(acted)
     }
 
-    fn report_backoff(&mut self, pod: &Pod, name: &str, seconds: i64, until: Option<Timestamp>) {
+    fn report_backoff(&mut self, pod: &Pod, name: &str, seconds: i64, retry_at: Option<Timestamp>) {
         let (namespace, pod_name, uid) = config::identity(pod);
         let message =
             format!("back-off {seconds}s restarting failed container={name} pod={pod_name}_{namespace}({uid})");
@@ -53,7 +53,7 @@ impl PodWorker {
             self.context.events.warn(&self.container_event_object(pod, name), "BackOff", event);
         }
         self.waiting_containers
-            .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), outcome: waiting, retry_at: until });
+            .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), outcome: waiting, retry_at });
     }
 
     async fn run_action(&mut self, pod: &Pod, observed: &ObservedPod, action: &Action) -> Result<bool> {
@@ -119,12 +119,12 @@ impl PodWorker {
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
         let node_grace = self.state.termination().and_then(|termination| termination.grace);
         let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };
-        for c in observed.running() {
-            if let Some(current) = self.stop_grace_periods.get_mut(&c.id)
+        for container in observed.running() {
+            if let Some(current) = self.stop_grace_periods.get_mut(&container.id)
                 && grace < *current
             {
                 *current = grace;
-                stop::shorten_stop(&self.context, &c.id, grace);
+                stop::shorten_stop(&self.context, &container.id, grace);
             }
         }
     }

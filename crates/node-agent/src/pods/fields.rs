@@ -126,14 +126,14 @@ mod tests {
 
     #[test]
     fn resources_are_divided_and_rounded_up() {
-        let c: Container = serde_json::from_value(json!({
+        let container: Container = serde_json::from_value(json!({
             "name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
         }))
         .unwrap();
         let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
         let value = |resource: &str, divisor: &str| {
-            let s = serde_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
-            resource_of(&c, &context, &s)
+            let selector = serde_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
+            resource_of(&container, &context, &selector)
         };
         assert_eq!(value("limits.cpu", "0"), "2");
         assert_eq!(value("limits.cpu", "1m"), "1500");
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!(value("requests.memory", "1"), (100 << 20).to_string());
     }
 
-    fn resource_of(c: &Container, context: &FieldContext, s: &ResourceFieldSelector) -> String {
-        resource_value(c, context, s).unwrap()
+    fn resource_of(container: &Container, context: &FieldContext, selector: &ResourceFieldSelector) -> String {
+        resource_value(container, context, selector).unwrap()
     }
 }

@@ -81,10 +81,10 @@ fn absolute_path(text: &str) -> String {
 fn request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty<bytes::Bytes>>, String> {
     let mut request = http::Request::get(&url.path);
     let headers = || action.http_headers.iter().flatten();
-    for h in headers() {
-        request = request.header(&h.name, &h.value);
+    for header in headers() {
+        request = request.header(&header.name, &header.value);
     }
-    let has_header = |name: &str| headers().any(|h| h.name.eq_ignore_ascii_case(name));
+    let has_header = |name: &str| headers().any(|header| header.name.eq_ignore_ascii_case(name));
     if !has_header("host") {
         request = request.header("Host", join_host_port(&url.host, url.port));
     }
@@ -129,8 +129,8 @@ fn classify_response(status: u16, location: Option<&http::HeaderValue>, url: &Pr
     if !(200..400).contains(&status) {
         return HttpOutcome::Failure(status);
     }
-    let redirected = matches!(status, 301 | 302 | 303 | 307 | 308);
-    let location = location.filter(|_| redirected).and_then(|l| l.to_str().ok());
+    let is_redirect = matches!(status, 301 | 302 | 303 | 307 | 308);
+    let location = location.filter(|_| is_redirect).and_then(|l| l.to_str().ok());
     match location.and_then(|l| resolve_location(l, url)) {
         Some(next) => HttpOutcome::Redirect(next),
         None => HttpOutcome::Success,
@@ -227,9 +227,9 @@ mod tests {
         assert_eq!(timeout_error.to_string(), format!("{prefix}: {TIMEOUT_MESSAGE}"));
         // This port is bound but not listening, so connections are refused. Releasing it instead would let another test
         // reuse it.
-        let closed = tokio::net::TcpSocket::new_v4().unwrap();
-        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let port = closed.local_addr().unwrap().port();
+        let closed_socket = tokio::net::TcpSocket::new_v4().unwrap();
+        closed_socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = closed_socket.local_addr().unwrap().port();
         let (target, action) = self::target(port);
         let prefix = format!("Get \"http://127.0.0.1:{port}/p\"");
         let connect_error = get(&target, &action, Duration::from_secs(5)).await.unwrap_err();

@@ -38,19 +38,19 @@ pub fn kernel_name(size: i64) -> String {
 pub fn read_huge_pages(dir: &Path) -> BTreeMap<i64, i64> {
     // The directory does not exist on kernels without huge pages.
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let found = entries.filter_map(|entry| {
+    let bytes_by_size = entries.filter_map(|entry| {
         let name = entry.file_name();
         let kib: i64 = name.to_str()?.strip_prefix(RESOURCE_PREFIX)?.strip_suffix("kB")?.parse().ok()?;
         let size = kib.checked_mul(1024).filter(|size| *size > 0)?;
         let count: i64 = std::fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?;
         Some((size, count.saturating_mul(size)))
     });
-    found.collect()
+    bytes_by_size.collect()
 }
 
 /// Returns a container's huge page requests in bytes, by page size.
-pub fn container_requests(c: &Container) -> BTreeMap<i64, i64> {
-    let requests = c.resources.iter().flat_map(|r| r.requests.iter().flatten());
+pub fn container_requests(container: &Container) -> BTreeMap<i64, i64> {
+    let requests = container.resources.iter().flat_map(|r| r.requests.iter().flatten());
     let bytes = |q: &str| q.parse::<Quantity>().ok().map(Quantity::value);
     requests.filter_map(|(name, q)| Some((page_size(name)?, bytes(&q.0)?))).collect()
 }

@@ -20,17 +20,17 @@ pub async fn run_hook(
     timeout: Duration,
 ) -> Result<(), HandlerError> {
     let timeout = timeout.min(MAX_DURATION);
-    if let Some(a) = &hook.exec {
+    if let Some(action) = &hook.exec {
         // An unresponsive runtime must not delay the container's termination.
-        let result = tokio::time::timeout(timeout, handlers::exec(runtime, target, a, timeout)).await;
+        let result = tokio::time::timeout(timeout, handlers::exec(runtime, target, action, timeout)).await;
         result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned().into()))
-    } else if let Some(a) = &hook.http_get {
-        http_action::get(target, a, timeout).await
+    } else if let Some(action) = &hook.http_get {
+        http_action::get(target, action, timeout).await
     } else if hook.tcp_socket.is_some() {
         // The API only keeps this field for old objects. It never had an effect.
         Err("invalid handler: tcpSocket is not supported in lifecycle hooks".to_owned().into())
-    } else if let Some(a) = &hook.sleep {
-        tokio::time::sleep(Duration::from_secs(a.seconds.max(0).unsigned_abs()).min(timeout)).await;
+    } else if let Some(action) = &hook.sleep {
+        tokio::time::sleep(Duration::from_secs(action.seconds.max(0).unsigned_abs()).min(timeout)).await;
         Ok(())
     } else {
         Ok(())

@@ -20,18 +20,18 @@ const MAX_FILES: usize = 5;
 /// When the runtime's containers cannot be listed. If a single log cannot be rotated, that only causes a warning, and
 /// the rotation is retried later.
 pub async fn rotate_logs(runtime: &dyn Runtime, paths: &Paths, timestamp: &str) -> Result<()> {
-    for c in runtime.containers(None).await? {
-        if c.state() != pb::ContainerState::ContainerRunning {
+    for container in runtime.containers(None).await? {
+        if container.state() != pb::ContainerState::ContainerRunning {
             continue;
         }
-        let label = |key: &str| c.labels.get(key).map(String::as_str).unwrap_or_default();
-        let attempt = c.metadata.as_ref().map_or(0, |m| m.attempt);
+        let label = |key: &str| container.labels.get(key).map(String::as_str).unwrap_or_default();
+        let attempt = container.metadata.as_ref().map_or(0, |m| m.attempt);
         let dir = paths.pod_logs(label(POD_NAMESPACE), label(POD_NAME), label(POD_UID));
         let log = dir.join(super::config::log_path(label(CONTAINER_NAME), attempt));
         if !needs_rotation(&log) {
             continue;
         }
-        if let Err(e) = rotate_log(runtime, &c.id, log.clone(), timestamp).await {
+        if let Err(e) = rotate_log(runtime, &container.id, log.clone(), timestamp).await {
             tracing::warn!(log = %log.display(), error = %e, "cannot rotate a container's log");
         }
     }
@@ -70,12 +70,12 @@ fn with_suffix(log: &Path, suffix: &str) -> PathBuf {
 /// Removes the oldest rotated logs, so that the current log and the one about to be rotated fit within `MAX_FILES`.
 /// Compresses the remaining rotated logs.
 fn clean_rotated_logs(log: &Path) -> Result<()> {
-    let mut old = rotated_logs(log)?;
-    let surplus = (old.len() + 2).saturating_sub(MAX_FILES);
-    for path in old.drain(..surplus) {
+    let mut old_logs = rotated_logs(log)?;
+    let surplus = (old_logs.len() + 2).saturating_sub(MAX_FILES);
+    for path in old_logs.drain(..surplus) {
         std::fs::remove_file(&path).map_err(Error::file("remove", &path))?;
     }
-    for path in old.iter().filter(|p| p.extension().is_none_or(|e| e != "gz")) {
+    for path in old_logs.iter().filter(|p| p.extension().is_none_or(|e| e != "gz")) {
         compress(path).map_err(Error::file("compress", path))?;
     }
     Ok(())
@@ -85,7 +85,7 @@ fn clean_rotated_logs(log: &Path) -> Result<()> {
 fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
     let dir = log.parent().unwrap_or(log);
     let prefix = format!("{}.", log.file_name().unwrap_or_default().to_string_lossy());
-    let mut found = Vec::new();
+    let mut logs = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(Error::file("read", dir))? {
         let entry = entry.map_err(Error::file("read", dir))?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -93,11 +93,11 @@ fn rotated_logs(log: &Path) -> Result<Vec<PathBuf>> {
             // Left by an agent that was killed during compression.
             std::fs::remove_file(entry.path()).map_err(Error::file("remove", &entry.path()))?;
         } else if name.starts_with(&prefix) {
-            found.push(entry.path());
+            logs.push(entry.path());
         }
     }
-    found.sort();
-    Ok(found)
+    logs.sort();
+    Ok(logs)
 }
 
 /// Removes a container's logs, including rotated files, for all attempts before `first_kept_attempt`. Errors only cause

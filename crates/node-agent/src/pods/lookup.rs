@@ -115,8 +115,8 @@ impl ContainerLookup for RuntimeContainerLookup {
             containers.retain(|c| label(&c.labels, CONTAINER_NAME) == container);
         }
         if previous {
-            let last = self.last_terminated_id(namespace, pod, container);
-            containers.retain(|c| last.as_ref() == Some(&c.id));
+            let last_terminated_id = self.last_terminated_id(namespace, pod, container);
+            containers.retain(|c| last_terminated_id.as_ref() == Some(&c.id));
         }
         let latest =
             containers.into_iter().max_by_key(|c| (c.metadata.as_ref().map_or(0, |m| m.attempt), c.created_at));
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn netns_path_is_found_with_and_without_a_sandbox_process() {
-        let namespaces = |all| json!({"runtimeSpec": {"linux": {"namespaces": all}}});
+        let namespaces = |list| json!({"runtimeSpec": {"linux": {"namespaces": list}}});
         let mut containerd = namespaces(json!([{"type": "network", "path": "/run/netns/a"}]));
         containerd["pid"] = 7.into();
         for (info, expected) in [
@@ -226,17 +226,24 @@ mod tests {
             };
             ids.push(fake.create_container("s", config, pb::PodSandboxConfig::default()).await.unwrap());
         }
-        let find = async |last, container: &str, previous| {
+        let find = async |last_state, container: &str, previous| {
             let paths = Paths::new(Path::new("/d"), Path::new("/s"));
-            let containers = RuntimeContainerLookup::new(fake.clone(), paths, pod_informer(last).await);
+            let containers = RuntimeContainerLookup::new(fake.clone(), paths, pod_informer(last_state).await);
             containers.find("ns", "p", "", container, previous).await
         };
-        let ended = |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});
+        let terminated_state =
+            |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});
         assert_eq!(find(json!({}), "c", false).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
         // `lastState` holds the earlier instance if the container is running again, and the latest one if it is waiting
         // to be restarted.
-        assert_eq!(find(ended(&ids[0]), "", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/0.log"));
-        assert_eq!(find(ended(&ids[1]), "c", true).await.unwrap().log_path, Path::new("/d/logs/ns_p_u/c/1.log"));
+        assert_eq!(
+            find(terminated_state(&ids[0]), "", true).await.unwrap().log_path,
+            Path::new("/d/logs/ns_p_u/c/0.log")
+        );
+        assert_eq!(
+            find(terminated_state(&ids[1]), "c", true).await.unwrap().log_path,
+            Path::new("/d/logs/ns_p_u/c/1.log")
+        );
         assert_eq!(find(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");
         assert_eq!(find(json!({}), "x", false).await.unwrap_err().code, 400);
     }

@@ -151,7 +151,7 @@ impl PodWorkers {
         let mut deltas = pods.subscribe();
         let synced = pods.wait_for_sync();
         tokio::pin!(synced);
-        let mut network = self.context.network_ready.clone();
+        let mut network_ready = self.context.network_ready.clone();
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let api_timeout = tokio::time::sleep(API_WAIT);
@@ -182,8 +182,8 @@ impl PodWorkers {
                 },
                 Some(command) = commands.recv() => self.handle_command(command),
                 Some(event) = container_events.recv() => self.notify_worker(&event.id),
-                Some(ended) = self.workers.join_next_with_id() => self.handle_worker_end(ended),
-                Ok(()) = network.changed() => self.notify_worker(""),
+                Some(result) = self.workers.join_next_with_id() => self.handle_worker_end(result),
+                Ok(()) = network_ready.changed() => self.notify_worker(""),
                 _ = relist.tick() => self.relist_with_metrics().await,
             }
         }
@@ -294,10 +294,13 @@ impl PodWorkers {
     /// old one is gone, because both may use the same host ports.
     fn start_static_pods(&mut self) {
         for pod in self.static_pods.clone() {
-            let new = &pod.metadata;
+            let new_pod = &pod.metadata;
             let has_old = self.handles.iter().any(|(uid, handle)| {
-                let old = &handle.involved_object;
-                handle.is_static && new.uid != *uid && new.name == old.name && new.namespace == old.namespace
+                let old_pod = &handle.involved_object;
+                handle.is_static
+                    && new_pod.uid != *uid
+                    && new_pod.name == old_pod.name
+                    && new_pod.namespace == old_pod.namespace
             });
             if !has_old {
                 self.update_pod(pod, true);
@@ -379,11 +382,11 @@ impl PodWorkers {
         let sandboxes = self.context.runtime.sandboxes(None).await?;
         self.clean_up_network(&sandboxes, oldest_creation).await;
         let containers = self.context.runtime.containers(None).await?;
-        let owner = |l: &HashMap<String, String>| l.get(POD_UID).cloned().unwrap_or_default();
+        let pod_uid = |l: &HashMap<String, String>| l.get(POD_UID).cloned().unwrap_or_default();
         let states = sandboxes
             .iter()
-            .map(|s| (s.id.clone(), s.state, owner(&s.labels)))
-            .chain(containers.iter().map(|c| (c.id.clone(), c.state, owner(&c.labels))));
+            .map(|s| (s.id.clone(), s.state, pod_uid(&s.labels)))
+            .chain(containers.iter().map(|c| (c.id.clone(), c.state, pod_uid(&c.labels))));
         let mut current_states = HashMap::new();
         for (id, state, uid) in states {
             if self.last_states.get(&id) != Some(&state)
@@ -396,12 +399,12 @@ impl PodWorkers {
         self.last_states = current_states;
         // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {
-            let orphaned = sandboxes.iter().map(|s| owner(&s.labels)).chain(self.pods_with_files());
-            let orphaned = orphaned.chain(self.context.resources.pods()).chain(self.orphans.pending());
+            let orphaned_uids = sandboxes.iter().map(|s| pod_uid(&s.labels)).chain(self.pods_with_files());
+            let orphaned_uids = orphaned_uids.chain(self.context.resources.pods()).chain(self.orphans.pending());
             // Other programs may have created sandboxes that belong to no pod.
-            let orphaned: BTreeSet<String> =
-                orphaned.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
-            self.orphans.remove(&self.context, orphaned);
+            let orphaned_uids: BTreeSet<String> =
+                orphaned_uids.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
+            self.orphans.remove(&self.context, orphaned_uids);
         }
         Ok(())
     }
@@ -423,8 +426,9 @@ impl PodWorkers {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries.map(|e| e.file_name().to_string_lossy().into_owned())
         };
-        let with_logs = names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
-        names(self.context.paths.pods()).chain(with_logs).chain(self.context.csi.pods()).collect()
+        let uids_with_logs =
+            names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
+        names(self.context.paths.pods()).chain(uids_with_logs).chain(self.context.csi.pods()).collect()
     }
 }
 
@@ -449,7 +453,7 @@ async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<No
     let (mut delay, mut is_sandbox) = (Duration::from_millis(5), false);
     for _ in 0..9 {
         let container = if is_sandbox { None } else { Some(runtime.container_status(&id).await) };
-        let running = match container {
+        let is_running = match container {
             Some(Ok(status)) => status.state() == pb::ContainerState::ContainerRunning,
             Some(Err(e)) if !e.is_not_found() => false,
             _ => {
@@ -458,7 +462,7 @@ async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<No
                 response.is_ok_and(|r| r.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
             }
         };
-        if !running {
+        if !is_running {
             break;
         }
         tokio::time::sleep(delay).await;

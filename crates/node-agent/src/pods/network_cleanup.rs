@@ -63,19 +63,20 @@ impl NetworkCleanup {
         oldest_creation: Option<Instant>,
     ) -> Result<()> {
         let ids: BTreeSet<&str> = sandboxes.iter().map(|s| s.id.as_str()).collect();
-        let mut unowned = find_unowned_addresses(paths, &ids)?;
+        let mut unowned_resources = find_unowned_addresses(paths, &ids)?;
         match self.find_unused_namespaces(runtime, paths, &ids).await {
-            Ok(names) => unowned.extend(names.into_iter().map(SandboxResource::Namespace)),
+            Ok(names) => unowned_resources.extend(names.into_iter().map(SandboxResource::Namespace)),
             // The addresses can still be cleaned up.
             Err(e) => tracing::warn!(error = %e, "cannot get the network namespaces of the sandboxes"),
         }
-        let stale = self.update_candidates(unowned, oldest_creation);
-        if stale.is_empty() {
+        let stale_resources = self.update_candidates(unowned_resources, oldest_creation);
+        if stale_resources.is_empty() {
             return Ok(());
         }
         let paths = paths.clone();
         // An error does not stop the remaining removals.
-        let remove_all = move || stale.iter().map(|resource| remove(&paths, resource)).fold(Ok(()), io::Result::and);
+        let remove_all =
+            move || stale_resources.iter().map(|resource| remove(&paths, resource)).fold(Ok(()), io::Result::and);
         let result = tokio::task::spawn_blocking(remove_all).await;
         result.map_err(io::Error::other).flatten().map_err(Error::file("clean up", Path::new("pod network")))
     }
@@ -89,15 +90,15 @@ impl NetworkCleanup {
     ) -> Result<BTreeSet<OsString>> {
         self.namespaces.retain(|sandbox, _| sandboxes.contains(sandbox.as_str()));
         let entries = std::fs::read_dir(paths.sandbox_netns_dir()).into_iter().flatten().flatten();
-        let unknown = self.without_used(entries.map(|e| e.file_name()).collect());
-        if unknown.is_empty() {
-            return Ok(unknown);
+        let unclaimed_names = self.without_used(entries.map(|e| e.file_name()).collect());
+        if unclaimed_names.is_empty() {
+            return Ok(unclaimed_names);
         }
-        let new = sandboxes.iter().filter(|id| !self.namespaces.contains_key(**id));
-        let new: Vec<String> = new.map(|id| (*id).to_owned()).collect();
-        let names = try_join_all(new.iter().map(|id| sandbox_netns_name(runtime, id))).await?;
-        self.namespaces.extend(new.into_iter().zip(names));
-        Ok(self.without_used(unknown))
+        let new_sandboxes = sandboxes.iter().filter(|id| !self.namespaces.contains_key(**id));
+        let new_sandboxes: Vec<String> = new_sandboxes.map(|id| (*id).to_owned()).collect();
+        let names = try_join_all(new_sandboxes.iter().map(|id| sandbox_netns_name(runtime, id))).await?;
+        self.namespaces.extend(new_sandboxes.into_iter().zip(names));
+        Ok(self.without_used(unclaimed_names))
     }
 
     /// Removes the namespaces of known sandboxes from the set.
@@ -118,10 +119,10 @@ impl NetworkCleanup {
         let check = |resource: SandboxResource| {
             let candidate = match previous.get(&resource) {
                 // A sandbox whose creation started after the resource was first seen cannot own that resource.
-                Some(s) if oldest_creation.is_none_or(|started| started > s.first_seen) => {
-                    LeakCandidate { unused_since: s.unused_since.or(Some(now)), ..*s }
+                Some(seen) if oldest_creation.is_none_or(|started| started > seen.first_seen) => {
+                    LeakCandidate { unused_since: seen.unused_since.or(Some(now)), ..*seen }
                 }
-                Some(s) => LeakCandidate { unused_since: None, ..*s },
+                Some(seen) => LeakCandidate { unused_since: None, ..*seen },
                 None => LeakCandidate { first_seen: now, unused_since: None },
             };
             (resource, candidate)
@@ -256,7 +257,7 @@ mod tests {
         }
     }
 
-    fn list(names: &[&str]) -> Vec<String> {
+    fn strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
@@ -270,9 +271,9 @@ mod tests {
         assert_eq!(node.remaining().0, ["s1", "check", "dead"], "the sandbox's creation may still be in progress");
         node.add_network("late");
         node.check(1).await.unwrap();
-        assert_eq!(node.remaining(), (list(&["s1", "check", "late"]), list(&["cni-late", "cni-s1"])));
+        assert_eq!(node.remaining(), (strings(&["s1", "check", "late"]), strings(&["cni-late", "cni-s1"])));
         node.check(2).await.unwrap();
-        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
+        assert_eq!(node.remaining(), (strings(&["s1", "check"]), strings(&["cni-s1"])));
     }
 
     /// Such a leak happens, for example, because containerd ignores CNI errors when it removes a sandbox that was never
@@ -281,30 +282,30 @@ mod tests {
     async fn network_leaked_by_a_removed_sandbox_is_removed() {
         let mut node = TestNode::new();
         node.check(4).await.unwrap();
-        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-s1"])));
+        assert_eq!(node.remaining(), (strings(&["s1", "check"]), strings(&["cni-s1"])));
         node.runtime.state.lock().sandboxes.clear();
         node.check(3).await.unwrap();
-        assert_eq!(node.remaining(), (list(&["check"]), Vec::new()));
+        assert_eq!(node.remaining(), (strings(&["check"]), Vec::new()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_sandbox_being_created_keeps_its_network() {
         let mut node = TestNode::new();
-        let (slow, failed) = (node.creations.register(), node.creations.register());
+        let (slow_creation, failed_creation) = (node.creations.register(), node.creations.register());
         node.add_network("slow");
         node.add_network("failed");
         node.check(4).await.unwrap();
-        drop(failed);
+        drop(failed_creation);
         node.check(4).await.unwrap();
         assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "the ongoing creation may own either one");
         node.add_sandbox("slow");
-        drop(slow);
+        drop(slow_creation);
         // Later creations do not delay the removal.
         let _later = node.creations.register();
         node.check(1).await.unwrap();
         assert_eq!(node.remaining().0, ["s1", "check", "slow", "failed"], "the runtime may still be creating it");
         node.check(1).await.unwrap();
-        assert_eq!(node.remaining(), (list(&["s1", "check", "slow"]), list(&["cni-s1", "cni-slow"])));
+        assert_eq!(node.remaining(), (strings(&["s1", "check", "slow"]), strings(&["cni-s1", "cni-slow"])));
     }
 
     /// An address has no owner if the CNI plugin was killed before it wrote the owner, or if the machine lost power.
@@ -323,7 +324,7 @@ mod tests {
         std::fs::create_dir(node.namespace("a")).unwrap();
         node.add_network("dead");
         node.check(3).await.unwrap_err();
-        assert_eq!(node.remaining(), (list(&["s1", "check"]), list(&["cni-a", "cni-s1"])));
+        assert_eq!(node.remaining(), (strings(&["s1", "check"]), strings(&["cni-a", "cni-s1"])));
         std::fs::remove_dir(node.namespace("a")).unwrap();
         node.check(1).await.unwrap();
     }

@@ -101,8 +101,9 @@ pub struct ObservedContainer {
 
 impl ObservedContainer {
     /// Returns true if the image in the pod's spec has changed since the container was created.
-    pub fn is_outdated(&self, c: &core::Container) -> bool {
-        !self.requested_image.is_empty() && c.image.as_deref().is_some_and(|image| image != self.requested_image)
+    pub fn is_outdated(&self, container: &core::Container) -> bool {
+        !self.requested_image.is_empty()
+            && container.image.as_deref().is_some_and(|image| image != self.requested_image)
     }
 }
 
@@ -144,10 +145,11 @@ fn timestamp_from_nanos(nanos: i64) -> Option<Timestamp> {
 /// # Errors
 /// When a runtime call fails. Sandboxes and containers that disappear in the meantime are skipped.
 pub async fn observe(runtime: &dyn Runtime, uid: &str, before: &ObservedPod) -> Result<ObservedPod> {
-    let (mut sandboxes, listed) = tokio::try_join!(runtime.sandboxes(Some(uid)), runtime.containers(Some(uid)))?;
+    let (mut sandboxes, listed_containers) =
+        tokio::try_join!(runtime.sandboxes(Some(uid)), runtime.containers(Some(uid)))?;
     sandboxes.sort_by_key(|s| (s.metadata.as_ref().map_or(0, |m| m.attempt), s.created_at));
     let latest = sandboxes.pop();
-    let containers = try_join_all(listed.into_iter().map(|c| observe_container(runtime, c, before)));
+    let containers = try_join_all(listed_containers.into_iter().map(|c| observe_container(runtime, c, before)));
     let sandbox = async {
         match latest {
             Some(s) => observe_sandbox(runtime, s, before).await,
@@ -163,25 +165,31 @@ pub async fn observe(runtime: &dyn Runtime, uid: &str, before: &ObservedPod) -> 
 /// Returns the state of a listed container. None if it no longer exists.
 async fn observe_container(
     runtime: &dyn Runtime,
-    c: pb::Container,
+    container: pb::Container,
     before: &ObservedPod,
 ) -> Result<Option<ObservedContainer>> {
-    if let Some(cached) = before.running().find(|b| b.id == c.id && c.state() == pb::ContainerState::ContainerRunning) {
+    if let Some(cached) =
+        before.running().find(|b| b.id == container.id && container.state() == pb::ContainerState::ContainerRunning)
+    {
         return Ok(Some(cached.clone()));
     }
-    match runtime.container_status(&c.id).await {
-        Ok(status) => Ok(Some(observed_container(status, c.pod_sandbox_id))),
+    match runtime.container_status(&container.id).await {
+        Ok(status) => Ok(Some(observed_container(status, container.pod_sandbox_id))),
         Err(e) if e.is_not_found() => Ok(None),
         Err(e) => Err(e),
     }
 }
 
-async fn observe_sandbox(runtime: &dyn Runtime, s: pb::PodSandbox, before: &ObservedPod) -> Result<Option<Sandbox>> {
-    let ready = |state: i32| state == i32::from(pb::PodSandboxState::SandboxReady);
-    if let Some(cached) = before.sandbox.as_ref().filter(|b| b.id == s.id && b.ready && ready(s.state)) {
+async fn observe_sandbox(
+    runtime: &dyn Runtime,
+    sandbox: pb::PodSandbox,
+    before: &ObservedPod,
+) -> Result<Option<Sandbox>> {
+    let is_ready = |state: i32| state == i32::from(pb::PodSandboxState::SandboxReady);
+    if let Some(cached) = before.sandbox.as_ref().filter(|b| b.id == sandbox.id && b.ready && is_ready(sandbox.state)) {
         return Ok(Some(cached.clone()));
     }
-    let status = match runtime.sandbox_status(&s.id, false).await {
+    let status = match runtime.sandbox_status(&sandbox.id, false).await {
         Ok(response) => response.status.unwrap_or_default(),
         Err(e) if e.is_not_found() => return Ok(None),
         Err(e) => return Err(e),
@@ -189,9 +197,9 @@ async fn observe_sandbox(runtime: &dyn Runtime, s: pb::PodSandbox, before: &Obse
     let network = status.network.unwrap_or_default();
     let ips = std::iter::once(network.ip).chain(network.additional_ips.into_iter().map(|i| i.ip));
     Ok(Some(Sandbox {
-        id: s.id,
-        ready: ready(status.state),
-        attempt: s.metadata.map_or(0, |m| m.attempt),
+        id: sandbox.id,
+        ready: is_ready(status.state),
+        attempt: sandbox.metadata.map_or(0, |m| m.attempt),
         ips: ips.filter(|ip| !ip.is_empty()).collect(),
         handler: status.runtime_handler,
     }))
@@ -205,7 +213,7 @@ fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedC
         pb::ContainerState::ContainerUnknown => RuntimeState::Unknown,
     };
     let metadata = status.metadata.unwrap_or_default();
-    let recursive = status.mounts.into_iter().filter(|mount| mount.recursive_read_only);
+    let recursive_mounts = status.mounts.into_iter().filter(|mount| mount.recursive_read_only);
     let user = |user: pb::LinuxContainerUser| core::ContainerUser {
         linux: Some(core::LinuxContainerUser {
             uid: user.uid,
@@ -215,7 +223,7 @@ fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedC
     };
     ObservedContainer {
         user: status.user.and_then(|user| user.linux).map(user),
-        recursive_read_only: recursive.map(|mount| mount.container_path).collect(),
+        recursive_read_only: recursive_mounts.map(|mount| mount.container_path).collect(),
         name: status.labels.get(CONTAINER_NAME).cloned().unwrap_or(metadata.name),
         attempt: metadata.attempt,
         backoff_step: status.annotations.get(BACKOFF_STEP).and_then(|s| s.parse().ok()).unwrap_or(0),

@@ -169,24 +169,24 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
     if input.pod.metadata.deletion_timestamp.is_some() || ended || input.terminating || is_completed(input, spec) {
         return plan_termination(input, spec);
     }
-    let mut out = PodActions::default();
+    let mut plan = PodActions::default();
     let ready_sandbox = input.observed.sandbox.as_ref().filter(|s| s.ready);
     match (ready_sandbox, &input.observed.sandbox) {
-        (Some(_), _) if restart_all::plan_restart_all(input, spec, &mut out) => {}
+        (Some(_), _) if restart_all::plan_restart_all(input, spec, &mut plan) => {}
         (Some(sandbox), _) => {
-            plan_containers(input, spec, &sandbox.id, &mut out);
-            let stopping = |c: &&ObservedContainer| input.flags.stopping.contains(&c.id);
-            let running = input.observed.running().filter(|c| !stopping(c));
+            plan_containers(input, spec, &sandbox.id, &mut plan);
+            let is_stopping = |c: &&ObservedContainer| input.flags.stopping.contains(&c.id);
+            let running = input.observed.running().filter(|c| !is_stopping(c));
             let running: Vec<(&str, &str)> = running.map(|c| (c.name.as_str(), c.id.as_str())).collect();
-            resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut out);
+            resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut plan);
         }
         (None, Some(dead_sandbox)) => {
-            out.actions.push(Action::StopSandbox(dead_sandbox.id.clone()));
-            out.actions.push(Action::CreateSandbox(dead_sandbox.attempt + 1));
+            plan.actions.push(Action::StopSandbox(dead_sandbox.id.clone()));
+            plan.actions.push(Action::CreateSandbox(dead_sandbox.attempt + 1));
         }
-        (None, None) => out.actions.push(Action::CreateSandbox(0)),
+        (None, None) => plan.actions.push(Action::CreateSandbox(0)),
     }
-    out
+    plan
 }
 
 /// Returns a container's exit code. None if it has not exited. A container in an unknown state counts as killed.
@@ -203,25 +203,25 @@ fn exit_code(c: &ObservedContainer) -> Option<i32> {
 pub(super) fn should_restart(
     pod: &Pod,
     observed: &ObservedPod,
-    c: &core::Container,
+    container: &core::Container,
     container_type: ContainerType,
     instance: &ObservedContainer,
     code: i32,
 ) -> bool {
-    matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(c)
-        || spec::is_restartable(pod, c, container_type, code)
+    matches!(container_type, ContainerType::Main | ContainerType::Sidecar) && instance.is_outdated(container)
+        || spec::is_restartable(pod, container, container_type, code)
         || container_type != ContainerType::Ephemeral && restart_all::was_killed_for_restart(pod, observed, instance)
 }
 
 /// Returns the final instance of a container and its exit code. None if the container has not exited or will restart.
 fn final_instance<'a>(
     input: &PlanInput<'a>,
-    c: &core::Container,
+    container: &core::Container,
     container_type: ContainerType,
 ) -> Option<(&'a ObservedContainer, i32)> {
-    let latest = input.observed.latest(&c.name)?;
+    let latest = input.observed.latest(&container.name)?;
     let code = exit_code(latest)?;
-    (!should_restart(input.pod, input.observed, c, container_type, latest, code)).then_some((latest, code))
+    (!should_restart(input.pod, input.observed, container, container_type, latest, code)).then_some((latest, code))
 }
 
 /// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
@@ -251,13 +251,14 @@ pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Opti
 /// stop in reverse order. The sandbox is stopped last. A deleted pod is removed completely; a pod that has merely
 /// finished keeps its containers for their logs.
 fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
-    let mut out = PodActions::default();
+    let mut plan = PodActions::default();
     let sidecars = spec::sidecars(spec);
-    let sidecar_index = |c: &ObservedContainer| sidecars.iter().position(|n| *n == c.name);
-    let is_ephemeral = |c: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == c.name);
+    let sidecar_index = |container: &ObservedContainer| sidecars.iter().position(|n| *n == container.name);
+    let is_ephemeral =
+        |container: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == container.name);
     let running: Vec<&ObservedContainer> = input.observed.running().collect();
-    for c in running.iter().filter(|c| !input.flags.stopping.contains(&c.id)) {
-        let after = match sidecar_index(c) {
+    for container in running.iter().filter(|container| !input.flags.stopping.contains(&container.id)) {
+        let after = match sidecar_index(container) {
             None => Vec::new(),
             Some(index) => {
                 let stop_first = running
@@ -266,57 +267,59 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
                 stop_first.map(|other| other.id.clone()).collect()
             }
         };
-        let message = format!("Stopping container {}", c.name);
-        let (id, name, grace) = (c.id.clone(), c.name.clone(), grace_period(input, spec));
-        out.actions.push(Action::Stop { id, name, grace, message, after });
+        let message = format!("Stopping container {}", container.name);
+        let (id, name, grace) = (container.id.clone(), container.name.clone(), grace_period(input, spec));
+        plan.actions.push(Action::Stop { id, name, grace, message, after });
     }
     if !running.is_empty() {
-        return out;
+        return plan;
     }
     let deleting = input.pod.metadata.deletion_timestamp.is_some();
     if let Some(sandbox) = &input.observed.sandbox {
         if sandbox.ready {
-            out.actions.push(Action::StopSandbox(sandbox.id.clone()));
+            plan.actions.push(Action::StopSandbox(sandbox.id.clone()));
         }
         if deleting && !input.is_removal_deferred(&sandbox.id) {
-            out.actions.push(Action::RemoveSandbox(sandbox.id.clone()));
+            plan.actions.push(Action::RemoveSandbox(sandbox.id.clone()));
         }
     }
     for old in input.observed.old_sandboxes.iter().filter(|old| deleting && !input.is_removal_deferred(old)) {
-        out.actions.push(Action::RemoveSandbox(old.clone()));
+        plan.actions.push(Action::RemoveSandbox(old.clone()));
     }
-    out.finished = out.actions.is_empty();
-    out
+    plan.finished = plan.actions.is_empty();
+    plan
 }
 
 /// Plans the ephemeral containers, then the init containers in order, then the main containers.
-fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, out: &mut PodActions) {
-    let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|c| c.sandbox == sandbox);
+fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, plan: &mut PodActions) {
+    let latest_in_sandbox = |name: &str| input.observed.latest(name).filter(|container| container.sandbox == sandbox);
     // Exited init containers may already have been removed. If a main container exists, the init containers must have
     // finished.
-    let initialized = spec.containers.iter().any(|c| latest_in_sandbox(&c.name).is_some());
+    let initialized = spec.containers.iter().any(|container| latest_in_sandbox(&container.name).is_some());
     // A main container that finished before its sandbox died must not run again. The old sandbox is kept, because the
     // exited container in it is the only record that the container finished.
-    let finished_instance =
-        |c: &core::Container| final_instance(input, c, ContainerType::Main).map(|(instance, _)| instance);
-    let is_needed = |old: &str| spec.containers.iter().filter_map(finished_instance).any(|c| c.sandbox == old);
+    let finished_instance = |container: &core::Container| {
+        final_instance(input, container, ContainerType::Main).map(|(instance, _)| instance)
+    };
+    let is_needed =
+        |old: &str| spec.containers.iter().filter_map(finished_instance).any(|container| container.sandbox == old);
     for old in input.observed.old_sandboxes.iter().filter(|old| !is_needed(old) && !input.is_removal_deferred(old)) {
-        out.actions.push(Action::RemoveSandbox(old.clone()));
+        plan.actions.push(Action::RemoveSandbox(old.clone()));
     }
-    plan_garbage_collection(input, sandbox, out);
-    for c in spec::ephemeral(spec).filter(|c| input.observed.latest(&c.name).is_none()) {
-        out.actions.push(Action::Start { name: c.name, attempt: 0, step: 0 });
+    plan_garbage_collection(input, sandbox, plan);
+    for container in spec::ephemeral(spec).filter(|container| input.observed.latest(&container.name).is_none()) {
+        plan.actions.push(Action::Start { name: container.name, attempt: 0, step: 0 });
     }
-    for (c, container_type) in spec::non_ephemeral(spec) {
-        let latest = latest_in_sandbox(&c.name)
-            .or_else(|| finished_instance(c).filter(|_| container_type == ContainerType::Main));
+    for (container, container_type) in spec::non_ephemeral(spec) {
+        let latest = latest_in_sandbox(&container.name)
+            .or_else(|| finished_instance(container).filter(|_| container_type == ContainerType::Main));
         let can_continue = match container_type {
             ContainerType::Sidecar => initialized || latest.is_some_and(|l| input.flags.started.contains(&l.id)),
             ContainerType::Init => initialized || latest.is_some_and(|l| exit_code(l) == Some(0)),
-            ContainerType::Main | ContainerType::Ephemeral => !waits_for_post_start(input, c, latest),
+            ContainerType::Main | ContainerType::Ephemeral => !waits_for_post_start(input, container, latest),
         };
         if container_type != ContainerType::Init || !can_continue {
-            plan_container(input, spec, c, container_type, latest, out);
+            plan_container(input, spec, container, container_type, latest, plan);
         }
         if !can_continue {
             return;
@@ -325,8 +328,12 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, o
 }
 
 /// Returns true if later containers must wait for this one's postStart hook.
-fn waits_for_post_start(input: &PlanInput<'_>, c: &core::Container, latest: Option<&ObservedContainer>) -> bool {
-    let has_hook = c.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
+fn waits_for_post_start(
+    input: &PlanInput<'_>,
+    container: &core::Container,
+    latest: Option<&ObservedContainer>,
+) -> bool {
+    let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
     has_hook && latest.is_none_or(|l| input.flags.post_start_running.contains(&l.id))
 }
 
@@ -334,59 +341,59 @@ fn waits_for_post_start(input: &PlanInput<'_>, c: &core::Container, latest: Opti
 fn plan_container(
     input: &PlanInput<'_>,
     spec: &core::PodSpec,
-    c: &core::Container,
+    container: &core::Container,
     container_type: ContainerType,
     instance: Option<&ObservedContainer>,
-    out: &mut PodActions,
+    plan: &mut PodActions,
 ) {
     let Some(latest) = instance else {
-        let attempt = next_attempt(input, &c.name);
-        let removed = input.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == attempt);
+        let attempt = next_attempt(input, &container.name);
+        let removed = input.flags.removed.get(&container.name).filter(|removed| removed.attempt + 1 == attempt);
         let step = removed.map_or(0, |removed| removed.step);
-        out.actions.push(Action::Start { name: c.name.clone(), attempt, step });
+        plan.actions.push(Action::Start { name: container.name.clone(), attempt, step });
         return;
     };
     match latest.state {
         RuntimeState::Running => {
-            let changed = latest.is_outdated(c).then(|| Unhealthy {
-                message: format!("Container {} definition changed, will be restarted", c.name),
+            let image_change = latest.is_outdated(container).then(|| Unhealthy {
+                message: format!("Container {} definition changed, will be restarted", container.name),
                 grace: None,
             });
-            let unhealthy = input.flags.unhealthy.get(&latest.id).cloned().or(changed);
+            let unhealthy = input.flags.unhealthy.get(&latest.id).cloned().or(image_change);
             if let Some(Unhealthy { message, grace }) = unhealthy.filter(|_| !input.flags.stopping.contains(&latest.id))
             {
                 let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(30);
-                let (id, name) = (latest.id.clone(), c.name.clone());
-                out.actions.push(Action::Stop { id, name, grace, message, after: Vec::new() });
+                let (id, name) = (latest.id.clone(), container.name.clone());
+                plan.actions.push(Action::Stop { id, name, grace, message, after: Vec::new() });
             }
         }
         // A failed or interrupted start leaves a container in this state.
         RuntimeState::Created => {
-            out.actions.push(Action::Remove(latest.id.clone()));
-            plan_restart(input, c, latest, out);
+            plan.actions.push(Action::Remove(latest.id.clone()));
+            plan_restart(input, container, latest, plan);
         }
         RuntimeState::Unknown
-            if should_restart(input.pod, input.observed, c, container_type, latest, UNKNOWN_EXIT_CODE) =>
+            if should_restart(input.pod, input.observed, container, container_type, latest, UNKNOWN_EXIT_CODE) =>
         {
-            out.actions.push(Action::Remove(latest.id.clone()));
-            plan_restart(input, c, latest, out);
+            plan.actions.push(Action::Remove(latest.id.clone()));
+            plan_restart(input, container, latest, plan);
         }
         RuntimeState::Exited
-            if should_restart(input.pod, input.observed, c, container_type, latest, latest.exit_code) =>
+            if should_restart(input.pod, input.observed, container, container_type, latest, latest.exit_code) =>
         {
-            plan_restart(input, c, latest, out)
+            plan_restart(input, container, latest, plan)
         }
         RuntimeState::Exited | RuntimeState::Unknown => {}
     }
 }
 
-fn plan_restart(input: &PlanInput<'_>, c: &core::Container, latest: &ObservedContainer, out: &mut PodActions) {
-    let step = if resets_backoff(latest) || latest.is_outdated(c) { 0 } else { latest.backoff_step };
-    if is_backing_off(input, latest, step, out) {
+fn plan_restart(input: &PlanInput<'_>, container: &core::Container, latest: &ObservedContainer, plan: &mut PodActions) {
+    let step = if resets_backoff(latest) || latest.is_outdated(container) { 0 } else { latest.backoff_step };
+    if is_backing_off(input, latest, step, plan) {
         return;
     }
-    let attempt = next_attempt(input, &c.name);
-    out.actions.push(Action::Start { name: c.name.clone(), attempt, step: step + 1 });
+    let attempt = next_attempt(input, &container.name);
+    plan.actions.push(Action::Start { name: container.name.clone(), attempt, step: step + 1 });
 }
 
 /// Returns true if the container ran long enough to restart without backoff.
@@ -394,13 +401,13 @@ fn resets_backoff(c: &ObservedContainer) -> bool {
     matches!((c.started, c.finished), (Some(start), Some(end)) if end.duration_since(start) >= BACKOFF_RESET_AFTER)
 }
 
-/// Returns true if an exited container is in restart backoff, and records the backoff in `out`. An instance without a
+/// Returns true if an exited container is in restart backoff, and records the backoff in `plan`. An instance without a
 /// finish time has never failed, so it does not have to wait.
-fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, out: &mut PodActions) -> bool {
+fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, plan: &mut PodActions) -> bool {
     let due = instance.finished.map_or(input.now, |end| end + backoff(step));
     if input.now < due {
-        out.backing_off.insert(instance.name.clone(), backoff(step).as_secs());
-        out.schedule_requeue(due);
+        plan.backing_off.insert(instance.name.clone(), backoff(step).as_secs());
+        plan.schedule_requeue(due);
     }
     input.now < due
 }
@@ -430,13 +437,13 @@ pub(super) fn next_restart_count(reported: &ContainerStatus) -> i32 {
 
 /// Removes all but the latest two instances of each container. The older of the two is kept for `kubectl logs
 /// --previous`.
-fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, out: &mut PodActions) {
-    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, plan: &mut PodActions) {
+    let mut instance_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for c in input.observed.containers.iter().filter(|c| c.sandbox == sandbox) {
-        let count = seen.entry(&c.name).or_default();
+        let count = instance_counts.entry(&c.name).or_default();
         *count += 1;
         if *count > 2 && c.state != RuntimeState::Running && !input.is_removal_deferred(&c.id) {
-            out.actions.push(Action::Remove(c.id.clone()));
+            plan.actions.push(Action::Remove(c.id.clone()));
         }
     }
 }
@@ -497,11 +504,11 @@ mod tests {
                 resources: &case.resources,
                 now: case.now,
             };
-            let out = compute_pod_actions(&input);
-            let lines: Vec<String> = out.actions.iter().map(describe).collect();
+            let plan = compute_pod_actions(&input);
+            let lines: Vec<String> = plan.actions.iter().map(describe).collect();
             assert_eq!(lines, case.expect, "{}", case.name);
-            assert_eq!(out.requeue_at, case.requeue_at, "{}: requeue_at", case.name);
-            assert_eq!(out.finished, case.finished, "{}: finished", case.name);
+            assert_eq!(plan.requeue_at, case.requeue_at, "{}: requeue_at", case.name);
+            assert_eq!(plan.finished, case.finished, "{}: finished", case.name);
         }
     }
 

@@ -104,9 +104,9 @@ mod tests {
 
     fn victims(cpu: &str, priority: i32, others: &[(&str, PodRequests)]) -> Option<Vec<String>> {
         let others: Vec<OtherPod<'_>> = others.iter().map(|(uid, r)| (*uid, r)).collect();
-        let node = [("cpu", 4000), (admitted_pods::PODS, 10)].map(|(k, v)| (k.to_owned(), v)).into();
-        let found = pods_to_preempt(&requests(cpu, "Burstable", priority), &others, &node)?;
-        Some(found.into_iter().map(str::to_owned).collect())
+        let allocatable = [("cpu", 4000), (admitted_pods::PODS, 10)].map(|(k, v)| (k.to_owned(), v)).into();
+        let uids = pods_to_preempt(&requests(cpu, "Burstable", priority), &others, &allocatable)?;
+        Some(uids.into_iter().map(str::to_owned).collect())
     }
 
     #[test]

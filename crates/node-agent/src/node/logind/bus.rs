@@ -159,17 +159,17 @@ impl Bus {
             let mut parts = [IoSliceMut::new(&mut buffer)];
             let message = recvmsg::<()>(fd, &mut parts, Some(&mut control_buffer), MsgFlags::MSG_CMSG_CLOEXEC)?;
             for control in message.cmsgs()? {
-                if let ControlMessageOwned::ScmRights(all) = control {
-                    descriptors.extend(all.into_iter().map(Descriptor));
+                if let ControlMessageOwned::ScmRights(fds) = control {
+                    descriptors.extend(fds.into_iter().map(Descriptor));
                 }
             }
             Ok(message.bytes)
         };
-        let bytes = self.stream.async_io(Interest::READABLE, read).await?;
-        if bytes == 0 {
+        let length = self.stream.async_io(Interest::READABLE, read).await?;
+        if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.received.extend_from_slice(&buffer[..bytes]);
+        self.received.extend_from_slice(&buffer[..length]);
         Ok(())
     }
 }

@@ -135,17 +135,19 @@ impl Message {
         let (Ok(body), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
             return Ok(None);
         };
-        let end = FIXED_HEADER_LEN + header_len as usize;
-        let total_len = end.next_multiple_of(8) + body as usize;
+        let header_end = FIXED_HEADER_LEN + header_len as usize;
+        let total_len = header_end.next_multiple_of(8) + body as usize;
         if total_len > MAX_MESSAGE_LEN {
             return Err(protocol_error("an oversized message"));
         }
-        let (Some(header_bytes), Some(body)) = (bytes.get(..end), bytes.get(end.next_multiple_of(8)..total_len)) else {
+        let (Some(header_bytes), Some(body)) =
+            (bytes.get(..header_end), bytes.get(header_end.next_multiple_of(8)..total_len))
+        else {
             return Ok(None);
         };
         let mut reader = Reader { bytes: header_bytes, offset: FIXED_HEADER_LEN };
         let mut fields = Vec::new();
-        while reader.offset < end {
+        while reader.offset < header_end {
             reader.align(8);
             let code = reader.take(1)?[0];
             let value = match reader.signature()?.as_str() {

@@ -37,7 +37,7 @@ pub(super) fn was_killed_for_restart(pod: &Pod, observed: &ObservedPod, instance
 }
 
 /// Plans the restart of all containers. Returns false if no container has triggered one.
-pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out: &mut PodActions) -> bool {
+pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, plan: &mut PodActions) -> bool {
     let Some(trigger) = find_restart_all_trigger(input.pod, input.observed) else { return false };
     let is_non_ephemeral =
         |c: &&ObservedContainer| spec::non_ephemeral(spec).any(|(spec_container, _)| spec_container.name == c.name);
@@ -48,19 +48,19 @@ pub(super) fn plan_restart_all(input: &PlanInput<'_>, spec: &core::PodSpec, out:
     for c in running().filter(|c| !input.flags.stopping.contains(&c.id)) {
         // Without a grace period, preStop hooks do not run, as in Kubernetes.
         let (id, name, message) = (c.id.clone(), c.name.clone(), "killing".to_owned());
-        out.actions.push(Action::Stop { id, name, grace: 0, message, after: Vec::new() });
+        plan.actions.push(Action::Stop { id, name, grace: 0, message, after: Vec::new() });
     }
     let retry_times = containers.iter().filter_map(|c| input.flags.failed_removals.get(&c.id).copied());
     let retry_at = retry_times.filter(|due| input.now < *due).min();
     if let Some(due) = retry_at {
-        out.schedule_requeue(due);
+        plan.schedule_requeue(due);
     }
     let step = |c: &ObservedContainer| if resets_backoff(c) { 0 } else { c.backoff_step };
     let must_wait = running().next().is_some() || retry_at.is_some();
-    if !must_wait && !is_backing_off(input, trigger, step(trigger), out) {
-        out.actions.extend(containers.iter().map(|c| Action::Remove(c.id.clone())));
+    if !must_wait && !is_backing_off(input, trigger, step(trigger), plan) {
+        plan.actions.extend(containers.iter().map(|c| Action::Remove(c.id.clone())));
         let latest = spec::non_ephemeral(spec).filter_map(|(c, _)| input.observed.latest(&c.name));
-        out.removed = latest
+        plan.removed = latest
             .map(|c| {
                 let step = step(c) + u32::from(c.id == trigger.id);
                 (c.name.clone(), RemovedContainer { attempt: c.attempt, step })
