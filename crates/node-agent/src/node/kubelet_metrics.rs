@@ -57,7 +57,7 @@ fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     // proc(5) uses.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
-    let (cpu_ticks, start_ticks) = (ticks(14)? + ticks(15)?, ticks(22)?);
+    let (cpu_ticks, start_ticks) = (ticks(14)? + ticks(15)?, ticks(22)?); // utime + stime, starttime
     write_metric(
         text,
         CPU,

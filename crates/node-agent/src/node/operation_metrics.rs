@@ -217,11 +217,11 @@ x_errors_total{operation_type="exec"} 1
     #[test]
     fn certificate_lifetime_and_errors_are_reported() {
         let (certificate, mut text) = (CertificateState::new(), String::new());
-        certificate.write(&mut text, Timestamp::UNIX_EPOCH, ("left", "errors"));
+        certificate.write(&mut text, Timestamp::UNIX_EPOCH, ("ttl", "errors"));
         certificate.set_expiry(Timestamp::from_second(100).unwrap());
         certificate.count_error();
-        certificate.write(&mut text, Timestamp::from_second(130).unwrap(), ("left", "errors"));
+        certificate.write(&mut text, Timestamp::from_second(130).unwrap(), ("ttl", "errors"));
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        assert_eq!(samples, ["left +Inf", "errors 0", "left -30", "errors 1"]);
+        assert_eq!(samples, ["ttl +Inf", "errors 0", "ttl -30", "errors 1"]);
     }
 }

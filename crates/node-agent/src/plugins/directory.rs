@@ -124,7 +124,7 @@ pub fn remove(dir: &Path) -> Result<()> {
 /// Returns true if the mount that contains a directory is shared, according to mountinfo.
 fn is_shared(mountinfo: &str, dir: &Path) -> bool {
     let parse = |line: &str| {
-        let mut fields = line.split(' ').skip(4);
+        let mut fields = line.split(' ').skip(4); // The mount point is the fifth field.
         let point = PathBuf::from(unescape(fields.next()?));
         // Skip the mount options. The optional fields follow them, and end with a dash.
         let is_shared = fields.skip(1).take_while(|f| *f != "-").any(|f| f.starts_with("shared:"));

@@ -289,7 +289,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     let (_, _, uid) = identity(params.pod);
     if !is_mounted(&mounts, "/etc/hosts") {
         let hosts = params.paths.pod(uid).join("etc-hosts");
-        mounts.push(bind_mount("/etc/hosts", &hosts, false));
+        mounts.push(bind_mount("/etc/hosts", &hosts, false)); // Writable.
     }
     let message_path = container.termination_message_path.as_deref().unwrap_or("/dev/termination-log");
     let file = termination_log(params.paths, uid, &container.name, params.attempt);
@@ -299,7 +299,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
     use std::os::unix::fs::PermissionsExt;
     // The file is world-writable, because the container may run as any user.
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o666)).map_err(Error::file("chmod", &file))?;
-    mounts.push(bind_mount(message_path, &file, false));
+    mounts.push(bind_mount(message_path, &file, false)); // Writable.
     Ok((mounts, sub_paths))
 }
 

@@ -242,13 +242,13 @@ mod tests {
         "env": [
             {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
             {"name": "URL", "value": "http://$(IP)/$(X_k)/$(NOPE)"},
-            {"name": "p", "value": "over"},
+            {"name": "p", "value": "overridden"},
             {"name": "MAYBE", "valueFrom": {"configMapKeyRef": {"name": "gone", "key": "k", "optional": true}}},
         ]}))
         .unwrap();
         let var = |n: &str| find_var(&vars, n);
         assert_eq!(var("URL").as_deref(), Some("http://10.42.0.5/v/$(NOPE)"));
-        assert_eq!((var("p").as_deref(), var("MAYBE")), (Some("over"), None));
+        assert_eq!((var("p").as_deref(), var("MAYBE")), (Some("overridden"), None));
         assert_eq!(var("MY_DB_SERVICE_PORT_PG").as_deref(), Some("5432"));
         assert_eq!(var("MY_DB_PORT_5432_TCP").as_deref(), Some("tcp://10.43.0.7:5432"));
         assert!(var("OTHER_SERVICE_HOST").is_none() && var("HEADLESS_SERVICE_HOST").is_none());

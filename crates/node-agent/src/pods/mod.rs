@@ -183,7 +183,7 @@ impl PodWorkers {
                 Some(command) = commands.recv() => self.handle_command(command),
                 Some(event) = container_events.recv() => self.notify_worker(&event.id),
                 Some(result) = self.workers.join_next_with_id() => self.handle_worker_end(result),
-                Ok(()) = network_ready.changed() => self.notify_worker(""),
+                Ok(()) = network_ready.changed() => self.notify_worker(""), // Notifies all workers.
                 _ = relist.tick() => self.relist_with_metrics().await,
             }
         }

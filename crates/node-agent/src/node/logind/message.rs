@@ -115,11 +115,11 @@ impl Message {
         let mut header = Vec::new();
         for (code, value) in fields {
             pad(&mut header, 8);
-            header.extend([code, 1, value.kind() as u8, 0]);
+            header.extend([code, 1, value.kind() as u8, 0]); // The value's signature: length, type code, NUL.
             value.write(&mut header);
         }
         let byte_order = if cfg!(target_endian = "big") { b'B' } else { b'l' };
-        let mut out = vec![byte_order, self.kind, 0, 1];
+        let mut out = vec![byte_order, self.kind, 0, 1]; // No flags, protocol version 1.
         write_u32(&mut out, u32::try_from(body.len()).unwrap_or(u32::MAX));
         write_u32(&mut out, self.serial);
         write_u32(&mut out, u32::try_from(header.len()).unwrap_or(u32::MAX));
@@ -131,7 +131,7 @@ impl Message {
 
     /// Decodes the first message in `bytes`, and returns it with its length. None if the message is incomplete.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
-        let mut reader = Reader { bytes, offset: 4 };
+        let mut reader = Reader { bytes, offset: 4 }; // Skips the byte order, type, flags and version.
         let (Ok(body), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
             return Ok(None);
         };
@@ -189,7 +189,7 @@ impl<'a> Reader<'a> {
     }
     fn string(&mut self, length: usize) -> io::Result<String> {
         let text = String::from_utf8(self.take(length)?.to_vec()).map_err(|_| protocol_error("an invalid string"))?;
-        self.take(1)?;
+        self.take(1)?; // The terminating NUL.
         Ok(text)
     }
     fn text(&mut self) -> io::Result<String> {
@@ -244,7 +244,7 @@ mod tests {
         oversized[4..8].copy_from_slice(&u32::MAX.to_ne_bytes());
         assert!(Message::decode(&oversized).is_err());
         let mut unknown_type = encoded;
-        unknown_type[18] = b'x';
+        unknown_type[18] = b'x'; // The type code of the first header field.
         assert!(Message::decode(&unknown_type).is_err());
     }
 }
