@@ -49,7 +49,8 @@ pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> 
 
 /// Returns `sandbox` together with the runtime's verbose status for it. Returns `None` if the sandbox no longer exists.
 async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<Option<(pb::PodSandbox, Value)>> {
-    let response = match runtime.sandbox_status(&sandbox.id, true).await {
+    let verbose = true;
+    let response = match runtime.sandbox_status(&sandbox.id, verbose).await {
         Err(e) if e.is_not_found() => return Ok(None),
         response => response?,
     };

@@ -170,13 +170,14 @@ impl StatsProvider {
         let value = |v: &Option<pb::UInt64Value>| v.as_ref().map_or(0, |v| v.value);
         let start = Timestamp::from_nanosecond(i128::from(container.created_at)).unwrap_or(now);
         let cpu_nanos = stats.cpu.as_ref().map_or(0, |cpu| value(&cpu.usage_core_nano_seconds));
+        let nano_cores = self.cpu_rate(&container.id, now, cpu_nanos, start);
         let memory = stats.memory.as_ref();
         let disk = stats.writable_layer.as_ref();
         let timestamp = time::rfc3339(now);
         json!({
             "name": name,
             "startTime": time::rfc3339(start),
-            "cpu": { "time": timestamp, "usageNanoCores": self.cpu_rate(&container.id, now, cpu_nanos, start), "usageCoreNanoSeconds": cpu_nanos },
+            "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
             "memory": {
                 "time": timestamp,
                 "usageBytes": memory.map_or(0, |m| value(&m.usage_bytes)),
@@ -200,12 +201,13 @@ impl StatsProvider {
     fn node_stats(&self, now: Timestamp) -> Value {
         let (cpu_nanos, uptime_nanos) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
         let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime_nanos).unwrap_or(i64::MAX));
+        let nano_cores = self.cpu_rate(NODE_KEY, now, cpu_nanos, start);
         let memory = MemInfo::read();
         let disk = super::capacity::FsStats::read(&self.data_dir).unwrap_or_default();
         let timestamp = time::rfc3339(now);
         json!({
             "nodeName": self.node,
-            "cpu": { "time": timestamp, "usageNanoCores": self.cpu_rate(NODE_KEY, now, cpu_nanos, start), "usageCoreNanoSeconds": cpu_nanos },
+            "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
             "memory": {
                 "time": timestamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
                 "workingSetBytes": memory.total - memory.available,

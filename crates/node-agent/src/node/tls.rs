@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The node's TLS settings.
 pub struct NodeTls {
-    file: PathBuf,
+    ca_file: PathBuf,
     /// The servers' CAs (PEM) and the node's credential.
     state: Mutex<(String, Option<Credential>)>,
     client_config: ArcSwap<ClientConfig>,
@@ -21,13 +21,13 @@ pub struct NodeTls {
 
 impl NodeTls {
     /// Creates settings that trust `ca` (PEM) and present `credential` as the client certificate, if one is given.
-    /// `file` is where `set_ca` stores new CAs.
+    /// `ca_file` is where `set_ca` stores new CAs.
     ///
     /// # Errors
     /// When the PEM is invalid.
-    pub fn new(ca: &str, file: &Path, credential: Option<&Credential>) -> Result<Arc<Self>> {
+    pub fn new(ca: &str, ca_file: &Path, credential: Option<&Credential>) -> Result<Arc<Self>> {
         Ok(Arc::new(Self {
-            file: file.to_owned(),
+            ca_file: ca_file.to_owned(),
             client_config: ArcSwap::from(tls_config(ca, credential)?),
             anonymous_config: ArcSwap::from(tls_config(ca, None)?),
             state: Mutex::new((ca.to_owned(), credential.cloned())),
@@ -70,7 +70,7 @@ impl NodeTls {
             return Err(Error::Certificate("the published CAs include none of the trusted CAs".into()));
         }
         let (client_config, anonymous_config) = (tls_config(ca, state.1.as_ref())?, tls_config(ca, None)?);
-        private_file::replace(&self.file, ca).map_err(Error::file("replace", &self.file))?;
+        private_file::replace(&self.ca_file, ca).map_err(Error::file("replace", &self.ca_file))?;
         self.client_config.store(client_config);
         self.anonymous_config.store(anonymous_config);
         ca.clone_into(&mut state.0);

@@ -56,7 +56,7 @@ impl PodWorker {
     pub(super) fn resize_pod(&mut self, pod: &Pod) -> Result<()> {
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;
-        self.apply_pod_limits(pod, "")?;
+        self.apply_pod_limits(pod, "")?; // No container was resized.
         self.resources.pod_applied = self.resources.pod_allocated.clone();
         self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
         self.context.events.normal(&self.involved_object, "ResizeCompleted", "Pod has been resized".to_owned());

@@ -284,8 +284,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
         mounts.push(mount);
         sub_paths.extend(sub_path);
     }
-    let is_mounted =
-        |mounts: &[pb::Mount], path: &str| mounts.iter().any(|spec_mount| spec_mount.container_path == path);
+    let is_mounted = |mounts: &[pb::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
     let (_, _, uid) = identity(params.pod);
     if !is_mounted(&mounts, "/etc/hosts") {
         let hosts = params.paths.pod(uid).join("etc-hosts");

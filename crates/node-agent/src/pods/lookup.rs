@@ -146,7 +146,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 
     async fn sandbox_netns(&self, sandbox: &str) -> Result<PathBuf, Status> {
-        let response = self.runtime.sandbox_status(sandbox, true).await.map_err(internal_error)?;
+        let verbose = true;
+        let response = self.runtime.sandbox_status(sandbox, verbose).await.map_err(internal_error)?;
         let info: serde_json::Value =
             response.info.get("info").and_then(|i| serde_json::from_str(i).ok()).unwrap_or_default();
         netns_path(&info).ok_or_else(|| Status::internal(format!("sandbox {sandbox} is not running")))

@@ -206,10 +206,11 @@ impl PodWorkers {
             self.context.checkpoints.as_ref().map(|checkpoints| checkpoints.take_restored()).unwrap_or_default();
         let store = pods.store();
         let exists = |uid: &String| store.iter().any(|i| i.object.metadata.uid == *uid);
-        for handle in restored_uids.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
-            match handle {
-                (uid, handle) if exists(uid) => handle.notify.notify_one(),
-                (_, handle) => drop(handle.pod.send_replace(None)),
+        for (uid, handle) in restored_uids.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
+            if exists(uid) {
+                handle.notify.notify_one();
+            } else {
+                handle.pod.send_replace(None);
             }
         }
     }
@@ -450,15 +451,17 @@ async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
 /// shortly after the exit event, without a further event, so this polls with growing delays. If the state is still
 /// unchanged after the last attempt, a later relist finds the change.
 async fn notify_when_ended(runtime: Arc<dyn Runtime>, id: String, notify: Arc<Notify>) {
+    const MAX_POLLS: usize = 9;
     let (mut delay, mut is_sandbox) = (Duration::from_millis(5), false);
-    for _ in 0..9 {
+    for _ in 0..MAX_POLLS {
         let container = if is_sandbox { None } else { Some(runtime.container_status(&id).await) };
         let is_running = match container {
             Some(Ok(status)) => status.state() == pb::ContainerState::ContainerRunning,
             Some(Err(e)) if !e.is_not_found() => false,
             _ => {
                 is_sandbox = true;
-                let response = runtime.sandbox_status(&id, false).await;
+                let verbose = false;
+                let response = runtime.sandbox_status(&id, verbose).await;
                 response.is_ok_and(|r| r.status.is_some_and(|s| s.state() == pb::PodSandboxState::SandboxReady))
             }
         };

@@ -153,7 +153,8 @@ fn find_unowned_addresses(paths: &Paths, sandboxes: &BTreeSet<&str>) -> Result<B
 
 /// Returns the name of a sandbox's network namespace. None for a host-network sandbox.
 async fn sandbox_netns_name(runtime: &dyn Runtime, sandbox: &str) -> Result<Option<OsString>> {
-    let response = match runtime.sandbox_status(sandbox, true).await {
+    let verbose = true;
+    let response = match runtime.sandbox_status(sandbox, verbose).await {
         Err(e) if e.is_not_found() => return Ok(None),
         response => response?,
     };

@@ -189,7 +189,8 @@ async fn observe_sandbox(
     if let Some(cached) = before.sandbox.as_ref().filter(|b| b.id == sandbox.id && b.ready && is_ready(sandbox.state)) {
         return Ok(Some(cached.clone()));
     }
-    let status = match runtime.sandbox_status(&sandbox.id, false).await {
+    let verbose = false;
+    let status = match runtime.sandbox_status(&sandbox.id, verbose).await {
         Ok(response) => response.status.unwrap_or_default(),
         Err(e) if e.is_not_found() => return Ok(None),
         Err(e) => return Err(e),

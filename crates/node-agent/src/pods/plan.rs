@@ -23,6 +23,8 @@ const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
 /// The exit code reported for a container whose state the runtime does not know. Such a container counts as killed.
 pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
+/// The API's default for `terminationGracePeriodSeconds`.
+const DEFAULT_GRACE_SECONDS: i64 = 30;
 /// A container that has run this long restarts without backoff.
 const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
@@ -237,7 +239,7 @@ fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
 
 /// Returns the grace period of the pod's containers in seconds.
 fn grace_period(input: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
-    let from_spec = spec.termination_grace_period_seconds.unwrap_or(30);
+    let from_spec = spec.termination_grace_period_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
     let requested = requested_grace_period(input.pod, input.grace_override.filter(|_| input.terminating));
     requested.unwrap_or(from_spec).max(0)
 }
@@ -362,7 +364,7 @@ fn plan_container(
             let unhealthy = input.flags.unhealthy.get(&latest.id).cloned().or(image_change);
             if let Some(Unhealthy { message, grace }) = unhealthy.filter(|_| !input.flags.stopping.contains(&latest.id))
             {
-                let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(30);
+                let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(DEFAULT_GRACE_SECONDS);
                 let (id, name) = (latest.id.clone(), container.name.clone());
                 plan.actions.push(Action::Stop { id, name, grace, message, after: Vec::new() });
             }

@@ -132,11 +132,11 @@ impl Message {
     /// Decodes the first message in `bytes`, and returns it with its length. None if the message is incomplete.
     pub(super) fn decode(bytes: &[u8]) -> io::Result<Option<(Self, usize)>> {
         let mut reader = Reader { bytes, offset: 4 }; // Skips the byte order, type, flags and version.
-        let (Ok(body), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
+        let (Ok(body_len), Ok(serial), Ok(header_len)) = (reader.number(), reader.number(), reader.number()) else {
             return Ok(None);
         };
         let header_end = FIXED_HEADER_LEN + header_len as usize;
-        let total_len = header_end.next_multiple_of(8) + body as usize;
+        let total_len = header_end.next_multiple_of(8) + body_len as usize;
         if total_len > MAX_MESSAGE_LEN {
             return Err(protocol_error("an oversized message"));
         }

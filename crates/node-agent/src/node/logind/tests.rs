@@ -76,9 +76,9 @@ async fn logind_announces_a_shutdown_and_waits_for_the_lock() {
     let (socket, config_file) = (dir.path().join("bus"), dir.path().join("conf.d/kybern.conf"));
     let listener = UnixListener::bind(&socket).unwrap();
     let (lock, mut lock_peer) = UnixStream::pair().unwrap();
-    let logind = std::thread::spawn(move || serve_client(&listener, lock));
+    let server = std::thread::spawn(move || serve_client(&listener, lock));
     let shutdown = wait_for_shutdown(&socket, &config_file, Duration::from_secs(35)).await.unwrap();
-    let (mut logind, calls) = logind.join().unwrap();
+    let (mut logind, calls) = server.join().unwrap();
     let calls: Vec<(&str, &str)> = calls.iter().map(|(m, a)| (m.as_str(), a.as_str())).collect();
     let expected = [
         ("Hello", ""),
