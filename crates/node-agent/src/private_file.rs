@@ -46,9 +46,9 @@ fn replace_with(file: &Path, content: &[u8], sync: fn(&File) -> io::Result<()>) 
     let temporary = file.with_extension("new");
     // A temporary file left over from a crash may have different permissions.
     remove(&temporary)?;
-    let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    out.write_all(content)?;
-    sync(&out)?;
+    let mut temporary_file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    temporary_file.write_all(content)?;
+    sync(&temporary_file)?;
     std::fs::rename(&temporary, file)
 }
 

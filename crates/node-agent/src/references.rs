@@ -160,11 +160,11 @@ impl ReferenceManager {
         let find = |(resource, name): (&'static str, String)| -> Option<ReferencedObject> {
             Some((resource, self.object(resource, &object.metadata.namespace, &name)?))
         };
-        let referenced: Vec<ReferencedObject> = referenced_names(pod).into_iter().filter_map(find).collect();
+        let referenced_objects: Vec<ReferencedObject> = referenced_names(pod).into_iter().filter_map(find).collect();
         let all_volumes = self.volumes.lock();
         let pod_volumes = all_volumes.iter().filter(|((pod, _), _)| pod == uid);
         let volumes = pod_volumes.map(|((_, claim), volume)| (claim.clone(), volume.clone())).collect();
-        checkpoints.save(object, pod, &referenced, volumes)
+        checkpoints.save(object, pod, &referenced_objects, volumes)
     }
 }
 

@@ -46,10 +46,10 @@ fn threshold_or(value: Option<i32>, default: u32) -> u32 {
 
 /// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either. This
 /// lets the first status report include these flags.
-pub(super) fn set_flags_that_need_no_probe(c: &Container, id: &str, flags: &mut ContainerFlags) {
-    if c.startup_probe.is_none() {
+pub(super) fn set_flags_that_need_no_probe(container: &Container, id: &str, flags: &mut ContainerFlags) {
+    if container.startup_probe.is_none() {
         flags.started.insert(id.to_owned());
-        if c.readiness_probe.is_none() {
+        if container.readiness_probe.is_none() {
             flags.ready.insert(id.to_owned());
         }
     }
@@ -72,19 +72,19 @@ impl ProbeWorker {
         if std::mem::take(&mut self.is_new) && !self.run_post_start().await {
             return;
         }
-        let c = &self.target.container;
+        let container = &self.target.container;
         self.update_flags(|flags, id| flags.post_start_running.remove(&id));
         // After an agent restart, a container that is already marked as started skips its startup probe.
-        if let Some(startup) = c.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
-            && !self.wait_for_startup(startup).await
+        if let Some(startup_probe) = container.startup_probe.as_ref().filter(|_| !self.has_flag(|flags| &flags.started))
+            && !self.wait_for_startup(startup_probe).await
         {
-            let message = format!("Container {} failed startup probe, will be restarted", c.name);
-            return self.mark_unhealthy(message, startup.termination_grace_period_seconds);
+            let message = format!("Container {} failed startup probe, will be restarted", container.name);
+            return self.mark_unhealthy(message, startup_probe.termination_grace_period_seconds);
         }
         self.update_flags(|flags, id| flags.started.insert(id));
         tokio::join!(
-            self.run_readiness_probe(c.readiness_probe.as_ref()),
-            self.run_liveness_probe(c.liveness_probe.as_ref())
+            self.run_readiness_probe(container.readiness_probe.as_ref()),
+            self.run_liveness_probe(container.liveness_probe.as_ref())
         );
     }
 

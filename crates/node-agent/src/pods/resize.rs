@@ -130,19 +130,22 @@ pub fn allocate_resources(
         // The pod is new, or an older version of the agent allocated its resources. That version did not apply
         // pod-level limits to containers. The limits are recorded as applied anyway, and take effect when a container
         // restarts.
-        state.applied.values_mut().for_each(|r| *r = with_inherited_limits(r, &pod_level));
+        state
+            .applied
+            .values_mut()
+            .for_each(|requirements| *requirements = with_inherited_limits(requirements, &pod_level));
         // The pod's cgroup is created with the first allocation.
         state.pod_applied = Some(pod_level.clone());
         state.pod_allocated = Some(pod_level.clone());
     }
-    let changed = |old: Option<&ResourceRequirements>, new: &ResourceRequirements| {
+    let has_changed = |old: Option<&ResourceRequirements>, new: &ResourceRequirements| {
         old.is_some_and(|old| cpu_or_memory_differs(old, new))
     };
-    if !changed(state.pod_allocated.as_ref(), &pod_level)
-        && !desired.iter().any(|(name, r)| changed(state.allocated.get(name), r))
+    if !has_changed(state.pod_allocated.as_ref(), &pod_level)
+        && !desired.iter().any(|(name, requirements)| has_changed(state.allocated.get(name), requirements))
     {
-        for (name, r) in desired {
-            state.allocated.entry(name).or_insert(r);
+        for (name, requirements) in desired {
+            state.allocated.entry(name).or_insert(requirements);
         }
         return None;
     }
@@ -182,9 +185,9 @@ pub fn with_allocated_resources(pod: &Pod, state: &PodResourceState) -> Pod {
         if let Some(pod_level) = &state.pod_allocated {
             spec.resources = (*pod_level != ResourceRequirements::default()).then(|| pod_level.clone());
         }
-        for c in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-            if let Some(r) = state.allocated.get(&c.name) {
-                c.resources = Some(r.clone());
+        for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+            if let Some(requirements) = state.allocated.get(&container.name) {
+                container.resources = Some(requirements.clone());
             }
         }
     }
@@ -201,8 +204,8 @@ fn needs_restart(c: &Container, changed: &[&str]) -> bool {
 
 /// Returns true if the pod's cgroup does not have the allocated pod-level resources yet.
 fn is_pod_cgroup_outdated(state: &PodResourceState) -> bool {
-    let states = state.pod_applied.as_ref().zip(state.pod_allocated.as_ref());
-    states.is_some_and(|(applied, allocated)| cpu_or_memory_differs(applied, allocated))
+    let applied_and_allocated = state.pod_applied.as_ref().zip(state.pod_allocated.as_ref());
+    applied_and_allocated.is_some_and(|(applied, allocated)| cpu_or_memory_differs(applied, allocated))
 }
 
 /// Returns true if a running container, or its pod, does not have the allocated resources yet.
@@ -260,19 +263,26 @@ pub fn applied_resources(
 
 /// Plans the actions that apply the allocated resources to running containers and their pod. `pod` contains the
 /// allocated resources, and `running` lists the containers' names and runtime IDs.
-pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)], grace: i64, out: &mut PodActions) {
+pub fn plan_resizes(
+    pod: &Pod,
+    state: &PodResourceState,
+    running: &[(&str, &str)],
+    grace: i64,
+    planned: &mut PodActions,
+) {
     let Some(spec) = &pod.spec else { return };
     let pod_level = spec.resources.clone().unwrap_or_default();
-    for c in resizable_containers(spec) {
-        let Some((_, id)) = running.iter().find(|(name, _)| *name == c.name) else { continue };
-        let Some(applied) = state.applied.get(&c.name) else { continue };
-        let desired = with_inherited_limits(&container_resources(c), &pod_level);
-        let changed: Vec<&str> = RESIZABLE.into_iter().filter(|n| resource_differs(applied, &desired, n)).collect();
-        if changed.is_empty() {
+    for container in resizable_containers(spec) {
+        let Some((_, id)) = running.iter().find(|(name, _)| *name == container.name) else { continue };
+        let Some(applied) = state.applied.get(&container.name) else { continue };
+        let desired = with_inherited_limits(&container_resources(container), &pod_level);
+        let changed_resources: Vec<&str> =
+            RESIZABLE.into_iter().filter(|n| resource_differs(applied, &desired, n)).collect();
+        if changed_resources.is_empty() {
             continue;
         }
-        let (id, name) = ((*id).to_owned(), c.name.clone());
-        out.actions.push(if needs_restart(c, &changed) {
+        let (id, name) = ((*id).to_owned(), container.name.clone());
+        planned.actions.push(if needs_restart(container, &changed_resources) {
             let message = format!("Container {name} resize requires restart");
             Action::Stop { id, name, grace, message, after: Vec::new() }
         } else {
@@ -280,7 +290,7 @@ pub fn plan_resizes(pod: &Pod, state: &PodResourceState, running: &[(&str, &str)
         });
     }
     if is_pod_cgroup_outdated(state) && !running.is_empty() {
-        out.actions.push(Action::ResizePod);
+        planned.actions.push(Action::ResizePod);
     }
 }
 
@@ -305,25 +315,25 @@ mod tests {
     }
 
     fn planned_actions(state: &PodResourceState, pod: &Pod) -> Vec<Action> {
-        let mut out = PodActions::default();
-        plan_resizes(&with_allocated_resources(pod, state), state, &[("a", "a0")], 7, &mut out);
-        out.actions
+        let mut planned = PodActions::default();
+        plan_resizes(&with_allocated_resources(pod, state), state, &[("a", "a0")], 7, &mut planned);
+        planned.actions
     }
 
     #[test]
     fn a_resize_that_fits_is_allocated_and_applied() {
         let mut state = applied_state("1");
-        let same = pod("1000m", json!([]));
+        let equivalent_pod = pod("1000m", json!([]));
         assert_eq!(
-            (allocate_resources(&mut state, &same, || AVAILABLE), planned_actions(&state, &same)),
+            (allocate_resources(&mut state, &equivalent_pod, || AVAILABLE), planned_actions(&state, &equivalent_pod)),
             (None, vec![]),
             "the same amount in another unit"
         );
-        let more = pod("1500m", json!([]));
-        assert_eq!(allocate_resources(&mut state, &more, || AVAILABLE), None);
-        assert_eq!(planned_actions(&state, &more), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        let larger_pod = pod("1500m", json!([]));
+        assert_eq!(allocate_resources(&mut state, &larger_pod, || AVAILABLE), None);
+        assert_eq!(planned_actions(&state, &larger_pod), [Action::Resize { id: "a0".into(), name: "a".into() }]);
         state.applied = state.allocated.clone();
-        assert_eq!(planned_actions(&state, &more), []);
+        assert_eq!(planned_actions(&state, &larger_pod), []);
     }
 
     #[test]
@@ -352,12 +362,12 @@ mod tests {
     #[test]
     fn the_resize_policy_may_require_a_restart() {
         let mut state = applied_state("1");
-        let restart = pod("500m", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
-        assert_eq!(allocate_resources(&mut state, &restart, || AVAILABLE), None);
-        assert!(matches!(&planned_actions(&state, &restart)[..], [Action::Stop { grace: 7, .. }]));
-        let other = pod("400m", json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]));
-        assert_eq!(allocate_resources(&mut state, &other, || AVAILABLE), None);
-        assert!(matches!(&planned_actions(&state, &other)[..], [Action::Resize { .. }]));
+        let restart_on_cpu = pod("500m", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
+        assert_eq!(allocate_resources(&mut state, &restart_on_cpu, || AVAILABLE), None);
+        assert!(matches!(&planned_actions(&state, &restart_on_cpu)[..], [Action::Stop { grace: 7, .. }]));
+        let restart_on_memory = pod("400m", json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]));
+        assert_eq!(allocate_resources(&mut state, &restart_on_memory, || AVAILABLE), None);
+        assert!(matches!(&planned_actions(&state, &restart_on_memory)[..], [Action::Resize { .. }]));
     }
 
     #[test]

@@ -109,15 +109,15 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
 /// Returns the largest sum of `amount` over containers that run at the same time. An init container runs alongside the
 /// sidecars that are declared before it. Returns `None` if `amount` does so for any container.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
-    let (mut running, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
+    let (mut running_total, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
     for (container, container_type) in spec::non_ephemeral(spec) {
-        let total = running + amount(container)?;
+        let total = running_total + amount(container)?;
         match container_type {
             ContainerType::Init => init_peak = init_peak.max(total),
-            _ => running = total,
+            _ => running_total = total,
         }
     }
-    Some(running.max(init_peak))
+    Some(running_total.max(init_peak))
 }
 
 /// The node's properties that affect a container's resources.
@@ -139,7 +139,7 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     let huge_pages = huge_pages
         .into_iter()
         .map(|(page_size, limit)| pb::HugepageLimit { page_size, limit: u64::try_from(limit).unwrap_or(0) });
-    let requested = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
+    let cpu_request_millis = request(container, "cpu").or_else(|| limit_of("cpu")).map_or(0, Quantity::milli);
     let quota = limit_of("cpu").filter(|q| !q.is_zero()).map(|q| cgroup::cpu_quota(q.milli()));
     let memory = limit_of("memory").map_or(0, Quantity::value);
     // Pods get no swap. Cgroup v1 has only a combined limit for memory and swap, so it can deny swap only to containers
@@ -147,14 +147,14 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
     let can_limit_swap_separately = node.memory_control.swap == SwapControl::Separate;
     let files =
         [("memory.oom.group", "1", node.memory_control.oom_group), ("memory.swap.max", "0", can_limit_swap_separately)];
-    let supported = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
+    let supported_files = files.into_iter().filter(|(_, _, is_supported)| *is_supported);
     pb::LinuxContainerResources {
-        cpu_shares: cgroup::cpu_shares(requested),
+        cpu_shares: cgroup::cpu_shares(cpu_request_millis),
         cpu_period: if quota.is_some() { cgroup::CPU_PERIOD } else { 0 },
         cpu_quota: quota.unwrap_or(0),
         memory_limit_in_bytes: memory,
         memory_swap_limit_in_bytes: if node.memory_control.swap == SwapControl::WithMemory { memory } else { 0 },
-        unified: supported.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
+        unified: supported_files.map(|(file, value, _)| (file.to_owned(), value.to_owned())).collect(),
         oom_score_adj: oom_score_adj(container, qos_class(pod), node.memory),
         hugepage_limits: huge_pages.collect(),
         ..Default::default()
@@ -163,14 +163,15 @@ pub fn linux_resources(pod: &Pod, container: &Container, node: NodeResources<'_>
 
 /// Returns a container's `oom_score_adj`. The more of the node's memory a burstable container requests, the lower its
 /// score.
-fn oom_score_adj(container: &Container, qos: QosClass, capacity: i64) -> i64 {
+fn oom_score_adj(container: &Container, qos: QosClass, node_memory: i64) -> i64 {
     match qos {
         QosClass::Guaranteed => OOM_GUARANTEED,
         QosClass::BestEffort => OOM_BEST_EFFORT,
         QosClass::Burstable => {
             let requested = request(container, "memory").map_or(0, Quantity::value);
-            let share = i128::from(requested) * 1000 / i128::from(capacity.max(1));
-            (1000 - i64::try_from(share).unwrap_or(1000)).clamp(1000 + OOM_GUARANTEED, OOM_BEST_EFFORT - 1)
+            let requested_per_mille = i128::from(requested) * 1000 / i128::from(node_memory.max(1));
+            (1000 - i64::try_from(requested_per_mille).unwrap_or(1000))
+                .clamp(1000 + OOM_GUARANTEED, OOM_BEST_EFFORT - 1)
         }
     }
 }
@@ -189,9 +190,9 @@ mod tests {
         let class = |c| qos_class(&pod(c));
         assert_eq!(class(json!([{"name": "a"}])), QosClass::BestEffort);
         assert_eq!(class(json!([{"name": "a", "resources": {"requests": {"cpu": "1"}}}])), QosClass::Burstable);
-        let full = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
-        assert_eq!(class(json!([{"name": "a", "resources": full}])), QosClass::Guaranteed);
-        assert_eq!(class(json!([{"name": "a", "resources": full}, {"name": "b"}])), QosClass::Burstable);
+        let both_limits = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
+        assert_eq!(class(json!([{"name": "a", "resources": both_limits}])), QosClass::Guaranteed);
+        assert_eq!(class(json!([{"name": "a", "resources": both_limits}, {"name": "b"}])), QosClass::Burstable);
     }
 
     #[test]
@@ -211,15 +212,15 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             pod_requests(&pod).0
         };
-        let c = |name: &str, cpu: &str, extra_fields: serde_json::Value| {
-            let mut c = json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
-            c.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
-            c
+        let container = |name: &str, cpu: &str, extra_fields: serde_json::Value| {
+            let mut container = json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
+            container.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
+            container
         };
         let (plain, sidecar) = (json!({}), json!({"restartPolicy": "Always"}));
-        let main_containers = json!([c("a", "1", plain.clone()), c("b", "1", plain.clone())]);
+        let main_containers = json!([container("a", "1", plain.clone()), container("b", "1", plain.clone())]);
         assert_eq!(cpu_request(json!({"containers": main_containers, "overhead": {"cpu": "100m"}})), 2100);
-        let init = json!([c("s", "500m", sidecar), c("i", "2", plain)]);
+        let init = json!([container("s", "500m", sidecar), container("i", "2", plain)]);
         assert_eq!(cpu_request(json!({"containers": main_containers, "initContainers": init})), 2500);
         assert_eq!(cpu_request(json!({"containers": main_containers, "resources": {"requests": {"cpu": "3"}}})), 3000);
     }
@@ -284,10 +285,10 @@ mod tests {
     #[test]
     fn oom_scores_follow_requests() {
         let burstable = pod(json!([{"name": "a", "resources": {"requests": {"memory": "1Gi"}}}]));
-        let c = &burstable.spec.unwrap().containers[0];
-        assert_eq!(oom_score_adj(c, QosClass::Burstable, 4 << 30), 750);
-        assert_eq!(oom_score_adj(c, QosClass::Burstable, 1 << 30), 3);
-        assert_eq!(oom_score_adj(c, QosClass::Guaranteed, 1 << 30), -997);
+        let container = &burstable.spec.unwrap().containers[0];
+        assert_eq!(oom_score_adj(container, QosClass::Burstable, 4 << 30), 750);
+        assert_eq!(oom_score_adj(container, QosClass::Burstable, 1 << 30), 3);
+        assert_eq!(oom_score_adj(container, QosClass::Guaranteed, 1 << 30), -997);
     }
 
     #[test]

@@ -112,7 +112,8 @@ async fn runtime_handler(context: &PodContext, pod: &Pod) -> Result<String> {
     };
     let classes = Resource::new("node.k8s.io", "v1", "runtimeclasses");
     let lookup_error = |e| Error::Pod(format!("get runtime handler: {e}"));
-    let found = context.writer.transport().get(&classes, "", class).await.map_err(lookup_error)?;
-    let class: RuntimeClass = found.deserialize().map_err(|source| Error::Decode { target: "RuntimeClass", source })?;
+    let response = context.writer.transport().get(&classes, "", class).await.map_err(lookup_error)?;
+    let class: RuntimeClass =
+        response.deserialize().map_err(|source| Error::Decode { target: "RuntimeClass", source })?;
     Ok(class.handler)
 }

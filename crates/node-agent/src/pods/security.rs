@@ -67,14 +67,14 @@ const SECCOMP_PROFILE_DIR: &str = "/var/lib/kubelet/seccomp";
 
 /// Converts a seccomp profile from the pod spec. If `profile` is `None`, returns the runtime's default profile, or
 /// `Unconfined` if the kernel does not support seccomp.
-fn seccomp_profile(profile: Option<&SeccompProfile>, supported: bool) -> pb::SecurityProfile {
+fn seccomp_profile(profile: Option<&SeccompProfile>, kernel_has_seccomp: bool) -> pb::SecurityProfile {
     use pb::security_profile::ProfileType;
     let (profile_type, localhost_ref) = match profile.map(|p| (p.type_.as_str(), p.localhost_profile.clone())) {
         Some(("Unconfined", _)) => (ProfileType::Unconfined, String::new()),
         Some(("Localhost", path)) => {
             (ProfileType::Localhost, format!("{SECCOMP_PROFILE_DIR}/{}", path.unwrap_or_default()))
         }
-        None if !supported => (ProfileType::Unconfined, String::new()),
+        None if !kernel_has_seccomp => (ProfileType::Unconfined, String::new()),
         _ => (ProfileType::RuntimeDefault, String::new()),
     };
     pb::SecurityProfile { profile_type: profile_type.into(), localhost_ref }
@@ -145,10 +145,10 @@ pub struct SecurityContextParams<'a> {
 /// # Errors
 /// When the container would run as root although `runAsNonRoot` is set.
 pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<pb::LinuxContainerSecurityContext> {
-    let (c, image) = (params.container, params.image);
+    let (container, image) = (params.container, params.image);
     let spec = params.pod.spec.clone().unwrap_or_default();
     let pod_security = spec.security_context.as_ref();
-    let context = c.security_context.clone().unwrap_or_default();
+    let context = container.security_context.clone().unwrap_or_default();
     let user = context.run_as_user.or(pod_security.and_then(|p| p.run_as_user));
     let group = context.run_as_group.or(pod_security.and_then(|p| p.run_as_group));
     if context.run_as_non_root.or(pod_security.and_then(|p| p.run_as_non_root)) == Some(true) {
@@ -282,16 +282,19 @@ mod tests {
     fn non_root_is_enforced() {
         let named_user = pb::Image { username: "app".into(), ..Default::default() };
         let numeric_user = pb::Image { uid: Some(pb::Int64Value { value: 7 }), ..Default::default() };
-        let strict = || json!({"runAsNonRoot": true});
+        let non_root = || json!({"runAsNonRoot": true});
         assert_eq!(
-            build_context(strict(), json!({}), pb::Image::default()).unwrap_err().to_string(),
+            build_context(non_root(), json!({}), pb::Image::default()).unwrap_err().to_string(),
             "container has runAsNonRoot and image will run as root (pod: \"p_n(u)\", container: c)"
         );
         assert!(
-            build_context(strict(), json!({}), named_user).unwrap_err().to_string().contains("non-numeric user (app)")
+            build_context(non_root(), json!({}), named_user)
+                .unwrap_err()
+                .to_string()
+                .contains("non-numeric user (app)")
         );
-        assert!(build_context(strict(), json!({"runAsUser": 0}), numeric_user.clone()).is_err());
-        assert_eq!(build_context(strict(), json!({}), numeric_user).unwrap().run_as_user.unwrap().value, 7);
+        assert!(build_context(non_root(), json!({"runAsUser": 0}), numeric_user.clone()).is_err());
+        assert_eq!(build_context(non_root(), json!({}), numeric_user).unwrap().run_as_user.unwrap().value, 7);
     }
 
     #[test]

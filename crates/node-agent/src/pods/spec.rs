@@ -74,12 +74,12 @@ pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, Co
 
 /// Returns a container's field path for events, such as `spec.containers{web}`.
 pub fn field_path(spec: &PodSpec, name: &str) -> Option<String> {
-    let list = match find(spec, name)?.1 {
+    let field_name = match find(spec, name)?.1 {
         ContainerType::Init | ContainerType::Sidecar => "initContainers",
         ContainerType::Main => "containers",
         ContainerType::Ephemeral => "ephemeralContainers",
     };
-    Some(format!("spec.{list}{{{name}}}"))
+    Some(format!("spec.{field_name}{{{name}}}"))
 }
 
 /// Returns the `targetContainerName` of the ephemeral container with this name.
@@ -89,26 +89,26 @@ pub fn target_container<'a>(spec: &'a PodSpec, ephemeral_name: &str) -> Option<&
 }
 
 /// Converts an ephemeral container to a regular one, copying the fields that both types have.
-fn to_container(e: &EphemeralContainer) -> Container {
-    let e = e.clone();
+fn to_container(ephemeral: &EphemeralContainer) -> Container {
+    let ephemeral = ephemeral.clone();
     Container {
-        name: e.name,
-        image: e.image,
-        image_pull_policy: e.image_pull_policy,
-        command: e.command,
-        args: e.args,
-        working_dir: e.working_dir,
-        env: e.env,
-        env_from: e.env_from,
-        resources: e.resources,
-        security_context: e.security_context,
-        stdin: e.stdin,
-        stdin_once: e.stdin_once,
-        tty: e.tty,
-        volume_mounts: e.volume_mounts,
-        volume_devices: e.volume_devices,
-        termination_message_path: e.termination_message_path,
-        termination_message_policy: e.termination_message_policy,
+        name: ephemeral.name,
+        image: ephemeral.image,
+        image_pull_policy: ephemeral.image_pull_policy,
+        command: ephemeral.command,
+        args: ephemeral.args,
+        working_dir: ephemeral.working_dir,
+        env: ephemeral.env,
+        env_from: ephemeral.env_from,
+        resources: ephemeral.resources,
+        security_context: ephemeral.security_context,
+        stdin: ephemeral.stdin,
+        stdin_once: ephemeral.stdin_once,
+        tty: ephemeral.tty,
+        volume_mounts: ephemeral.volume_mounts,
+        volume_devices: ephemeral.volume_devices,
+        termination_message_path: ephemeral.termination_message_path,
+        termination_message_policy: ephemeral.termination_message_policy,
         ..Container::default()
     }
 }
@@ -175,9 +175,9 @@ mod tests {
             serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "restartPolicy": "Never"}}))
                 .unwrap();
         let container = |extra_fields: serde_json::Value| -> Container {
-            let mut c = json!({"name": "c"});
-            c.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
-            serde_json::from_value(c).unwrap()
+            let mut container_json = json!({"name": "c"});
+            container_json.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
+            serde_json::from_value(container_json).unwrap()
         };
         let with_rule = container(
             json!({"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]}),
@@ -189,7 +189,7 @@ mod tests {
         ]}));
         assert_eq!([0, 42].map(|code| restarts_all_containers(&restart_all, code)), [false, true]);
         assert_eq!([&restart_all, &with_rule].map(can_restart_all_containers), [true, false]);
-        for (c, container_type, code, expected) in [
+        for (container_json, container_type, code, expected) in [
             (&container(json!({})), ContainerType::Main, 1, false),
             (&with_rule, ContainerType::Main, 42, true),
             (&with_rule, ContainerType::Main, 1, false),
@@ -201,7 +201,11 @@ mod tests {
             (&on_failure, ContainerType::Ephemeral, 1, false),
             (&container(json!({"restartPolicy": "Always"})), ContainerType::Sidecar, 0, true),
         ] {
-            assert_eq!(is_restartable(&pod, c, container_type, code), expected, "{c:?} {container_type:?} {code}");
+            assert_eq!(
+                is_restartable(&pod, container_json, container_type, code),
+                expected,
+                "{container_json:?} {container_type:?} {code}"
+            );
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) async fn set_up_volumes(
     wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
     let field_context = field_context(&context, pod, observed);
     let (csi, now) = (worker.csi(), context.clock.now());
-    let mounted =
+    let mounted_volumes =
         volumes::set_up(&context.paths, pod, &field_context, &context.references, &context.tokens, &csi, now).await?;
     let dir = context.paths.pod(&worker.involved_object.uid);
     std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
@@ -67,8 +67,8 @@ pub(super) async fn set_up_volumes(
         std::fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
     }
     // Keep an earlier refresh time, which a failed resize or mirror pod update may have set.
-    worker.refresh_at = worker.refresh_at.into_iter().chain(mounted.refresh_at).min();
-    Ok(mounted)
+    worker.refresh_at = worker.refresh_at.into_iter().chain(mounted_volumes.refresh_at).min();
+    Ok(mounted_volumes)
 }
 
 /// Creates and starts a container. If the container has to wait, records the reason and returns false.
@@ -88,12 +88,13 @@ pub(super) async fn start_container(
         return Ok(false);
     }
     let spec = pod.spec.clone().unwrap_or_default();
-    let Some((c, _)) = spec::find(&spec, name) else { return Ok(false) };
-    let start = ContainerStart { pod, observed, container: &c, attempt, backoff_step, retry_at: now + RETRY_DELAY };
+    let Some((container, _)) = spec::find(&spec, name) else { return Ok(false) };
+    let start =
+        ContainerStart { pod, observed, container: &container, attempt, backoff_step, retry_at: now + RETRY_DELAY };
     match start.run(worker).await {
         Ok(id) => {
             worker.waiting_containers.remove(name);
-            worker.record_applied_resources(pod, &c)?;
+            worker.record_applied_resources(pod, &container)?;
             // If the container restarted for a resize, the limits on the pod's cgroup may have to change too.
             if let Err(error) = worker.apply_pod_limits(pod, name) {
                 tracing::warn!(pod = %worker.involved_object, %error, "cannot lower the limits of the pod's cgroup");
@@ -106,9 +107,13 @@ pub(super) async fn start_container(
         Err(StartError::Image { outcome, until, image }) => {
             Ok(record_waiting(worker, pod, name, (outcome, until), &image))
         }
-        Err(StartError::Waiting { outcome, until }) => {
-            Ok(record_waiting(worker, pod, name, (outcome, Some(until)), c.image.as_deref().unwrap_or_default()))
-        }
+        Err(StartError::Waiting { outcome, until }) => Ok(record_waiting(
+            worker,
+            pod,
+            name,
+            (outcome, Some(until)),
+            container.image.as_deref().unwrap_or_default(),
+        )),
     }
 }
 
@@ -186,30 +191,30 @@ struct ContainerStart<'a> {
 impl ContainerStart<'_> {
     /// Pulls the image and sets up the volumes, then creates and starts the container. Returns its ID.
     async fn run(&self, worker: &mut PodWorker) -> std::result::Result<String, StartError> {
-        let (pod, c) = (self.pod, self.container);
+        let (pod, container) = (self.pod, self.container);
         // Before pulling, wait until the objects that the pod refers to are cached, because they include the image pull
         // Secrets.
         wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
-        let image_reference = c.image.as_deref().unwrap_or_default();
-        let event_object = worker.container_event_object(pod, &c.name);
+        let image_reference = container.image.as_deref().unwrap_or_default();
+        let event_object = worker.container_event_object(pod, &container.name);
         let (image, pulled) =
-            ensure_image(worker, pod, &event_object, image_reference, c.image_pull_policy.as_deref()).await?;
-        let images = ensure_image_volumes(worker, pod).await?;
-        let mounted = set_up_volumes(worker, pod, self.observed).await;
-        let mut mounted = mounted.map_err(|e| match e {
+            ensure_image(worker, pod, &event_object, image_reference, container.image_pull_policy.as_deref()).await?;
+        let volume_image_ids = ensure_image_volumes(worker, pod).await?;
+        let mounted_volumes = set_up_volumes(worker, pod, self.observed).await;
+        let mut mounted_volumes = mounted_volumes.map_err(|e| match e {
             // The pod is notified when the volume has been mounted.
             Error::VolumePending => self.waiting_error("", String::new()),
             e => self.waiting_error("FailedMount", e.to_string()),
         })?;
         worker.mount_failure = None;
-        mounted.images = images;
+        mounted_volumes.images = volume_image_ids;
         let (mut container_config, sub_paths) = self
-            .container_config(&worker.context, &image, &mounted)
+            .container_config(&worker.context, &image, &mounted_volumes)
             .and_then(|config| self.prepare_log_dir(&worker.context).map(|()| config))
             .map_err(|e| self.waiting_error("CreateContainerConfigError", e.to_string()))?;
         self.bind_sub_paths(worker, sub_paths).await?;
         let edits = tokio::select! {
-            edits = worker.context.resources.prepare_container(pod, c, worker.context.features.cdi) => edits,
+            edits = worker.context.resources.prepare_container(pod, container, worker.context.features.cdi) => edits,
             // A device plugin may be slow or hang.
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
@@ -247,12 +252,12 @@ impl ContainerStart<'_> {
         &self,
         context: &PodContext,
         image: &pb::Image,
-        mounted: &MountedVolumes,
+        mounted_volumes: &MountedVolumes,
     ) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
         let (pod, container) = (self.pod, self.container);
         let field_context = field_context(context, pod, self.observed);
         let services = context.services_for(pod);
-        let (lookup, volumes) = (&context.references, &mounted.paths);
+        let (lookup, volumes) = (&context.references, &mounted_volumes.paths);
         let sources = env::EnvSources { pod, context: &field_context, lookup, services: &services, volumes };
         let vars = env::environment(&sources, container)?;
         let handler = self.observed.sandbox.as_ref().map(|sandbox| sandbox.handler.as_str()).unwrap_or_default();
@@ -262,7 +267,7 @@ impl ContainerStart<'_> {
             attempt: self.attempt,
             backoff_step: self.backoff_step,
             paths: &context.paths,
-            volumes: mounted,
+            volumes: mounted_volumes,
             vars: &vars,
             image,
             node_resources: context.node_resources(&self.pod_cgroup(context)),
@@ -315,15 +320,15 @@ impl ContainerStart<'_> {
             user_namespaces::apply_to_sandbox(&userns, &mut sandbox_config);
             user_namespaces::apply_to_container(&userns, &mut container_config);
         }
-        let created = context.runtime.create_container(&sandbox.id, container_config, sandbox_config).await;
-        let id = created.map_err(|e| self.runtime_error("CreateContainerError", e))?;
+        let create_result = context.runtime.create_container(&sandbox.id, container_config, sandbox_config).await;
+        let id = create_result.map_err(|e| self.runtime_error("CreateContainerError", e))?;
         context.events.normal(event_object, "Created", format!("Container created: {name}"));
         context.register_container(&id, &worker.notify);
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }
-        let started = context.runtime.start_container(&id).await;
-        started.map_err(|e| self.runtime_error("RunContainerError", e))?;
+        let start_result = context.runtime.start_container(&id).await;
+        start_result.map_err(|e| self.runtime_error("RunContainerError", e))?;
         context.resources.container_started();
         context.events.normal(event_object, "Started", format!("Container started: {name}"));
         Ok(id)
@@ -391,22 +396,22 @@ async fn ensure_image(
 fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
     let mut keyring = Keyring::default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let mut missing = Vec::new();
+    let mut missing_secrets = Vec::new();
     for reference in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
         match worker.context.references.secret(namespace, &reference.name) {
-            None => missing.push(reference.name.clone()),
+            None => missing_secrets.push(reference.name.clone()),
             Some(secret) => {
                 if let Err(reason) = keyring.add_secret(&secret) {
                     tracing::debug!(secret = reference.name, reason, "cannot read an imagePullSecret");
-                    missing.push(reference.name.clone());
+                    missing_secrets.push(reference.name.clone());
                 }
             }
         }
     }
-    if !missing.is_empty() {
+    if !missing_secrets.is_empty() {
         let message = format!(
             "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-            missing.join(", ")
+            missing_secrets.join(", ")
         );
         worker.context.events.warn(&worker.involved_object, "FailedToRetrieveImagePullSecret", message);
     }
@@ -485,11 +490,11 @@ fn restore_flags(pod: &Pod, id: &str, flags: &mut ContainerFlags) {
     let statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
     let mut matching_statuses =
         statuses.filter(|s| s.container_id.as_deref().and_then(|c| c.split_once("://")).is_some_and(|(_, c)| c == id));
-    let Some(reported) = matching_statuses.next() else { return };
-    if reported.started == Some(true) {
+    let Some(reported_status) = matching_statuses.next() else { return };
+    if reported_status.started == Some(true) {
         flags.started.insert(id.to_owned());
     }
-    if reported.ready {
+    if reported_status.ready {
         flags.ready.insert(id.to_owned());
     }
 }

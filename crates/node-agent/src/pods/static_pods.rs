@@ -74,8 +74,8 @@ impl StaticPodSource {
         let mut files: Vec<PathBuf> =
             std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
         files.sort();
-        let hidden = |p: &PathBuf| p.file_name().is_none_or(|n| n.as_encoded_bytes().starts_with(b"."));
-        files.retain(|p| !hidden(p) && p.is_file());
+        let is_hidden = |p: &PathBuf| p.file_name().is_none_or(|n| n.as_encoded_bytes().starts_with(b"."));
+        files.retain(|p| !is_hidden(p) && p.is_file());
         let pods = files.iter().filter_map(|path| {
             let warn = |reason: String| {
                 tracing::warn!(manifest = %path.display(), reason, "cannot read the static pod manifest");
@@ -174,7 +174,7 @@ fn find_api_reference(pod: &Value) -> Option<&'static str> {
 /// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
-    struct View {
+    struct PartialPod {
         metadata: Metadata,
     }
     #[derive(serde::Deserialize)]
@@ -186,7 +186,7 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
     if !pod.bytes.windows(CONFIG_MIRROR.len()).any(|w| w == CONFIG_MIRROR.as_bytes()) {
         return None;
     }
-    let View { mut metadata } = pod.deserialize().ok()?;
+    let PartialPod { mut metadata } = pod.deserialize().ok()?;
     metadata.annotations.remove(CONFIG_MIRROR)
 }
 
@@ -234,10 +234,10 @@ mod tests {
         assert_eq!(tree["status"]["phase"], "Pending");
         assert_eq!(mirrored_uid(&pod), None);
         assert_eq!(tree["spec"]["tolerations"], json!([{"effect": "NoExecute", "operator": "Exists"}]));
-        let tolerant = VALID_MANIFEST.replace("hostNetwork: true", "tolerations: [{key: a, operator: Exists}]");
-        let tolerant: Value = parsed(&tolerant).unwrap().tree().unwrap();
+        let with_toleration = VALID_MANIFEST.replace("hostNetwork: true", "tolerations: [{key: a, operator: Exists}]");
+        let with_toleration: Value = parsed(&with_toleration).unwrap().tree().unwrap();
         assert_eq!(
-            tolerant["spec"]["tolerations"].as_array().map(Vec::len),
+            with_toleration["spec"]["tolerations"].as_array().map(Vec::len),
             Some(2),
             "the manifest's tolerations are kept"
         );

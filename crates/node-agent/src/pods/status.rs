@@ -155,19 +155,19 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
 }
 
 fn pod_ips(ctx: &StatusContext<'_>, old: &PodStatus) -> Vec<String> {
-    let reported = || old.pod_ips.iter().flatten().map(|i| i.ip.clone()).collect();
+    let reported_ips = || old.pod_ips.iter().flatten().map(|i| i.ip.clone()).collect();
     match &ctx.observed.sandbox {
         Some(s) if s.ready && ctx.host_network => ctx.host_ips.to_vec(),
         Some(s) if !s.ips.is_empty() => s.ips.clone(),
-        _ if ctx.finished => reported(),
+        _ if ctx.finished => reported_ips(),
         _ => Vec::new(),
     }
 }
 
 fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> String {
-    let reported = old.phase.as_deref().unwrap_or_default();
-    if matches!(reported, "Succeeded" | "Failed") {
-        return reported.to_owned();
+    let reported_phase = old.phase.as_deref().unwrap_or_default();
+    if matches!(reported_phase, "Succeeded" | "Failed") {
+        return reported_phase.to_owned();
     }
     if ctx.termination.is_some() && ctx.finished {
         return "Failed".into();
@@ -180,8 +180,11 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
     for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
         match latest(c) {
-            Some(l) if l.state == RuntimeState::Exited && l.exit_code == 0 => {}
-            Some(l) if l.state == RuntimeState::Exited && !will_restart(c, ContainerType::Init, l.exit_code) => {
+            Some(instance) if instance.state == RuntimeState::Exited && instance.exit_code == 0 => {}
+            Some(instance)
+                if instance.state == RuntimeState::Exited
+                    && !will_restart(c, ContainerType::Init, instance.exit_code) =>
+            {
                 return "Failed".into();
             }
             _ => return "Pending".into(),
@@ -191,17 +194,20 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     let mut ended_containers = Vec::new();
     for c in &spec.containers {
         match latest(c) {
-            Some(l) if l.state == RuntimeState::Exited => ended_containers.push((c, l.exit_code)),
-            Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
+            Some(instance) if instance.state == RuntimeState::Exited => ended_containers.push((c, instance.exit_code)),
+            Some(instance)
+                if instance.state == RuntimeState::Unknown
+                    && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) =>
+            {
                 ended_containers.push((c, UNKNOWN_EXIT_CODE))
             }
-            Some(l) if l.state != RuntimeState::Created => {}
+            Some(instance) if instance.state != RuntimeState::Created => {}
             _ if is_deleted_and_finished => ended_containers.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
                 return if ended_containers.is_empty() && !has_any_main_container_started(ctx, spec) {
                     "Pending".into()
                 } else {
-                    phase_while_waiting(reported)
+                    phase_while_waiting(reported_phase)
                 };
             }
         }
@@ -210,7 +216,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         .init_containers
         .iter()
         .flatten()
-        .any(|c| is_sidecar(c) && latest(c).is_some_and(|l| l.state == RuntimeState::Running));
+        .any(|c| is_sidecar(c) && latest(c).is_some_and(|instance| instance.state == RuntimeState::Running));
     let all_ended = ended_containers.len() == spec.containers.len() && !has_running_sidecar;
     if !all_ended
         || (!is_deleted_and_finished
@@ -226,8 +232,8 @@ fn has_any_main_container_started(ctx: &StatusContext<'_>, spec: &core::PodSpec)
 }
 
 /// Returns the phase of a pod in which some containers are waiting. A running pod stays running; a new one is pending.
-fn phase_while_waiting(reported: &str) -> String {
-    if reported == "Running" { "Running".into() } else { "Pending".into() }
+fn phase_while_waiting(reported_phase: &str) -> String {
+    if reported_phase == "Running" { "Running".into() } else { "Pending".into() }
 }
 
 /// Returns the state of a container whose exit was not observed.
@@ -317,38 +323,38 @@ fn exited_container_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> Con
 
 fn container_status(
     ctx: &StatusContext<'_>,
-    reported: Option<&[ContainerStatus]>,
-    c: &core::Container,
+    old_statuses: Option<&[ContainerStatus]>,
+    container: &core::Container,
     container_type: ContainerType,
 ) -> ContainerStatus {
-    let latest = ctx.observed.latest(&c.name);
-    let old_status = reported.into_iter().flatten().find(|s| s.name == c.name);
-    let Some(latest) = latest else { return missing_container_status(ctx, old_status, c, container_type) };
-    let (state, last_state) = container_states(ctx, c, latest, container_type);
-    let previous = || ctx.observed.previous(&c.name).filter(|p| p.state == RuntimeState::Exited);
+    let latest = ctx.observed.latest(&container.name);
+    let old_status = old_statuses.into_iter().flatten().find(|s| s.name == container.name);
+    let Some(latest) = latest else { return missing_container_status(ctx, old_status, container, container_type) };
+    let (state, last_state) = container_states(ctx, container, latest, container_type);
+    let previous = || ctx.observed.previous(&container.name).filter(|p| p.state == RuntimeState::Exited);
     let last_state = last_state.or_else(|| previous().map(|p| exited_container_state(ctx, p)));
-    let removed = ctx.flags.removed.get(&c.name).filter(|removed| removed.attempt + 1 == latest.attempt);
+    let removed = ctx.flags.removed.get(&container.name).filter(|removed| removed.attempt + 1 == latest.attempt);
     let last_state = last_state.or_else(|| removed.map(|_| removed_for_restart_state()));
-    let running = latest.state == RuntimeState::Running;
-    let started = running && ctx.flags.started.contains(&latest.id);
+    let is_running = latest.state == RuntimeState::Running;
+    let started = is_running && ctx.flags.started.contains(&latest.id);
     let ready = match container_type {
         ContainerType::Init => latest.state == RuntimeState::Exited && latest.exit_code == 0,
         ContainerType::Ephemeral => false,
         ContainerType::Main | ContainerType::Sidecar => started && ctx.flags.ready.contains(&latest.id),
     };
-    let allocated = ctx.resources.allocated.get(&c.name);
-    let applied = ctx.resources.applied.get(&c.name).filter(|_| running);
+    let allocated = ctx.resources.allocated.get(&container.name);
+    let applied = ctx.resources.applied.get(&container.name).filter(|_| is_running);
     // Limits that the container inherits from the pod are not reported, as in Kubernetes.
-    let has_own_limits = c.resources.as_ref().is_some_and(|resources| resources.limits.is_some());
-    let to_report = |r: &ResourceRequirements| ResourceRequirements {
+    let has_own_limits = container.resources.as_ref().is_some_and(|resources| resources.limits.is_some());
+    let without_inherited_limits = |r: &ResourceRequirements| ResourceRequirements {
         limits: r.limits.clone().filter(|_| has_own_limits),
         ..r.clone()
     };
     ContainerStatus {
-        name: c.name.clone(),
-        resources: applied.or(allocated).map(to_report),
+        name: container.name.clone(),
+        resources: applied.or(allocated).map(without_inherited_limits),
         allocated_resources: allocated.and_then(|r| r.requests.clone()),
-        image: if latest.image.is_empty() { c.image.clone().unwrap_or_default() } else { latest.image.clone() },
+        image: if latest.image.is_empty() { container.image.clone().unwrap_or_default() } else { latest.image.clone() },
         image_id: latest.image_ref.clone(),
         container_id: Some(ctx.container_id(latest)),
         restart_count: restart_count(latest.attempt),
@@ -356,15 +362,15 @@ fn container_status(
         last_state: Some(last_state.or_else(|| old_status.and_then(|old| old.last_state.clone())).unwrap_or_default()),
         ready,
         started: (container_type != ContainerType::Ephemeral).then_some(started),
-        volume_mounts: mount_statuses(c, &latest.recursive_read_only),
+        volume_mounts: mount_statuses(container, &latest.recursive_read_only),
         user: latest.user.clone(),
         ..Default::default()
     }
 }
 
-/// Returns the status of a container's volume mounts. `recursive` holds the mount paths that are recursively read-only.
-fn mount_statuses(c: &core::Container, recursive: &BTreeSet<String>) -> Option<Vec<VolumeMountStatus>> {
-    let mode = |m: &core::VolumeMount| if recursive.contains(&m.mount_path) { "Enabled" } else { "Disabled" };
+/// Returns the status of a container's volume mounts. `recursive_paths` holds the mount paths that are recursively read-only.
+fn mount_statuses(c: &core::Container, recursive_paths: &BTreeSet<String>) -> Option<Vec<VolumeMountStatus>> {
+    let mode = |m: &core::VolumeMount| if recursive_paths.contains(&m.mount_path) { "Enabled" } else { "Disabled" };
     let mounts: Vec<VolumeMountStatus> = c
         .volume_mounts
         .iter()
@@ -396,12 +402,12 @@ fn container_states(
         RuntimeState::Created => (default_waiting_state(ctx, c, container_type), None),
         RuntimeState::Unknown => (unobserved_exit_state(), None),
         RuntimeState::Exited => match ctx.waiting.get(&c.name) {
-            Some(w)
-                if !(w.reason.is_empty()
+            Some(waiting)
+                if !(waiting.reason.is_empty()
                     || ctx.finished
                     || container_type == ContainerType::Init && latest.exit_code == 0) =>
             {
-                (waiting_state(&w.reason, &w.message), Some(exited_container_state(ctx, latest)))
+                (waiting_state(&waiting.reason, &waiting.message), Some(exited_container_state(ctx, latest)))
             }
             _ => (exited_container_state(ctx, latest), None),
         },
@@ -428,31 +434,35 @@ fn default_waiting_state(
 fn missing_container_status(
     ctx: &StatusContext<'_>,
     old_status: Option<&ContainerStatus>,
-    c: &core::Container,
+    container: &core::Container,
     container_type: ContainerType,
 ) -> ContainerStatus {
     // The last reported status may be from before a `RestartAllContainers` rule removed the container.
-    let removed = ctx.flags.removed.get(&c.name).map(|removed| restart_count(removed.attempt));
-    let removed = removed.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
+    let restarts_at_removal =
+        ctx.flags.removed.get(&container.name).map(|restarts_at_removal| restart_count(restarts_at_removal.attempt));
+    let restarts_at_removal =
+        restarts_at_removal.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
     if let Some(old) = terminated_status
-        && (ctx.finished || removed.is_none() && matches!(container_type, ContainerType::Init | ContainerType::Sidecar))
+        && (ctx.finished
+            || restarts_at_removal.is_none() && matches!(container_type, ContainerType::Init | ContainerType::Sidecar))
     {
         return old.clone();
     }
-    let last_state =
-        removed.map(|_| removed_for_restart_state()).or_else(|| old_status.and_then(|old| old.last_state.clone()));
+    let last_state = restarts_at_removal
+        .map(|_| removed_for_restart_state())
+        .or_else(|| old_status.and_then(|old| old.last_state.clone()));
     ContainerStatus {
-        name: c.name.clone(),
-        image: c.image.clone().unwrap_or_default(),
+        name: container.name.clone(),
+        image: container.image.clone().unwrap_or_default(),
         image_id: String::new(),
-        restart_count: removed
+        restart_count: restarts_at_removal
             .map_or_else(|| old_status.map_or(0, plan::next_restart_count), |count| count.saturating_add(1)),
-        state: Some(default_waiting_state(ctx, c, container_type)),
+        state: Some(default_waiting_state(ctx, container, container_type)),
         last_state: Some(last_state.unwrap_or_default()),
         ready: false,
         started: (container_type != ContainerType::Ephemeral).then_some(false),
-        volume_mounts: mount_statuses(c, &BTreeSet::new()),
+        volume_mounts: mount_statuses(container, &BTreeSet::new()),
         ..Default::default()
     }
 }

@@ -228,8 +228,8 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
 /// apart.
 async fn ignore_if_gone<T>(error: Status, mut latest: watch::Receiver<Option<T>>) -> Result<()> {
     let is_gone = if error.reason == Reason::Forbidden {
-        let deleted = async move { latest.wait_for(Option::is_none).await.is_ok() };
-        tokio::time::timeout(DELETION_WAIT, deleted).await.unwrap_or(false)
+        let deletion = async move { latest.wait_for(Option::is_none).await.is_ok() };
+        tokio::time::timeout(DELETION_WAIT, deletion).await.unwrap_or(false)
     } else {
         error.reason == Reason::NotFound
     };

@@ -44,7 +44,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
         id: stop.id.to_owned(),
         hook: hook.zip(target),
         after: stop.after.to_vec(),
-        running: worker.running_ids.subscribe(),
+        running_ids: worker.running_ids.subscribe(),
         grace: Duration::from_secs(stop.grace.max(0).unsigned_abs()),
     };
     let (id, notify, flags) = (stop.id.clone(), worker.notify.clone(), worker.flags.clone());
@@ -69,7 +69,7 @@ struct StopTask {
     id: String,
     hook: Option<(LifecycleHandler, HandlerTarget)>,
     after: Vec<String>,
-    running: watch::Receiver<BTreeSet<String>>,
+    running_ids: watch::Receiver<BTreeSet<String>>,
     grace: Duration,
 }
 
@@ -83,17 +83,18 @@ impl StopTask {
             self.events.warn(&self.event_object, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
         // After the grace period, the container is stopped even if those in `after` are still running.
-        let _ = tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running, &self.after))
-            .await;
+        let _ =
+            tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running_ids, &self.after))
+                .await;
         let remaining = grace.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);
         self.runtime.stop_container(&self.id, remaining).await
     }
 }
 
 /// Waits until none of the containers in `after` is running.
-async fn wait_for_others(mut running: watch::Receiver<BTreeSet<String>>, after: &[String]) {
+async fn wait_for_others(mut running_ids: watch::Receiver<BTreeSet<String>>, after: &[String]) {
     // An error means that the pod's worker has ended, so there will be no more updates.
-    let _ = running.wait_for(|ids| after.iter().all(|id| !ids.contains(id))).await;
+    let _ = running_ids.wait_for(|ids| after.iter().all(|id| !ids.contains(id))).await;
 }
 
 /// Repeats the stop request for a container that is already stopping, with a shorter grace period.
@@ -113,11 +114,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stop_waits_for_the_other_containers() {
-        let (running, receiver) = watch::channel(BTreeSet::from(["a".to_owned(), "s".to_owned()]));
-        let waiting = tokio::spawn(async move { wait_for_others(receiver, &["a".to_owned()]).await });
+        let (running_ids, receiver) = watch::channel(BTreeSet::from(["a".to_owned(), "s".to_owned()]));
+        let wait_task = tokio::spawn(async move { wait_for_others(receiver, &["a".to_owned()]).await });
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!waiting.is_finished());
-        running.send_replace(BTreeSet::from(["s".to_owned()]));
-        waiting.await.unwrap();
+        assert!(!wait_task.is_finished());
+        running_ids.send_replace(BTreeSet::from(["s".to_owned()]));
+        wait_task.await.unwrap();
     }
 }

@@ -15,12 +15,12 @@ const MAX_LOG_LINES: usize = 80;
 const LOG_TAIL_BYTES: u64 = 32 << 10;
 
 /// Returns an exited container's message: the runtime's message, followed by the one that the container wrote.
-pub(super) fn termination_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
-    let from_container = written_message(context, pod, c);
-    match (c.message.is_empty(), from_container.is_empty()) {
+pub(super) fn termination_message(context: &PodContext, pod: &Pod, container: &ObservedContainer) -> String {
+    let from_container = written_message(context, pod, container);
+    match (container.message.is_empty(), from_container.is_empty()) {
         (true, _) => from_container,
-        (false, true) => c.message.clone(),
-        (false, false) => format!("{}: {from_container}", c.message),
+        (false, true) => container.message.clone(),
+        (false, false) => format!("{}: {from_container}", container.message),
     }
 }
 
@@ -50,9 +50,9 @@ fn message_from_log(log: &str) -> String {
             output.push('\n');
         }
     }
-    let cut = output.len().saturating_sub(MAX_LOG_MESSAGE_BYTES);
-    let cut = (cut..=output.len()).find(|i| output.is_char_boundary(*i)).unwrap_or(output.len());
-    output.split_off(cut)
+    let start = output.len().saturating_sub(MAX_LOG_MESSAGE_BYTES);
+    let start = (start..=output.len()).find(|i| output.is_char_boundary(*i)).unwrap_or(output.len());
+    output.split_off(start)
 }
 
 #[cfg(test)]

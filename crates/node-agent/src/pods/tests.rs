@@ -192,20 +192,20 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
 async fn a_recreated_pod_is_treated_as_a_new_pod() {
     for must_relist in [false, true] {
         let node = start_node();
-        let old = node.create_pod().await;
-        wait_until("the first pod runs", || !node.running_containers(&old).is_empty()).await;
+        let old_uid = node.create_pod().await;
+        wait_until("the first pod runs", || !node.running_containers(&old_uid).is_empty()).await;
         if must_relist {
             node.api.disconnect_watches();
         }
         node.delete_pod().await;
-        let new = node.create_pod().await;
+        let new_uid = node.create_pod().await;
         if must_relist {
             node.api.compact();
         }
-        wait_until("the first pod is removed", || !node.has_sandbox(&old)).await;
-        wait_until("the second pod runs", || !node.running_containers(&new).is_empty()).await;
+        wait_until("the first pod is removed", || !node.has_sandbox(&old_uid)).await;
+        wait_until("the second pod runs", || !node.running_containers(&new_uid).is_empty()).await;
         wait_until("its status is reported", || node.status()["phase"] == "Running").await;
-        assert_ne!(old, new);
+        assert_ne!(old_uid, new_uid);
     }
 }
 
@@ -218,10 +218,12 @@ async fn notifiers_of_removed_containers_are_dropped() {
     let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     for _ in 0..4 {
-        let old = node.running_containers(&uid);
-        node.runtime.exit(&old[0], 1);
-        wait_until("the container has restarted", || node.running_containers(&uid).iter().any(|id| !old.contains(id)))
-            .await;
+        let old_ids = node.running_containers(&uid);
+        node.runtime.exit(&old_ids[0], 1);
+        wait_until("the container has restarted", || {
+            node.running_containers(&uid).iter().any(|id| !old_ids.contains(id))
+        })
+        .await;
     }
     wait_until("only existing containers have notifiers", || {
         let state = node.runtime.state.lock();
@@ -237,8 +239,8 @@ async fn an_evicted_pod_fails_and_keeps_its_reason() {
     let node = start_node();
     let uid = node.create_pod().await;
     wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
-    let other = Termination { reason: "Preempting".into(), ..Termination::default() };
-    for termination in [eviction(), other] {
+    let preemption = Termination { reason: "Preempting".into(), ..Termination::default() };
+    for termination in [eviction(), preemption] {
         node.commands.send(Command::Terminate { uid: uid.clone(), termination }).await.unwrap();
         wait_until("the pod has failed", || node.status()["phase"] == "Failed").await;
     }
@@ -416,11 +418,11 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
     let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || node.running_containers(&uid).len() == 2).await;
     for count in 1..=2 {
-        let old = node.running_containers(&uid);
+        let old_ids = node.running_containers(&uid);
         let is_watcher = |id: &&String| node.runtime.state.lock().containers[*id].1.labels[CONTAINER_NAME] == "w";
-        node.runtime.exit(old.iter().find(is_watcher).unwrap(), 88);
-        let is_new = |ids: Vec<String>| ids.len() == 2 && ids.iter().all(|id| !old.contains(id));
-        wait_until("all containers run again", || is_new(node.running_containers(&uid))).await;
+        node.runtime.exit(old_ids.iter().find(is_watcher).unwrap(), 88);
+        let all_are_new = |ids: Vec<String>| ids.len() == 2 && ids.iter().all(|id| !old_ids.contains(id));
+        wait_until("all containers run again", || all_are_new(node.running_containers(&uid))).await;
         let is_counted = |c: &Value| {
             c["restartCount"] == count && c["lastState"]["terminated"]["reason"] == "RestartingAllContainers"
         };

@@ -47,9 +47,9 @@ impl UserNamespaces {
         let host_id = match read_first_id(&dir)? {
             Some(first_id) => first_id,
             None => {
-                let free = find_free_range_start(&paths.pods())?;
-                write_first_id(&dir, free)?;
-                free
+                let first_free_id = find_free_range_start(&paths.pods())?;
+                write_first_id(&dir, first_free_id)?;
+                first_free_id
             }
         };
         let ids = vec![pb::IdMapping { host_id, container_id: 0, length: IDS_PER_POD }];
@@ -92,15 +92,16 @@ pub(super) fn apply_to_container(userns: &pb::UserNamespace, container: &mut pb:
 
 /// Returns the first ID of the lowest free range.
 fn find_free_range_start(pods_dir: &Path) -> Result<u32> {
-    let mut used = BTreeSet::new();
+    let mut used_first_ids = BTreeSet::new();
     for pod in std::fs::read_dir(pods_dir).into_iter().flatten().flatten() {
-        used.extend(read_first_id(&pod.path())?);
+        used_first_ids.extend(read_first_id(&pod.path())?);
     }
     // Without these files, all IDs are available.
     let [users, groups] = ["/etc/subuid", "/etc/subgid"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
-    let mut free =
-        available_slots(&users, &groups)?.map(|slot| slot * IDS_PER_POD).filter(|first| !used.contains(first));
-    free.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
+    let mut free_first_ids = available_slots(&users, &groups)?
+        .map(|slot| slot * IDS_PER_POD)
+        .filter(|first| !used_first_ids.contains(first));
+    free_first_ids.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
 }
 
 /// Returns the slots available to pods: those that hold the subordinate IDs of the user `kubelet`, or else all IDs from
@@ -114,8 +115,8 @@ fn available_slots(users: &str, groups: &str) -> Result<Range<u32>> {
         return Err(invalid("/etc/subgid must have the same ids"));
     }
     let Some(ids) = users else { return Ok(1..SLOT_COUNT) };
-    let parse = |text: &str| text.parse::<u32>().ok().filter(|id| *id > 0 && id % IDS_PER_POD == 0);
-    let parsed = ids.split_once(':').and_then(|(first, count)| Some((parse(first)?, parse(count)?)));
+    let parse_aligned = |text: &str| text.parse::<u32>().ok().filter(|id| *id > 0 && id % IDS_PER_POD == 0);
+    let parsed = ids.split_once(':').and_then(|(first, count)| Some((parse_aligned(first)?, parse_aligned(count)?)));
     let parsed = parsed.map(|(first, count)| (first / IDS_PER_POD, first / IDS_PER_POD + count / IDS_PER_POD));
     match parsed {
         Some((first, end)) if end <= SLOT_COUNT => Ok(first..end),
@@ -174,8 +175,8 @@ mod tests {
         release(&paths, "a").unwrap();
         release(&paths, "a").unwrap();
         assert_eq!(first_id("d"), a);
-        for lost in ["", "\0\0"] {
-            std::fs::write(paths.pod("d").join(IDS_FILE), lost).unwrap();
+        for lost_content in ["", "\0\0"] {
+            std::fs::write(paths.pod("d").join(IDS_FILE), lost_content).unwrap();
             assert_eq!([first_id("after a power cut"), first_id("d")], [a, b + 65_536]);
         }
         std::fs::write(paths.pod("d").join(IDS_FILE), "{}").unwrap();
@@ -186,11 +187,11 @@ mod tests {
     #[test]
     fn an_administrator_can_choose_the_ids() {
         let available = |users: &str, groups: &str| available_slots(users, groups).map_err(|e| e.to_string());
-        let others = "root:1:5\nkubelets:65536:65536\n";
-        assert_eq!(available(others, ""), Ok(1..SLOT_COUNT));
-        let with_kubelet = format!("{others}kubelet:131072:7208960\n");
+        let other_users = "root:1:5\nkubelets:65536:65536\n";
+        assert_eq!(available(other_users, ""), Ok(1..SLOT_COUNT));
+        let with_kubelet = format!("{other_users}kubelet:131072:7208960\n");
         assert_eq!(available(&with_kubelet, "kubelet:131072:7208960"), Ok(2..112));
-        assert!(available(&with_kubelet, others).unwrap_err().ends_with("/etc/subgid must have the same ids"));
+        assert!(available(&with_kubelet, other_users).unwrap_err().ends_with("/etc/subgid must have the same ids"));
         let invalid = ["100000:65536", "65536:100", "0:65536", "65536", "4294901760:131072"];
         for invalid in invalid.map(|ids| format!("kubelet:{ids}")) {
             assert!(available(&invalid, &invalid).unwrap_err().contains("multiples of 65536"), "{invalid}");

@@ -174,13 +174,13 @@ impl PodWorker {
     async fn sync_object(&mut self, object: &Object, vanished: bool) -> Result<SyncResult> {
         let start_time = Instant::now();
         let pod = self.decode(object, vanished)?;
-        let is_new = self.references.generation.is_none();
-        self.startup.was_running |= is_new && context::was_started(&pod);
+        let is_first_sync = self.references.generation.is_none();
+        self.startup.was_running |= is_first_sync && context::was_started(&pod);
         let result = self.sync_pod(&pod, vanished).await;
         self.save_checkpoint(object, &pod);
         let operation = match pod.metadata.deletion_timestamp {
             Some(_) => "kill",
-            None if is_new => "create",
+            None if is_first_sync => "create",
             None => "sync",
         };
         POD_SYNCS.observe(operation, start_time.elapsed(), result.is_ok());
@@ -271,13 +271,13 @@ impl PodWorker {
 
     /// Waits until the pod must terminate.
     pub(super) async fn wait_for_termination(&self) {
-        let (mut latest, mut requested) = (self.latest.clone(), self.termination_request.subscribe());
-        let deleted = async { latest.wait_for(is_deleted).await.map(drop) };
-        let stopped = async { requested.wait_for(Option::is_some).await.map(drop) };
+        let (mut latest, mut termination_request) = (self.latest.clone(), self.termination_request.subscribe());
+        let deletion = async { latest.wait_for(is_deleted).await.map(drop) };
+        let stop_request = async { termination_request.wait_for(Option::is_some).await.map(drop) };
         // The waits only fail when the agent is shutting down.
         tokio::select! {
-            _ = deleted => {}
-            _ = stopped => {}
+            _ = deletion => {}
+            _ = stop_request => {}
         }
     }
 
@@ -362,11 +362,11 @@ impl PodWorker {
             self.admit(pod).await?;
         }
         self.check_termination(pod, vanished);
-        let allocated = self.allocate(pod);
-        if let Err(e) = &allocated {
+        let allocated_pod = self.allocate(pod);
+        if let Err(e) = &allocated_pod {
             self.context.events.warn(&self.involved_object, "FailedSync", format!("error syncing pod: {e}"));
         }
-        let pod = &allocated?;
+        let pod = &allocated_pod?;
         for _ in 0..MAX_ROUNDS {
             if pod.metadata.deletion_timestamp.is_none() && self.is_termination_requested() {
                 return Ok(SyncResult::Wait(Some(self.context.clock.now())));
@@ -424,9 +424,9 @@ impl PodWorker {
             }
         }
         // Report before refreshing the volumes, because clients may be waiting for the pod to run.
-        let reported = self.report_status(pod, &observed, &actions, vanished).await;
+        let report_result = self.report_status(pod, &observed, &actions, vanished).await;
         self.refresh_volumes(pod, &observed).await;
-        reported?;
+        report_result?;
         if actions.finished {
             return self.sync_terminated_pod(pod, vanished).await.map(Some);
         }
@@ -495,19 +495,19 @@ impl PodWorker {
     async fn observe(&mut self, pod: &Pod) -> Result<ObservedPod> {
         let mut observed = observe(&*self.context.runtime, &self.involved_object.uid, &self.last_observed).await?;
         self.context.register_containers(&observed, &self.last_observed, &self.notify);
-        let running: BTreeSet<String> = observed.running().map(|c| c.id.clone()).collect();
-        self.running_ids.send_replace(running.clone());
-        self.tasks.retain(|id, _| running.contains(id));
+        let running_ids: BTreeSet<String> = observed.running().map(|c| c.id.clone()).collect();
+        self.running_ids.send_replace(running_ids.clone());
+        self.tasks.retain(|id, _| running_ids.contains(id));
         {
             let mut flags = self.flags.lock();
             let flags = &mut *flags;
             for ids in [&mut flags.started, &mut flags.ready, &mut flags.stopping, &mut flags.post_start_running] {
-                ids.retain(|id| running.contains(id));
+                ids.retain(|id| running_ids.contains(id));
             }
-            flags.unhealthy.retain(|id, _| running.contains(id));
+            flags.unhealthy.retain(|id, _| running_ids.contains(id));
             flags.failed_removals.retain(|id, _| observed.contains(id));
         }
-        self.stop_grace_periods.retain(|id, _| running.contains(id));
+        self.stop_grace_periods.retain(|id, _| running_ids.contains(id));
         for c in observed.containers.iter_mut().filter(|c| c.state == RuntimeState::Exited) {
             // The message is read only once, because the file is removed with the pod.
             let cached =

@@ -190,17 +190,17 @@ mod tests {
 
     #[test]
     fn only_stopped_and_rejected_pods_have_a_termination_reason() {
-        let after = |events: &[StateEvent]| states(events).pop().unwrap();
+        let state_after = |events: &[StateEvent]| states(events).pop().unwrap();
         for (state, termination, rejection) in [
-            (after(&[Admitted, Stopped(with_reason("Evicted"))]), Some("Evicted"), None),
-            (after(&[Rejected(with_reason("OutOfcpu")), ResourcesReleased]), Some("OutOfcpu"), Some("OutOfcpu")),
-            (after(&[Admitted, Deleted]), None, None),
-            (after(&[Admitted, Completed]), None, None),
+            (state_after(&[Admitted, Stopped(with_reason("Evicted"))]), Some("Evicted"), None),
+            (state_after(&[Rejected(with_reason("OutOfcpu")), ResourcesReleased]), Some("OutOfcpu"), Some("OutOfcpu")),
+            (state_after(&[Admitted, Deleted]), None, None),
+            (state_after(&[Admitted, Completed]), None, None),
         ] {
             assert!(state.is_terminating());
             let reasons = [state.termination(), state.rejection()].map(|t| t.map(|t| t.reason.as_str()));
             assert_eq!(reasons, [termination, rejection], "{state:?}");
         }
-        assert!(!after(&[Admitted]).is_terminating());
+        assert!(!state_after(&[Admitted]).is_terminating());
     }
 }

@@ -58,7 +58,7 @@ impl Assignments {
     /// Returns the CPUs of the pod's init containers that its next container can reuse.
     pub fn reusable_cpus(&self, uid: &str) -> CpuSet {
         let cpus = |is_init| self.of_pod(uid).iter().filter(move |a| a.is_init == is_init).flat_map(|a| a.cpus.iter());
-        let (init, others): (CpuSet, CpuSet) = (cpus(true).collect(), cpus(false).collect());
-        init.difference(&others)
+        let (init_cpus, other_cpus): (CpuSet, CpuSet) = (cpus(true).collect(), cpus(false).collect());
+        init_cpus.difference(&other_cpus)
     }
 }

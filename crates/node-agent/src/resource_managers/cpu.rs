@@ -90,19 +90,20 @@ impl StaticCpuPolicy {
         }
         let is_local =
             |cpu: &u32| nodes.is_none_or(|n| machine.cpus.get(cpu).is_some_and(|location| n.contains(location.node)));
-        let local: CpuSet = free.iter().filter(is_local).collect();
-        let chosen = choose_cpus(machine, &local, count.min(local.len())).unwrap_or_default();
-        let remote = choose_cpus(machine, &free.difference(&chosen), count - chosen.len()).unwrap_or_default();
-        Ok(chosen.union(&remote))
+        let free_local: CpuSet = free.iter().filter(is_local).collect();
+        let chosen_local = choose_cpus(machine, &free_local, count.min(free_local.len())).unwrap_or_default();
+        let chosen_remote =
+            choose_cpus(machine, &free.difference(&chosen_local), count - chosen_local.len()).unwrap_or_default();
+        Ok(chosen_local.union(&chosen_remote))
     }
 }
 
 /// Returns the CPUs in `cpus` whose sibling threads on the same core are all in `cpus` too.
 fn whole_cores(machine: &Machine, cpus: &CpuSet) -> CpuSet {
-    let incomplete = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, location)| location.core);
-    let incomplete: BTreeSet<u32> = incomplete.collect();
+    let partial_cores = machine.cpus.iter().filter(|(cpu, _)| !cpus.contains(**cpu)).map(|(_, location)| location.core);
+    let partial_cores: BTreeSet<u32> = partial_cores.collect();
     cpus.iter()
-        .filter(|cpu| machine.cpus.get(cpu).is_some_and(|location| !incomplete.contains(&location.core)))
+        .filter(|cpu| machine.cpus.get(cpu).is_some_and(|location| !partial_cores.contains(&location.core)))
         .collect()
 }
 

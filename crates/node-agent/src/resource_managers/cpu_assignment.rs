@@ -30,7 +30,7 @@ struct Allocation<'a> {
     free: CpuSet,
     chosen: CpuSet,
     /// The number of CPUs that still have to be chosen.
-    missing: usize,
+    still_needed: usize,
 }
 
 /// Chooses `count` of the available CPUs. Returns `None` if there are not enough.
@@ -39,7 +39,7 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
     if free.len() < count {
         return None;
     }
-    let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), missing: count };
+    let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), still_needed: count };
     let sockets: BTreeSet<u32> = machine.cpus.values().map(|location| location.socket).collect();
     // The larger level comes first: a NUMA node can span several sockets, or a socket several NUMA nodes.
     let [outer, inner] =
@@ -48,7 +48,7 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
     allocation.take_whole(&[outer, inner]);
     allocation.take_whole(&[outer, inner, Level::Core]);
     for core in allocation.groups(&[outer, inner, Level::Core]) {
-        allocation.take(&core[..core.len().min(allocation.missing)]);
+        allocation.take(&core[..core.len().min(allocation.still_needed)]);
     }
     Some(allocation.chosen)
 }
@@ -69,7 +69,7 @@ impl Allocation<'_> {
         for group in self.groups(levels) {
             let id = group.first().and_then(|cpu| self.machine.cpus.get(cpu)).map(|location| level.id(location));
             let is_whole = id.is_some_and(|id| sizes.get(&id) == Some(&group.len()));
-            if is_whole && group.len() <= self.missing {
+            if is_whole && group.len() <= self.still_needed {
                 self.take(&group);
             }
         }
@@ -79,7 +79,7 @@ impl Allocation<'_> {
         let taken: CpuSet = cpus.iter().copied().collect();
         self.free = self.free.difference(&taken);
         self.chosen = self.chosen.union(&taken);
-        self.missing -= cpus.len();
+        self.still_needed -= cpus.len();
     }
 }
 

@@ -45,7 +45,7 @@ impl ResourceManagers {
         let mut containers = runtime.containers(None).await?;
         containers.retain(|c| c.state() == pb::ContainerState::ContainerRunning);
         applied.retain(|id, _| containers.iter().any(|c| c.id == *id));
-        let mut outcome = Ok(());
+        let mut result = Ok(());
         for container in containers {
             let label = |key: &str| container.labels.get(key).map(String::as_str).unwrap_or_default();
             let cpus = self.cpus_of(&self.assignments.lock(), label(POD_UID), label(CONTAINER_NAME)).to_string();
@@ -55,12 +55,12 @@ impl ResourceManagers {
             let resources = pb::LinuxContainerResources { cpuset_cpus: cpus.clone(), ..Default::default() };
             match runtime.update_container(&container.id, resources).await {
                 // Keep going, because the other containers must still be moved off the exclusive CPUs.
-                Err(e) if !e.is_not_found() => outcome = Err(e),
+                Err(e) if !e.is_not_found() => result = Err(e),
                 // The update succeeded, or the container has been removed in the meantime.
                 _ => drop(applied.insert(container.id, cpus)),
             }
         }
-        outcome
+        result
     }
 }
 

@@ -90,7 +90,7 @@ fn node_directories(dir: &Path) -> Vec<(u32, std::path::PathBuf)> {
 fn read_node(dir: &Path) -> NumaNode {
     let read_file = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     // The line looks like `Node 0 MemTotal:       16384 kB`.
-    let total = read_file("meminfo").lines().find_map(|line| {
+    let total_kib = read_file("meminfo").lines().find_map(|line| {
         let (_, amount) = line.split_once("MemTotal:")?;
         amount.split_whitespace().next()?.parse::<u64>().ok()
     });
@@ -101,7 +101,7 @@ fn read_node(dir: &Path) -> NumaNode {
         Some((size, size.saturating_mul(count)))
     });
     NumaNode {
-        memory: total.unwrap_or(0).saturating_mul(1024),
+        memory: total_kib.unwrap_or(0).saturating_mul(1024),
         huge_pages: pages.collect(),
         distances: read_file("distance").split_whitespace().filter_map(|d| d.parse().ok()).collect(),
     }
@@ -150,7 +150,8 @@ pub(crate) mod tests {
         write("node/node1/hugepages/hugepages-2048kB/nr_hugepages", "3\n");
         write("node/possible", "0-1\n");
         let machine = Machine::read(dir.path(), 5);
-        let locations = machine.cpus.values().map(|p| (p.node, p.socket, p.core)).collect::<Vec<_>>();
+        let locations =
+            machine.cpus.values().map(|location| (location.node, location.socket, location.core)).collect::<Vec<_>>();
         assert_eq!(locations, [(0, 0, 0), (1, 0, 1), (0, 0, 0)]);
         let second = NumaNode { memory: 2 << 20, huge_pages: [(2 << 20, 6 << 20)].into(), distances: vec![21, 10] };
         assert_eq!((&machine.nodes[&1], machine.threads_per_core()), (&second, 2));

@@ -43,8 +43,9 @@ impl StaticMemoryPolicy {
         let resource = |size: &u64| hugepages::resource_name(i64::try_from(*size).unwrap_or(i64::MAX));
         let node_amounts = |(id, node): (&u32, &NumaNode)| {
             let pages = node.huge_pages.iter().map(|(size, bytes)| (resource(size), *bytes));
-            let huge: u64 = node.huge_pages.values().sum();
-            let mut amounts: Amounts = pages.chain([("memory".to_owned(), node.memory.saturating_sub(huge))]).collect();
+            let huge_page_bytes: u64 = node.huge_pages.values().sum();
+            let mut amounts: Amounts =
+                pages.chain([("memory".to_owned(), node.memory.saturating_sub(huge_page_bytes))]).collect();
             for (resource, reserved) in self.reserved.get(id).into_iter().flatten() {
                 if let Some(amount) = amounts.get_mut(resource) {
                     *amount = amount.saturating_sub(*reserved);
@@ -57,9 +58,9 @@ impl StaticMemoryPolicy {
 
     /// Returns the memory usage of all NUMA nodes.
     fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NodeUsage> {
-        let unused = |allocatable: Amounts| NodeUsage { free: allocatable.clone(), allocatable, group: None };
+        let unused_node = |allocatable: Amounts| NodeUsage { free: allocatable.clone(), allocatable, group: None };
         let allocatable = self.allocatable(machine).into_iter();
-        let mut nodes: BTreeMap<u32, NodeUsage> = allocatable.map(|(id, amounts)| (id, unused(amounts))).collect();
+        let mut nodes: BTreeMap<u32, NodeUsage> = allocatable.map(|(id, amounts)| (id, unused_node(amounts))).collect();
         for pod in assignments.0.values() {
             for ((mask, resource), memory) in memory_of_pod(pod) {
                 let mut remaining = memory.peak;
@@ -101,12 +102,12 @@ impl StaticMemoryPolicy {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| node.group).all(|group| group == *mask)
         };
-        let all: NodeMask = machine.nodes.keys().copied().collect();
-        let candidates: Vec<NodeMask> = all.subsets().into_iter().filter(has_enough_allocatable).collect();
+        let all_nodes: NodeMask = machine.nodes.keys().copied().collect();
+        let candidates: Vec<NodeMask> = all_nodes.subsets().into_iter().filter(has_enough_allocatable).collect();
         let min_nodes = candidates.iter().map(|mask| mask.count()).min();
-        let usable = candidates.into_iter().filter(matches_existing_groups).filter(has_enough_free);
+        let usable_masks = candidates.into_iter().filter(matches_existing_groups).filter(has_enough_free);
         let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
-        let hints: Vec<TopologyHint> = usable.map(hint).collect();
+        let hints: Vec<TopologyHint> = usable_masks.map(hint).collect();
         if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
 

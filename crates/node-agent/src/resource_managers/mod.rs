@@ -163,11 +163,11 @@ impl ResourceManagers {
     /// When the node cannot provide the resources. The error has the reason and message that the kubelet would report.
     pub async fn allocate(&self, pod: &Pod) -> std::result::Result<(), Termination> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let allocated = self.allocate_containers(uid, &container_requests(pod)).await;
-        if allocated.is_err() {
+        let result = self.allocate_containers(uid, &container_requests(pod)).await;
+        if result.is_err() {
             self.release(uid);
         }
-        allocated.map_err(Termination::from)
+        result.map_err(Termination::from)
     }
 
     async fn allocate_containers(
@@ -180,8 +180,8 @@ impl ResourceManagers {
         // `alignment_lock`, to avoid delaying other pods.
         for request in requests {
             for request in device_requests(uid, request) {
-                let prepared = self.devices.prepare(request).await;
-                prepared.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
+                let result = self.devices.prepare(request).await;
+                result.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
             }
         }
         Ok(())
@@ -266,8 +266,8 @@ impl ResourceManagers {
         nodes: Option<NodeMask>,
     ) -> std::result::Result<(), AllocationError> {
         for request in device_requests(uid, request).filter(|request| self.devices.is_managed(request.resource)) {
-            let reserved = self.devices.reserve(request, nodes).await;
-            reserved.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
+            let result = self.devices.reserve(request, nodes).await;
+            result.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
         }
         Ok(())
     }
@@ -310,8 +310,8 @@ impl ResourceManagers {
     /// plugins.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);
-        let released = self.assignments.lock().0.remove(uid);
-        if released.is_some() {
+        let removed_assignments = self.assignments.lock().0.remove(uid);
+        if removed_assignments.is_some() {
             self.save();
         }
     }
@@ -323,8 +323,8 @@ impl ResourceManagers {
     pub async fn release_all(&self, uid: &str) -> Result<()> {
         self.release(uid);
         let Some(claims) = &self.claims else { return Ok(()) };
-        let released = claims.unprepare(uid).await;
-        released.map_err(|e| Error::Pod(format!("unprepare dynamic resources: {e}")))
+        let result = claims.unprepare(uid).await;
+        result.map_err(|e| Error::Pod(format!("unprepare dynamic resources: {e}")))
     }
 
     /// Returns the UIDs of all pods that hold CPUs, memory, devices or ResourceClaims.
@@ -398,14 +398,16 @@ impl ResourceManagers {
     /// is kept.
     pub fn add_device_health(&self, pod: &Pod, status: &mut PodStatus) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let reported = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
-        let reported: BTreeMap<&str, &ContainerStatus> = reported.map(|s| (s.name.as_str(), s)).collect();
+        let reported_statuses = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
+        let reported_statuses: BTreeMap<&str, &ContainerStatus> =
+            reported_statuses.map(|s| (s.name.as_str(), s)).collect();
         let containers = pod.spec.iter().flat_map(|s| &s.containers);
         for (container, status) in containers.zip(status.container_statuses.iter_mut().flatten()) {
-            let old = reported.get(container.name.as_str()).and_then(|s| s.allocated_resources_status.clone());
-            let mut health = self.devices.statuses(uid, &container.name, old.as_deref().unwrap_or_default());
+            let old_health =
+                reported_statuses.get(container.name.as_str()).and_then(|s| s.allocated_resources_status.clone());
+            let mut health = self.devices.statuses(uid, &container.name, old_health.as_deref().unwrap_or_default());
             health.extend(self.claims.iter().flat_map(|claims| claims.statuses(pod, container)));
-            status.allocated_resources_status = if health.is_empty() { old } else { Some(health) };
+            status.allocated_resources_status = if health.is_empty() { old_health } else { Some(health) };
         }
     }
 

@@ -57,9 +57,9 @@ fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_mi
         let remedy = "reserve some with --system-reserved cpu=1 or --reserved-cpus 0";
         return Err(Error::Pod(format!("the static policy of the CPU manager needs CPUs for the system; {remedy}")));
     }
-    let unknown = reserved.difference(&machine.all_cpus());
-    if !unknown.is_empty() {
-        return Err(Error::Pod(format!("--reserved-cpus {reserved}: this machine has no CPU {unknown}")));
+    let unknown_cpus = reserved.difference(&machine.all_cpus());
+    if !unknown_cpus.is_empty() {
+        return Err(Error::Pod(format!("--reserved-cpus {reserved}: this machine has no CPU {unknown_cpus}")));
     }
     let (full_cores, strict_reservation) = (settings.full_cores, settings.strict_reservation);
     Ok(StaticCpuPolicy { reserved, full_cores, strict_reservation })
@@ -68,9 +68,9 @@ fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_mi
 /// Creates the memory manager's static policy. If `--reserved-memory` is set, it must add up to `reserved`, the memory
 /// that pods cannot use.
 fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved: i64) -> Result<StaticMemoryPolicy> {
-    let expected = u64::try_from(reserved).unwrap_or(0);
+    let expected_bytes = u64::try_from(reserved).unwrap_or(0);
     if settings.reserved_memory.is_empty() {
-        let mut remaining = expected;
+        let mut remaining = expected_bytes;
         let take = |(id, node): (&u32, &NumaNode)| {
             let taken = remaining.min(node.memory);
             remaining -= taken;
@@ -79,18 +79,18 @@ fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved
         return Ok(StaticMemoryPolicy { reserved: machine.nodes.iter().map(take).collect() });
     }
     let configured = &settings.reserved_memory;
-    if let Some(unknown) = configured.keys().find(|id| !machine.nodes.contains_key(id)) {
-        return Err(Error::Pod(format!("--reserved-memory {unknown}: this machine has no such NUMA node")));
+    if let Some(unknown_node) = configured.keys().find(|id| !machine.nodes.contains_key(id)) {
+        return Err(Error::Pod(format!("--reserved-memory {unknown_node}: this machine has no such NUMA node")));
     }
     let names: BTreeSet<&String> = configured.values().flat_map(BTreeMap::keys).collect();
     for name in names {
         let amounts = configured.values().filter_map(|node_amounts| node_amounts.get(name));
         let total = amounts.fold(0_u64, |sum, amount| sum.saturating_add(*amount));
-        let expected = if name == "memory" { expected } else { 0 };
-        if total != expected {
+        let expected_bytes = if name == "memory" { expected_bytes } else { 0 };
+        if total != expected_bytes {
             return Err(Error::Pod(format!(
                 "--reserved-memory: the total amount \"{total}\" of type {name:?} is not equal to the value \
-                 \"{expected}\" determined by Node Allocatable feature"
+                 \"{expected_bytes}\" determined by Node Allocatable feature"
             )));
         }
     }

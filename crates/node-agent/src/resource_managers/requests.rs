@@ -54,9 +54,9 @@ fn memory_requests(c: &Container) -> BTreeMap<String, u64> {
 /// Returns a container's extended resources, except those that a ResourceClaim provides. Only limits are read, because
 /// requests must equal them.
 fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
-    let claimed = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref());
+    let claim_status = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref());
     let is_claimed = |resource: &String| {
-        let mut mappings = claimed.iter().flat_map(|claim| &claim.request_mappings);
+        let mut mappings = claim_status.iter().flat_map(|claim| &claim.request_mappings);
         mappings.any(|m| m.container_name == c.name && m.resource_name == *resource)
     };
     let limits = c.resources.iter().flat_map(|r| r.limits.iter().flatten());
@@ -68,21 +68,21 @@ fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
 /// Returns the requests of a pod as a whole: for each resource, the largest sum over containers that run at the same
 /// time. An init container runs alongside the sidecars that are declared before it.
 pub fn pod_request(containers: &[ContainerRequest]) -> ContainerRequest {
-    let mut total = ContainerRequest::default();
+    let mut peak = ContainerRequest::default();
     let mut running = ContainerRequest::default();
     for container in containers {
         let mut current = running.clone();
         current.cpus += container.cpus;
         add_amounts(&mut current.memory, &container.memory);
         add_amounts(&mut current.devices, &container.devices);
-        total.cpus = total.cpus.max(current.cpus);
-        raise_to_max(&mut total.memory, &current.memory);
-        raise_to_max(&mut total.devices, &current.devices);
+        peak.cpus = peak.cpus.max(current.cpus);
+        raise_to_max(&mut peak.memory, &current.memory);
+        raise_to_max(&mut peak.devices, &current.devices);
         if !container.is_init {
             running = current;
         }
     }
-    total
+    peak
 }
 
 fn add_amounts(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u64>) {

@@ -13,9 +13,9 @@ pub(super) fn managers(dir: &Path, topology: TopologyPolicy) -> ResourceManagers
     let settings = ResourceManagerSettings { static_cpus: true, static_memory: true, topology, ..Default::default() };
     let machine = machine::tests::machine(2, 1, 2, 1);
     let policies = ResourcePolicies::new(settings, machine, NodeReservation { cpu_milli: 1000, memory: 0 }).unwrap();
-    let (api, pods) = (Arc::new(MemoryApi::default()), PodNotifier::default());
-    let devices = DeviceManager::new(Paths::new(dir, dir), StateFile::default(), pods.clone());
-    let claims = ClaimManager::new(api, "n1", StateFile::default(), pods);
+    let (api, notifier) = (Arc::new(MemoryApi::default()), PodNotifier::default());
+    let devices = DeviceManager::new(Paths::new(dir, dir), StateFile::default(), notifier.clone());
+    let claims = ClaimManager::new(api, "n1", StateFile::default(), notifier);
     ResourceManagers::new(policies, StateFile::new(&dir.join("state.json")), Arc::new(devices), Arc::new(claims))
 }
 

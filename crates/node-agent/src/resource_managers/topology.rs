@@ -121,12 +121,12 @@ pub fn merge_hints(
     prefer_closest: bool,
     hints_by_resource: &[Vec<TopologyHint>],
 ) -> Option<Option<NodeMask>> {
-    let all: NodeMask = machine.nodes.keys().copied().collect();
+    let all_nodes: NodeMask = machine.nodes.keys().copied().collect();
     let is_usable = |hint: &&TopologyHint| {
         let is_single = hint.preferred && hint.nodes.is_none_or(|nodes| nodes.count() == 1);
         policy != TopologyPolicy::SingleNumaNode || is_single
     };
-    let mut merged = vec![MergedHint { nodes: all, preferred: true, has_specific_nodes: false }];
+    let mut merged = vec![MergedHint { nodes: all_nodes, preferred: true, has_specific_nodes: false }];
     for hints in hints_by_resource {
         let hints: Vec<TopologyHint> = hints.iter().filter(is_usable).copied().collect();
         // Most combinations give the same result, so removing duplicates keeps their number small.
@@ -135,14 +135,14 @@ pub fn merge_hints(
         merged = combined.filter(|m| seen.insert((m.nodes, m.preferred, m.has_specific_nodes))).collect();
     }
     let min_nodes = required_node_count(hints_by_resource);
-    let possible = merged.into_iter().filter(|m| m.nodes.count() > 0);
-    let best = possible.min_by(|a, b| compare_hints(machine, prefer_closest, min_nodes, a, b));
-    let (nodes, preferred) = best.map_or((all, false), |best| (best.nodes, best.preferred));
+    let non_empty_hints = merged.into_iter().filter(|m| m.nodes.count() > 0);
+    let best = non_empty_hints.min_by(|a, b| compare_hints(machine, prefer_closest, min_nodes, a, b));
+    let (nodes, preferred) = best.map_or((all_nodes, false), |best| (best.nodes, best.preferred));
     match policy {
         TopologyPolicy::None => Some(None),
         TopologyPolicy::BestEffort => Some(Some(nodes)),
         TopologyPolicy::Restricted => preferred.then_some(Some(nodes)),
-        TopologyPolicy::SingleNumaNode => preferred.then_some(Some(nodes).filter(|nodes| *nodes != all)),
+        TopologyPolicy::SingleNumaNode => preferred.then_some(Some(nodes).filter(|nodes| *nodes != all_nodes)),
     }
 }
 
@@ -241,17 +241,17 @@ mod tests {
     fn the_policies_merge_hints_as_in_kubernetes() {
         use TopologyPolicy::{BestEffort, None as Off, Restricted, SingleNumaNode};
         let machine = machine(2, 1, 2, 1);
-        let any = || hints(&[&[0], &[1], &[0, 1]]);
-        let unbound = || vec![TopologyHint { nodes: None, preferred: true }];
-        let on = |nodes: &[u32]| Some(Some(mask(nodes)));
+        let either_node = || hints(&[&[0], &[1], &[0, 1]]);
+        let no_preference = || vec![TopologyHint { nodes: None, preferred: true }];
+        let merged_to = |nodes: &[u32]| Some(Some(mask(nodes)));
         let cases = [
-            ("no resources", vec![], [on(&[0, 1]), on(&[0, 1]), Some(None)]),
-            ("one resource", vec![any()], [on(&[0]); 3]),
-            ("unbound and bound", vec![unbound(), hints(&[&[1], &[0, 1]])], [on(&[1]); 3]),
-            ("same node", vec![any(), hints(&[&[1], &[0, 1]])], [on(&[1]); 3]),
-            ("different nodes", vec![hints(&[&[0], &[0, 1]]), hints(&[&[1], &[0, 1]])], [on(&[0]), None, None]),
-            ("both nodes are necessary", vec![hints(&[&[0, 1]])], [on(&[0, 1]), on(&[0, 1]), None]),
-            ("impossible", vec![any(), UNSATISFIABLE_HINTS.to_vec()], [on(&[0]), None, None]),
+            ("no resources", vec![], [merged_to(&[0, 1]), merged_to(&[0, 1]), Some(None)]),
+            ("one resource", vec![either_node()], [merged_to(&[0]); 3]),
+            ("unbound and bound", vec![no_preference(), hints(&[&[1], &[0, 1]])], [merged_to(&[1]); 3]),
+            ("same node", vec![either_node(), hints(&[&[1], &[0, 1]])], [merged_to(&[1]); 3]),
+            ("different nodes", vec![hints(&[&[0], &[0, 1]]), hints(&[&[1], &[0, 1]])], [merged_to(&[0]), None, None]),
+            ("both nodes are necessary", vec![hints(&[&[0, 1]])], [merged_to(&[0, 1]), merged_to(&[0, 1]), None]),
+            ("impossible", vec![either_node(), UNSATISFIABLE_HINTS.to_vec()], [merged_to(&[0]), None, None]),
         ];
         for (name, hints_by_resource, expected) in cases {
             let merged =
@@ -269,7 +269,9 @@ mod tests {
             machine.nodes.get_mut(&from).unwrap().distances[to] = 11;
         }
         let pairs = hints(&[&[0, 1], &[0, 2], &[2, 3], &[0, 1, 2, 3]]);
-        let chosen = |closest| merge_hints(&machine, TopologyPolicy::Restricted, closest, std::slice::from_ref(&pairs));
+        let chosen = |prefer_closest| {
+            merge_hints(&machine, TopologyPolicy::Restricted, prefer_closest, std::slice::from_ref(&pairs))
+        };
         assert_eq!((chosen(false), chosen(true)), (Some(Some(mask(&[0, 1]))), Some(Some(mask(&[2, 3])))));
     }
 

@@ -88,15 +88,15 @@ impl Containerd {
         }
         registries.write(&paths.registry_hosts())?;
         let channel = cri::channel(&paths.containerd_socket())?;
-        let mut this = Self { paths: paths.clone(), program, channel, child: None, is_in_use: false };
-        this.write_config(&containerd_config(paths, &Privileges::detect())).await?;
-        if this.running_pid().is_some() {
+        let mut containerd = Self { paths: paths.clone(), program, channel, child: None, is_in_use: false };
+        containerd.write_config(&containerd_config(paths, &Privileges::detect())).await?;
+        if containerd.running_pid().is_some() {
             tracing::info!("adopting the running containerd");
         } else {
-            this.spawn()?;
+            containerd.spawn()?;
         }
-        this.wait_until_ready().await?;
-        Ok(this)
+        containerd.wait_until_ready().await?;
+        Ok(containerd)
     }
 
     /// Writes the configuration. If it has changed, stops a running containerd, because containerd only reads its
@@ -257,11 +257,11 @@ impl Containerd {
             {
                 return Ok(());
             }
-            let dead = match &mut self.child {
+            let has_exited = match &mut self.child {
                 Some(child) => matches!(child.try_wait(), Ok(Some(_)) | Err(_)),
                 None => self.running_pid().is_none(),
             };
-            if dead || tokio::time::Instant::now() > deadline {
+            if has_exited || tokio::time::Instant::now() > deadline {
                 return Err(Error::RuntimeStart(last_line(&self.paths.containerd_log())));
             }
             tokio::time::sleep(delay).await;
@@ -292,8 +292,8 @@ fn last_line(log: &Path) -> String {
 /// Truncates containerd's log if it is too large. An external runtime has no such log.
 pub fn truncate_log(paths: &Paths) {
     let log = paths.containerd_log();
-    let is_long = std::fs::metadata(&log).is_ok_and(|m| m.len() > MAX_LOG_BYTES);
-    if is_long && let Err(e) = OpenOptions::new().write(true).open(&log).and_then(|log| log.set_len(0)) {
+    let is_too_large = std::fs::metadata(&log).is_ok_and(|m| m.len() > MAX_LOG_BYTES);
+    if is_too_large && let Err(e) = OpenOptions::new().write(true).open(&log).and_then(|log| log.set_len(0)) {
         tracing::warn!(log = %log.display(), error = %e, "cannot truncate a large log");
     }
 }
@@ -318,13 +318,13 @@ impl Privileges {
     fn detect() -> Self {
         const CAP_SYS_RESOURCE: u32 = 24;
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let effective = status
+        let effective_capabilities = status
             .lines()
             .find_map(|l| l.strip_prefix("CapEff:"))
             .and_then(|v| u64::from_str_radix(v.trim(), 16).ok())
             .unwrap_or(0);
         Self {
-            can_lower_oom_score: effective >> CAP_SYS_RESOURCE & 1 == 1,
+            can_lower_oom_score: effective_capabilities >> CAP_SYS_RESOURCE & 1 == 1,
             can_create_cgroups: crate::cgroup::is_writable(),
         }
     }

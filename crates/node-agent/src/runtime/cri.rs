@@ -185,16 +185,16 @@ impl Runtime for CriClient {
     }
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = pb::StopPodSandboxRequest { pod_sandbox_id: id.into() };
-        let stopped = with_timeout(CALL_TIMEOUT, "StopPodSandbox", self.runtime.clone().stop_pod_sandbox(request))
+        let result = with_timeout(CALL_TIMEOUT, "StopPodSandbox", self.runtime.clone().stop_pod_sandbox(request))
             .await
             .map(drop);
-        ignore_not_found(stopped, self.sandbox_status(id, false)).await
+        ignore_not_found(result, self.sandbox_status(id, false)).await
     }
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = pb::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
-        let removed =
+        let result =
             with_timeout(CALL_TIMEOUT, "RemovePodSandbox", self.runtime.clone().remove_pod_sandbox(request)).await;
-        ignore_not_found(removed.map(drop), self.sandbox_status(id, false)).await
+        ignore_not_found(result.map(drop), self.sandbox_status(id, false)).await
     }
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<pb::PodSandbox>> {
         let filter = pb::PodSandboxFilter { label_selector: pod_selector(pod_uid), ..Default::default() };
@@ -229,9 +229,8 @@ impl Runtime for CriClient {
         let timeout = whole_seconds(grace);
         let request = pb::StopContainerRequest { container_id: id.into(), timeout };
         let limit = grace.saturating_add(CALL_TIMEOUT);
-        let stopped =
-            with_timeout(limit, "StopContainer", self.runtime.clone().stop_container(request)).await.map(drop);
-        ignore_not_found(stopped, self.container_status(id)).await
+        let result = with_timeout(limit, "StopContainer", self.runtime.clone().stop_container(request)).await.map(drop);
+        ignore_not_found(result, self.container_status(id)).await
     }
     async fn update_container(&self, id: &str, resources: pb::LinuxContainerResources) -> Result<()> {
         let request = pb::UpdateContainerResourcesRequest {
@@ -251,10 +250,10 @@ impl Runtime for CriClient {
     }
     async fn remove_container(&self, id: &str) -> Result<()> {
         let request = pb::RemoveContainerRequest { container_id: id.into() };
-        let removed = with_timeout(CALL_TIMEOUT, "RemoveContainer", self.runtime.clone().remove_container(request))
+        let result = with_timeout(CALL_TIMEOUT, "RemoveContainer", self.runtime.clone().remove_container(request))
             .await
             .map(drop);
-        ignore_not_found(removed, self.container_status(id)).await
+        ignore_not_found(result, self.container_status(id)).await
     }
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<pb::Container>> {
         let filter = pb::ContainerFilter { label_selector: pod_selector(pod_uid), ..Default::default() };

@@ -296,8 +296,8 @@ impl Runtime for FakeRuntime {
         Ok(format!("http://127.0.0.1/portforward/{}", request.pod_sandbox_id))
     }
     async fn image(&self, reference: &str) -> Result<Option<pb::Image>> {
-        let present = self.read_state("ImageStatus")?.images.contains(reference);
-        Ok(present.then(|| pb::Image { id: format!("sha256:{reference}"), ..Default::default() }))
+        let is_present = self.read_state("ImageStatus")?.images.contains(reference);
+        Ok(is_present.then(|| pb::Image { id: format!("sha256:{reference}"), ..Default::default() }))
     }
     async fn images(&self) -> Result<Vec<pb::Image>> {
         let state = self.read_state("ListImages")?;

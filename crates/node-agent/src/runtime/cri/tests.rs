@@ -45,9 +45,9 @@ async fn calls_without_a_response_time_out() {
 #[tokio::test]
 async fn long_socket_paths_are_supported() {
     let (_, dir) = serve(|_| StubResponse::Message(Vec::new()));
-    let long = dir.path().join("d".repeat(120));
-    std::os::unix::fs::symlink(dir.path(), &long).unwrap();
-    CriClient::new(channel(&long.join("stub.sock")).unwrap()).version().await.unwrap();
-    let missing = CriClient::new(channel(&long.join("missing.sock")).unwrap()).version().await.unwrap_err();
-    assert!(missing.is_unavailable(), "{missing}");
+    let long_path = dir.path().join("d".repeat(120));
+    std::os::unix::fs::symlink(dir.path(), &long_path).unwrap();
+    CriClient::new(channel(&long_path.join("stub.sock")).unwrap()).version().await.unwrap();
+    let error = CriClient::new(channel(&long_path.join("missing.sock")).unwrap()).version().await.unwrap_err();
+    assert!(error.is_unavailable(), "{error}");
 }
