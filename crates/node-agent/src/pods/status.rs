@@ -368,7 +368,8 @@ fn container_status(
     }
 }
 
-/// Returns the status of a container's volume mounts. `recursive_paths` holds the mount paths that are recursively read-only.
+/// Returns the status of a container's volume mounts. `recursive_paths` holds the mount paths that are recursively
+/// read-only.
 fn mount_statuses(c: &core::Container, recursive_paths: &BTreeSet<String>) -> Option<Vec<VolumeMountStatus>> {
     let mode = |m: &core::VolumeMount| if recursive_paths.contains(&m.mount_path) { "Enabled" } else { "Disabled" };
     let mounts: Vec<VolumeMountStatus> = c

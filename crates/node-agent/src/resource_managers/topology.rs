@@ -247,7 +247,7 @@ mod tests {
         let cases = [
             ("no resources", vec![], [merged_to(&[0, 1]), merged_to(&[0, 1]), Some(None)]),
             ("one resource", vec![either_node()], [merged_to(&[0]); 3]),
-            ("unbound and bound", vec![no_preference(), hints(&[&[1], &[0, 1]])], [merged_to(&[1]); 3]),
+            ("one resource without a preference", vec![no_preference(), hints(&[&[1], &[0, 1]])], [merged_to(&[1]); 3]),
             ("same node", vec![either_node(), hints(&[&[1], &[0, 1]])], [merged_to(&[1]); 3]),
             ("different nodes", vec![hints(&[&[0], &[0, 1]]), hints(&[&[1], &[0, 1]])], [merged_to(&[0]), None, None]),
             ("both nodes are necessary", vec![hints(&[&[0, 1]])], [merged_to(&[0, 1]), merged_to(&[0, 1]), None]),
