@@ -30,8 +30,8 @@ pub struct ProbeWorker {
     pub events: EventRecorder,
     /// The object that the events refer to.
     pub involved_object: InvolvedObject,
-    /// True if the container has just been started, so its postStart hook must run.
-    pub is_new: bool,
+    /// True if the container has just been started, and its postStart hook has yet to run.
+    pub needs_post_start_hook: bool,
     /// The time at which the container started. The probes' initial delays count from here.
     pub started_at: Instant,
 }
@@ -69,7 +69,7 @@ impl ProbeWorker {
     }
 
     async fn run_probes(&mut self) {
-        if std::mem::take(&mut self.is_new) && !self.run_post_start().await {
+        if std::mem::take(&mut self.needs_post_start_hook) && !self.run_post_start().await {
             return;
         }
         let container = &self.target.container;
@@ -234,7 +234,7 @@ mod tests {
             notify: notify.clone(),
             events: EventRecorder::disabled(),
             involved_object: InvolvedObject::default(),
-            is_new: true,
+            needs_post_start_hook: true,
             started_at: Instant::now(),
         };
         (worker, flags, notify)
@@ -306,7 +306,7 @@ mod tests {
         fake.state.lock().exec_exit_code = 1;
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1, "failureThreshold": 1});
         let (mut worker, flags, _) = probe_worker(&fake, json!({"name": "a", "startupProbe": probe}));
-        worker.is_new = false;
+        worker.needs_post_start_hook = false;
         flags.lock().started.insert("c1".into());
         let task = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_secs(10)).await;

@@ -130,10 +130,7 @@ pub fn allocate_resources(
         // The pod is new, or an older version of the agent allocated its resources. That version did not apply
         // pod-level limits to containers. The limits are recorded as applied anyway, and take effect when a container
         // restarts.
-        state
-            .applied
-            .values_mut()
-            .for_each(|requirements| *requirements = with_inherited_limits(requirements, &pod_level));
+        state.applied.values_mut().for_each(|applied| *applied = with_inherited_limits(applied, &pod_level));
         // The pod's cgroup is created with the first allocation.
         state.pod_applied = Some(pod_level.clone());
         state.pod_allocated = Some(pod_level.clone());

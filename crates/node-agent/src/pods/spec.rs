@@ -189,7 +189,7 @@ mod tests {
         ]}));
         assert_eq!([0, 42].map(|code| restarts_all_containers(&restart_all, code)), [false, true]);
         assert_eq!([&restart_all, &with_rule].map(can_restart_all_containers), [true, false]);
-        for (container_json, container_type, code, expected) in [
+        for (container, container_type, code, expected) in [
             (&container(json!({})), ContainerType::Main, 1, false),
             (&with_rule, ContainerType::Main, 42, true),
             (&with_rule, ContainerType::Main, 1, false),
@@ -202,9 +202,9 @@ mod tests {
             (&container(json!({"restartPolicy": "Always"})), ContainerType::Sidecar, 0, true),
         ] {
             assert_eq!(
-                is_restartable(&pod, container_json, container_type, code),
+                is_restartable(&pod, container, container_type, code),
                 expected,
-                "{container_json:?} {container_type:?} {code}"
+                "{container:?} {container_type:?} {code}"
             );
         }
     }

@@ -99,21 +99,19 @@ pub(super) async fn start_container(
             if let Err(error) = worker.apply_pod_limits(pod, name) {
                 tracing::warn!(pod = %worker.involved_object, %error, "cannot lower the limits of the pod's cgroup");
             }
-            start_probes(worker, pod, observed, name, &id, true);
+            let is_new = true;
+            start_probes(worker, pod, observed, name, &id, is_new);
             Ok(true)
         }
         Err(StartError::Error(e)) => Err(e),
         Err(StartError::PodTerminating) => Ok(false),
-        Err(StartError::Image { outcome, until, image }) => {
-            Ok(record_waiting(worker, pod, name, (outcome, until), &image))
+        Err(StartError::Image { outcome, retry_at, image }) => {
+            Ok(record_waiting(worker, pod, name, (outcome, retry_at), &image))
         }
-        Err(StartError::Waiting { outcome, until }) => Ok(record_waiting(
-            worker,
-            pod,
-            name,
-            (outcome, Some(until)),
-            container.image.as_deref().unwrap_or_default(),
-        )),
+        Err(StartError::Waiting { outcome, retry_at }) => {
+            let image = container.image.as_deref().unwrap_or_default();
+            Ok(record_waiting(worker, pod, name, (outcome, Some(retry_at)), image))
+        }
     }
 }
 
@@ -124,10 +122,9 @@ fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
     name: &str,
-    wait: (WaitingReason, Option<Timestamp>),
+    (outcome, retry_at): (WaitingReason, Option<Timestamp>),
     image: &str,
 ) -> bool {
-    let (outcome, until) = wait;
     let previous = worker.waiting_containers.get(name);
     let is_new = previous.is_none_or(|waiting| waiting.outcome != outcome);
     let reported = match outcome.reason.as_str() {
@@ -140,7 +137,7 @@ fn record_waiting(
     } else if is_new {
         record_waiting_events(&worker.context.events, &worker.container_event_object(pod, name), image, &outcome);
     }
-    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, outcome, retry_at: until });
+    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, outcome, retry_at });
     false
 }
 
@@ -160,10 +157,10 @@ fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, 
 
 /// The reason why a container was not started.
 enum StartError {
-    /// The container has to wait until the time `until`. `outcome` is the waiting reason for its status.
-    Waiting { outcome: WaitingReason, until: Timestamp },
+    /// The container has to wait until `retry_at`.
+    Waiting { outcome: WaitingReason, retry_at: Timestamp },
     /// The container has to wait for this image.
-    Image { outcome: WaitingReason, until: Option<Timestamp>, image: String },
+    Image { outcome: WaitingReason, retry_at: Option<Timestamp>, image: String },
     /// The pod is being deleted or terminated.
     PodTerminating,
     /// Another error, for example because the runtime does not respond.
@@ -233,7 +230,7 @@ impl ContainerStart<'_> {
 
     /// Returns the error that makes the container wait with this reason.
     fn waiting_error(&self, reason: &str, message: String) -> StartError {
-        StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, until: self.retry_at }
+        StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, retry_at: self.retry_at }
     }
 
     /// Converts a runtime error into one that makes the container wait with `reason`. If the runtime is unavailable,
@@ -369,7 +366,7 @@ async fn ensure_image(
         notify: &worker.notify,
         keyring: &keyring,
     };
-    let (outcome, until) = match context.puller.ensure(request).await {
+    let (outcome, retry_at) = match context.puller.ensure(request).await {
         ImageReadiness::Ready { image: Some(image), pulled } => return Ok((image, pulled)),
         ImageReadiness::Ready { image: None, pulled } => {
             let full_reference = crate::images::reference::normalise(reference).unwrap_or_default();
@@ -384,11 +381,11 @@ async fn ensure_image(
         ImageReadiness::Waiting { reason, message, retry_at } => {
             // Check again soon, so that `ErrImagePull` turns into `ImagePullBackOff`.
             let soon = context.clock.now() + RETRY_DELAY;
-            let until = if reason == "ErrImagePull" { retry_at.map(|at| at.min(soon)) } else { retry_at };
-            (WaitingReason { reason: reason.into(), message }, until)
+            let retry_at = if reason == "ErrImagePull" { retry_at.map(|at| at.min(soon)) } else { retry_at };
+            (WaitingReason { reason: reason.into(), message }, retry_at)
         }
     };
-    Err(StartError::Image { outcome, until, image: reference.to_owned() })
+    Err(StartError::Image { outcome, retry_at, image: reference.to_owned() })
 }
 
 /// Returns the credentials in the pod's imagePullSecrets. Missing or unreadable Secrets cause an event and are
@@ -449,15 +446,14 @@ pub(super) fn start_probes(
 ) {
     let spec = pod.spec.clone().unwrap_or_default();
     let Some((container, container_type)) = spec::find(&spec, name) else { return };
-    let mut is_new = is_new;
+    let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
+    let needs_post_start_hook = is_new && has_hook;
     {
         let mut flags = worker.flags.lock();
         if !is_new && container_type != ContainerType::Ephemeral {
             restore_flags(pod, id, &mut flags);
         }
-        let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
-        is_new &= has_hook;
-        if is_new {
+        if needs_post_start_hook {
             flags.post_start_running.insert(id.to_owned());
         } else {
             probe::set_flags_that_need_no_probe(&container, id, &mut flags);
@@ -470,7 +466,7 @@ pub(super) fn start_probes(
         notify: worker.notify.clone(),
         events: worker.context.events.clone(),
         involved_object: worker.container_event_object(pod, name),
-        is_new,
+        needs_post_start_hook,
         started_at: started_at(worker, observed, id),
     };
     worker.tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));

@@ -180,11 +180,8 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
     for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
         match latest(c) {
-            Some(instance) if instance.state == RuntimeState::Exited && instance.exit_code == 0 => {}
-            Some(instance)
-                if instance.state == RuntimeState::Exited
-                    && !will_restart(c, ContainerType::Init, instance.exit_code) =>
-            {
+            Some(l) if l.state == RuntimeState::Exited && l.exit_code == 0 => {}
+            Some(l) if l.state == RuntimeState::Exited && !will_restart(c, ContainerType::Init, l.exit_code) => {
                 return "Failed".into();
             }
             _ => return "Pending".into(),
@@ -194,14 +191,11 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
     let mut ended_containers = Vec::new();
     for c in &spec.containers {
         match latest(c) {
-            Some(instance) if instance.state == RuntimeState::Exited => ended_containers.push((c, instance.exit_code)),
-            Some(instance)
-                if instance.state == RuntimeState::Unknown
-                    && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) =>
-            {
+            Some(l) if l.state == RuntimeState::Exited => ended_containers.push((c, l.exit_code)),
+            Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
                 ended_containers.push((c, UNKNOWN_EXIT_CODE))
             }
-            Some(instance) if instance.state != RuntimeState::Created => {}
+            Some(l) if l.state != RuntimeState::Created => {}
             _ if is_deleted_and_finished => ended_containers.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
                 return if ended_containers.is_empty() && !has_any_main_container_started(ctx, spec) {
@@ -216,7 +210,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         .init_containers
         .iter()
         .flatten()
-        .any(|c| is_sidecar(c) && latest(c).is_some_and(|instance| instance.state == RuntimeState::Running));
+        .any(|c| is_sidecar(c) && latest(c).is_some_and(|l| l.state == RuntimeState::Running));
     let all_ended = ended_containers.len() == spec.containers.len() && !has_running_sidecar;
     if !all_ended
         || (!is_deleted_and_finished
@@ -439,8 +433,7 @@ fn missing_container_status(
     container_type: ContainerType,
 ) -> ContainerStatus {
     // The last reported status may be from before a `RestartAllContainers` rule removed the container.
-    let restarts_at_removal =
-        ctx.flags.removed.get(&container.name).map(|restarts_at_removal| restart_count(restarts_at_removal.attempt));
+    let restarts_at_removal = ctx.flags.removed.get(&container.name).map(|removed| restart_count(removed.attempt));
     let restarts_at_removal =
         restarts_at_removal.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));

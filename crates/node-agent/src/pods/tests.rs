@@ -276,6 +276,7 @@ impl Drop for HungDirectory {
 fn is_opening_volume() -> bool {
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     let mut calls = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("syscall")).ok());
+    // Each file starts with the number of the system call, which is 437 for `openat2`.
     calls.any(|call| call.starts_with("437 "))
 }
 

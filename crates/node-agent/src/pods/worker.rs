@@ -519,7 +519,8 @@ impl PodWorker {
         }
         for c in observed.running() {
             if !self.tasks.contains_key(&c.id) {
-                start::start_probes(self, pod, &observed, &c.name, &c.id, false);
+                let is_new = false;
+                start::start_probes(self, pod, &observed, &c.name, &c.id, is_new);
             }
         }
         self.last_observed = observed.clone();

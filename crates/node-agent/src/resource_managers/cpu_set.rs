@@ -72,9 +72,8 @@ impl FromStr for CpuSet {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let invalid = || format!("{text:?} is not a list of CPUs such as 0-3,8");
-        let parse_cpu = |text: &str| {
-            text.trim().parse::<u32>().ok().filter(|parse_cpu| *parse_cpu <= MAX_CPU_ID).ok_or_else(invalid)
-        };
+        let parse_cpu =
+            |text: &str| text.trim().parse::<u32>().ok().filter(|cpu| *cpu <= MAX_CPU_ID).ok_or_else(invalid);
         let mut cpus = BTreeSet::new();
         for part in text.trim().split(',').filter(|part| !part.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

@@ -200,6 +200,7 @@ impl ResourceManagers {
         let _alignment = if needs_lock { Some(self.alignment_lock.lock().await) } else { None };
         // After a restart, the agent admits a pod again unless its status shows that it has started. A pod that already
         // has resources skips alignment, because the topology hints would count its own resources as taken.
+        // `pod_nodes` is `None` if each container is aligned separately, and `Some(None)` if any NUMA node will do.
         let pod_nodes = match is_aligned && self.policies.settings.align_pods {
             true if requests.iter().any(|request| self.has_allocated_resources(uid, request)) => Some(None),
             true => Some(self.choose_numa_nodes(uid, &pod_request(requests))?),

@@ -89,6 +89,7 @@ async fn pods_without_aligned_resources_do_not_wait_for_device_plugins() {
 async fn a_pod_keeps_its_aligned_resources_when_it_is_admitted_again() {
     let dir = tempfile::tempdir().unwrap();
     let aligned = pod("a", "2");
+    // The first iteration admits the pod. The others simulate restarts of the agent, one with each alignment scope.
     for align_pods in [false, false, true] {
         let mut managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
         managers.policies.settings.align_pods = align_pods;

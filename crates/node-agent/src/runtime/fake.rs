@@ -231,6 +231,7 @@ impl Runtime for FakeRuntime {
     }
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
         self.record_call("StopContainer", id)?.grace_periods.push(grace);
+        // 143 is the exit code of a process that was ended by SIGTERM.
         self.exit(id, 143);
         Ok(())
     }
