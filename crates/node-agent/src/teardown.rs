@@ -33,15 +33,15 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     pids.extend(container_pids);
     wait_for_exit(&pids).await;
     kubelet_dir::remove_all(paths);
-    let unmounted = csi::unmount_recorded(paths).and(directory::unmount(paths));
-    let unmounted = unmounted.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
-    let removed = cgroup_trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
-    let unmounted = unmounted.and_then(|()| leaked_shims::remove_all_bundles(paths));
+    let unmount_result = csi::unmount_recorded(paths).and(directory::unmount(paths));
+    let unmount_result = unmount_result.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
+    let cgroup_result = cgroup_trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
+    let unmount_result = unmount_result.and_then(|()| leaked_shims::remove_all_bundles(paths));
     let pid_file = paths.containerd_pid();
     if pid_file.exists() {
         std::fs::remove_file(&pid_file).map_err(Error::file("remove", &pid_file))?;
     }
-    unmounted.and(removed)
+    unmount_result.and(cgroup_result)
 }
 
 /// Returns the PIDs of this node's containerd and shims. They are recognised by the path of the node's containerd

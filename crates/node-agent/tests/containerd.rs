@@ -64,10 +64,10 @@ fn container_config(command: &[&str]) -> pb::ContainerConfig {
 
 async fn start_sleeper(cri: &CriClient, cgroup: &str, logs: &std::path::Path) -> String {
     std::fs::create_dir_all(logs.join("c")).expect("log directory");
-    let sandbox = sandbox_config(cgroup, logs);
-    let id = cri.run_sandbox(sandbox.clone(), "").await.expect("sandbox");
-    let command = container_config(&["/bin/busybox", "sleep", "1000"]);
-    let container = cri.create_container(&id, command, sandbox).await.expect("container");
+    let pod_config = sandbox_config(cgroup, logs);
+    let sandbox_id = cri.run_sandbox(pod_config.clone(), "").await.expect("sandbox");
+    let sleeper_config = container_config(&["/bin/busybox", "sleep", "1000"]);
+    let container = cri.create_container(&sandbox_id, sleeper_config, pod_config).await.expect("container");
     cri.start_container(&container).await.expect("start");
     container
 }
@@ -82,8 +82,8 @@ async fn check_exec_handler_errors(cri: &CriClient, container: &str) {
     let timeout_message = "command timed out: \"/bin/busybox sleep 100\" timed out after 1s";
     assert_eq!(run(&["/bin/busybox", "sleep", "100"]).await, HandlerError::Failed(timeout_message.into()));
     assert_eq!(run(&["/bin/busybox", "false"]).await, HandlerError::Failed(String::new()));
-    let missing = run(&["/none"]).await;
-    assert!(matches!(missing, HandlerError::Errored(_)), "{missing:?}");
+    let error = run(&["/none"]).await;
+    assert!(matches!(error, HandlerError::Errored(_)), "{error:?}");
 }
 
 #[test]
@@ -125,10 +125,10 @@ fn containers_survive_containerd_and_the_agent() {
         // After an agent restart, the new agent adopts the running containerd.
         cancel.cancel();
         drop(supervisor.await.expect("supervisor"));
-        let before = std::fs::read_to_string(paths.containerd_pid()).expect("pid");
-        let mut adopted = Containerd::start(&paths, &Registries::default()).await.expect("adopt");
-        assert_eq!(std::fs::read_to_string(paths.containerd_pid()).expect("pid"), before);
-        let status = adopted.cri().container_status(&container).await.expect("status");
+        let pid_before = std::fs::read_to_string(paths.containerd_pid()).expect("pid");
+        let mut adopted_containerd = Containerd::start(&paths, &Registries::default()).await.expect("adopt");
+        assert_eq!(std::fs::read_to_string(paths.containerd_pid()).expect("pid"), pid_before);
+        let status = adopted_containerd.cri().container_status(&container).await.expect("status");
         assert_eq!(status.state(), pb::ContainerState::ContainerRunning);
 
         // An event reports the container's exit.
@@ -137,8 +137,8 @@ fn containers_survive_containerd_and_the_agent() {
         let second_supervisor = tokio::spawn({
             let cancel = cancel.clone();
             async move {
-                adopted.supervise(runtime_events(event_sender), cancel).await;
-                adopted
+                adopted_containerd.supervise(runtime_events(event_sender), cancel).await;
+                adopted_containerd
             }
         });
         assert_eq!(event_receiver.recv().await.expect("subscribed").id, "");
@@ -159,7 +159,7 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
     on_a_node("content", |paths, _| async move {
         let mut containerd = Containerd::start(&paths, &Registries::default()).await.expect("containerd");
         let cri = containerd.cri();
-        let content = ContentStore::new(containerd.channel());
+        let content_store = ContentStore::new(containerd.channel());
         let (event_sender, mut event_receiver) = tokio::sync::mpsc::channel(4);
         let (events, cancel) = (runtime_events(event_sender), CancellationToken::new());
         let (images_changed, stop) = (events.images_changed.clone(), cancel.clone());
@@ -185,22 +185,22 @@ fn blobs_are_read_from_any_offset_and_new_images_cause_events() {
 
         let image = cri.image(BUSYBOX).await.expect("image").expect("the image exists");
         let digest = image.id;
-        let size = content.size(&digest).await.expect("size").expect("a blob");
+        let size = content_store.size(&digest).await.expect("size").expect("a blob");
         let read = async |offset| {
-            let mut parts = content.read(&digest, offset).await.expect("read");
+            let mut parts = content_store.read(&digest, offset).await.expect("read");
             let mut bytes = Vec::new();
             while let Some(part) = parts.message().await.expect("part") {
                 bytes.extend_from_slice(&part.data);
             }
             bytes
         };
-        let whole = read(0).await;
-        assert_eq!(whole.len() as u64, size);
-        assert!(whole.starts_with(b"{"), "an image's ID is the digest of its configuration");
-        assert_eq!(read(5).await, whole[5..]);
-        let missing = format!("sha256:{}", "0".repeat(64));
-        assert_eq!(content.size(&missing).await.expect("size"), None);
-        assert_eq!(content.size("../../etc/passwd").await.expect("size"), None);
+        let whole_blob = read(0).await;
+        assert_eq!(whole_blob.len() as u64, size);
+        assert!(whole_blob.starts_with(b"{"), "an image's ID is the digest of its configuration");
+        assert_eq!(read(5).await, whole_blob[5..]);
+        let missing_digest = format!("sha256:{}", "0".repeat(64));
+        assert_eq!(content_store.size(&missing_digest).await.expect("size"), None);
+        assert_eq!(content_store.size("../../etc/passwd").await.expect("size"), None);
         cancel.cancel();
         supervisor.await.expect("supervisor").stop().await;
     });
@@ -230,8 +230,8 @@ fn archives_in_a_directory_are_imported() {
             assert_eq!(event.expect("event").id, "");
         };
         wait_for_import().await;
-        let first = cri.image("test.local/first:1").await.expect("image").expect("the image exists");
-        assert!(first.repo_digests.is_empty(), "only pulled images have digests: {first:?}");
+        let first_image = cri.image("test.local/first:1").await.expect("image").expect("the image exists");
+        assert!(first_image.repo_digests.is_empty(), "only pulled images have digests: {first_image:?}");
 
         // The second archive is compressed. It is written elsewhere and then moved, which is atomic.
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -265,8 +265,8 @@ fn an_unused_containerd_is_stopped() {
         drop(containerd);
         assert!(!paths.containerd_pid().exists());
         // An error means that the process has already been reaped.
-        let ended = tokio::task::spawn_blocking(move || nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None));
-        let ended = tokio::time::timeout(Duration::from_secs(30), ended).await.expect("containerd exits");
-        ended.expect("waited").ok();
+        let exit = tokio::task::spawn_blocking(move || nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(pid), None));
+        let exit = tokio::time::timeout(Duration::from_secs(30), exit).await.expect("containerd exits");
+        exit.expect("waited").ok();
     });
 }

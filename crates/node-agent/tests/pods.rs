@@ -128,9 +128,16 @@ fn run_node(
         notifiers: Default::default(),
         config,
     };
-    let pods =
+    let workers_task =
         tokio::spawn(PodWorkers::new(Arc::new(context)).run(static_pods, event_receiver, commands, cancel.clone()));
-    TestNode { runtime, pods: pod_informer, paths: paths.clone(), cancel, tasks: vec![pods], commands: command_sender }
+    TestNode {
+        runtime,
+        pods: pod_informer,
+        paths: paths.clone(),
+        cancel,
+        tasks: vec![workers_task],
+        commands: command_sender,
+    }
 }
 
 /// Returns resource managers that have no device plugins, DRA drivers or stored state.
@@ -150,9 +157,10 @@ impl TestNode {
     }
     async fn exec(&self, pod: &str, script: &str) -> String {
         let containers = RuntimeContainerLookup::new(self.runtime.clone(), self.paths.clone(), self.pods.clone());
-        let c = containers.find("default", pod, "", "main", false).await.expect("container");
+        let container = containers.find("default", pod, "", "main", false).await.expect("container");
         let command = ["/bin/busybox", "sh", "-c", script].map(str::to_owned);
-        let response = self.runtime.exec_sync(&c.id, &command, std::time::Duration::from_secs(10)).await.expect("exec");
+        let response =
+            self.runtime.exec_sync(&container.id, &command, std::time::Duration::from_secs(10)).await.expect("exec");
         String::from_utf8_lossy(&response.stdout).into_owned()
     }
 }
@@ -204,18 +212,20 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
                 }],
             })),
         );
-        let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        assert_eq!(ready["status"]["phase"], "Running");
-        assert_eq!(ready["status"]["initContainerStatuses"][0]["state"]["terminated"]["reason"], "Completed");
-        assert_eq!(ready["status"]["podIP"], "127.0.0.1");
+        let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
+        assert_eq!(ready_pod["status"]["phase"], "Running");
+        assert_eq!(ready_pod["status"]["initContainerStatuses"][0]["state"]["terminated"]["reason"], "Completed");
+        assert_eq!(ready_pod["status"]["podIP"], "127.0.0.1");
         let output = node.exec("p", "echo $T; cat /cfg/k /sec/p /work/f /token/token").await;
         assert_eq!(output, "<v1>\nv1pwfrom-init\na.b.c");
-        let memory = format!("/sys/fs/cgroup/memory{cgroup}/kubepods");
-        assert!(std::path::Path::new(&memory).exists() || !std::path::Path::new("/sys/fs/cgroup/memory").exists());
+        let memory_cgroup = format!("/sys/fs/cgroup/memory{cgroup}/kubepods");
+        assert!(
+            std::path::Path::new(&memory_cgroup).exists() || !std::path::Path::new("/sys/fs/cgroup/memory").exists()
+        );
 
         // A change to a ConfigMap reaches the volume while the container is running.
         api.put("configmaps", json!({ "metadata": { "name": "cm", "namespace": "default" }, "data": { "k": "v2" } }));
-        let file = paths.pod(ready["metadata"]["uid"].as_str().expect("uid")).join("volumes/cfg/k");
+        let file = paths.pod(ready_pod["metadata"]["uid"].as_str().expect("uid")).join("volumes/cfg/k");
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
         while std::fs::read_to_string(&file).expect("file") != "v2" {
             assert!(tokio::time::Instant::now() < deadline, "the file was not updated");
@@ -223,13 +233,13 @@ fn pod_runs_survives_an_agent_restart_and_is_removed() {
         }
 
         // After a restart of the agent, the same container is still running.
-        let id = ready["status"]["containerStatuses"][0]["containerID"].clone();
+        let container_id = ready_pod["status"]["containerStatuses"][0]["containerID"].clone();
         node.stop().await;
         let node = start_node(&paths, &cgroup, api.clone()).await;
         api.put("configmaps", json!({ "metadata": { "name": "cm", "namespace": "default" }, "data": { "k": "v3" } }));
-        let after = api.wait_until("pods", "default", "p", is_ready).await;
-        assert_eq!(after["status"]["containerStatuses"][0]["containerID"], id);
-        assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);
+        let pod_after_restart = api.wait_until("pods", "default", "p", is_ready).await;
+        assert_eq!(pod_after_restart["status"]["containerStatuses"][0]["containerID"], container_id);
+        assert_eq!(pod_after_restart["status"]["containerStatuses"][0]["restartCount"], 0);
 
         api.delete_pod("default", "p", 20);
         let last_version = Arc::new(parking_lot::Mutex::new(Value::Null));
@@ -268,20 +278,20 @@ fn static_pods_run_without_the_api_and_have_mirror_pods() {
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let mirror = api.wait_until("pods", "default", "web-n1", is_ready).await;
         assert_eq!(mirror["metadata"]["ownerReferences"][0]["uid"], "node-uid");
-        let id = mirror["status"]["containerStatuses"][0]["containerID"].clone();
+        let container_id = mirror["status"]["containerStatuses"][0]["containerID"].clone();
 
         // Deleting the mirror pod does not affect the static pod, and a new mirror is created.
         let old_uid = mirror["metadata"]["uid"].clone();
         api.delete_pod("default", "web-n1", 0);
-        let recreated =
+        let new_mirror =
             api.wait_until("pods", "default", "web-n1", |p| is_ready(p) && p["metadata"]["uid"] != old_uid).await;
-        assert_eq!(recreated["status"]["containerStatuses"][0]["containerID"], id);
+        assert_eq!(new_mirror["status"]["containerStatuses"][0]["containerID"], container_id);
 
         // After a restart of the agent, the same container is still running.
         node.stop().await;
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let after = api.wait_until("pods", "default", "web-n1", is_ready).await;
-        assert_eq!(after["status"]["containerStatuses"][0]["containerID"], id);
+        let pod_after_restart = api.wait_until("pods", "default", "web-n1", is_ready).await;
+        assert_eq!(pod_after_restart["status"]["containerStatuses"][0]["containerID"], container_id);
 
         std::fs::remove_file(dir.join("web.json")).expect("remove");
         api.wait_until("pods", "default", "web-n1", Value::is_null).await;
@@ -304,13 +314,16 @@ fn a_pod_that_the_node_terminates_fails_with_the_given_reason() {
         let script = "while true; do /bin/busybox sleep 0.1; done";
         let containers = json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
         api.put("pods", pod("p", json!({ "terminationGracePeriodSeconds": 60, "containers": containers })));
-        let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let uid = ready["metadata"]["uid"].as_str().expect("uid").to_owned();
+        let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
+        let uid = ready_pod["metadata"]["uid"].as_str().expect("uid").to_owned();
         let termination =
             Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
         node.commands.send(Command::Terminate { uid, termination }).await.expect("command");
-        let failed = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
-        assert_eq!((&failed["status"]["reason"], &failed["status"]["message"]), (&json!("Evicted"), &json!("low")));
+        let failed_pod = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
+        assert_eq!(
+            (&failed_pod["status"]["reason"], &failed_pod["status"]["message"]),
+            (&json!("Evicted"), &json!("low"))
+        );
         node.stop().await;
     });
 }
@@ -320,10 +333,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
     on_a_node("ends", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let run = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
-        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": run("exit 0") })));
-        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": run("exit 7") })));
-        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": run("exit 1") })));
+        let containers = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
+        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": containers("exit 0") })));
+        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": containers("exit 7") })));
+        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": containers("exit 1") })));
         api.put("pods", pod("nocm", json!({ "containers": [{ "name": "main", "image": BUSYBOX, "envFrom": [{ "configMapRef": { "name": "gone" } }] }] })));
         api.put(
             "pods",
@@ -332,21 +345,21 @@ fn exits_restarts_and_invalid_pods_are_reported() {
                 json!({ "containers": [{ "name": "main", "image": "test.local/none:1", "imagePullPolicy": "Never" }] }),
             ),
         );
-        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": run("exit 0") })));
-        let mut greedy = run("exit 0");
+        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": containers("exit 0") })));
+        let mut greedy = containers("exit 0");
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));
         let state = |p: &Value| p["status"]["containerStatuses"][0]["state"].clone();
         let is_waiting = |p: &Value, reason: &str| state(p)["waiting"]["reason"] == reason;
 
         api.wait_until("pods", "default", "done", |p| p["status"]["phase"] == "Succeeded").await;
-        let failed = api.wait_until("pods", "default", "failed", |p| p["status"]["phase"] == "Failed").await;
+        let failed_pod = api.wait_until("pods", "default", "failed", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(
-            (&state(&failed)["terminated"]["exitCode"], &state(&failed)["terminated"]["reason"]),
+            (&state(&failed_pod)["terminated"]["exitCode"], &state(&failed_pod)["terminated"]["reason"]),
             (&json!(7), &json!("Error"))
         );
-        let looping = api.wait_until("pods", "default", "loop", |p| is_waiting(p, "CrashLoopBackOff")).await;
-        assert_eq!(looping["status"]["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 1);
+        let crashing_pod = api.wait_until("pods", "default", "loop", |p| is_waiting(p, "CrashLoopBackOff")).await;
+        assert_eq!(crashing_pod["status"]["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 1);
         let missing_config_map =
             api.wait_until("pods", "default", "nocm", |p| is_waiting(p, "CreateContainerConfigError")).await;
         assert_eq!(state(&missing_config_map)["waiting"]["message"], "configmap \"gone\" not found");
@@ -373,10 +386,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
 const LOOP_SCRIPT: &str = "trap 'exit 0' TERM; while true; do /bin/busybox sleep 0.1; done";
 
 fn container(name: &str, script: &str, extra_fields: Value) -> Value {
-    let mut c = json!({ "name": name, "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] });
-    let (into, from) = (c.as_object_mut().expect("object"), extra_fields.as_object().expect("object"));
-    into.extend(from.clone());
-    c
+    let mut container = json!({ "name": name, "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] });
+    let (fields, extra) = (container.as_object_mut().expect("object"), extra_fields.as_object().expect("object"));
+    fields.extend(extra.clone());
+    container
 }
 
 #[test]
@@ -387,55 +400,56 @@ fn sidecars_ephemeral_containers_and_resizes_work() {
         let script = |name: &str| {
             format!("trap 'echo {name} >> /log/ends; exit 0' TERM; while true; do /bin/busybox sleep 0.1; done")
         };
-        let log = json!({ "volumeMounts": [{ "name": "log", "mountPath": "/log" }] });
-        let sidecar = json!({ "restartPolicy": "Always", "volumeMounts": log["volumeMounts"],
+        let log_mount = json!({ "volumeMounts": [{ "name": "log", "mountPath": "/log" }] });
+        let sidecar_fields = json!({ "restartPolicy": "Always", "volumeMounts": log_mount["volumeMounts"],
             "startupProbe": { "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1 } });
         let exit_log_dir = paths.data_dir().join("ends");
-        let main = json!({ "volumeMounts": log["volumeMounts"], "resources": { "requests": { "cpu": "100m" } } });
-        let mut desired = pod(
+        let main_fields =
+            json!({ "volumeMounts": log_mount["volumeMounts"], "resources": { "requests": { "cpu": "100m" } } });
+        let mut new_pod = pod(
             "p",
             json!({
                 "terminationGracePeriodSeconds": 20,
                 "volumes": [{ "name": "log", "hostPath": { "path": exit_log_dir, "type": "DirectoryOrCreate" } }],
                 "initContainers": [
-                    container("first", &script("first"), sidecar.clone()),
-                    container("second", &script("second"), sidecar),
+                    container("first", &script("first"), sidecar_fields.clone()),
+                    container("second", &script("second"), sidecar_fields),
                 ],
-                "containers": [container("main", &script("main"), main)],
+                "containers": [container("main", &script("main"), main_fields)],
             }),
         );
-        desired["metadata"]["generation"] = 1.into();
-        api.put("pods", desired);
-        let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let started = &ready["status"]["initContainerStatuses"];
-        assert_eq!((&started[0]["started"], &started[1]["ready"]), (&json!(true), &json!(true)));
-        assert_eq!(ready["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"], "100m");
+        new_pod["metadata"]["generation"] = 1.into();
+        api.put("pods", new_pod);
+        let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
+        let sidecar_statuses = &ready_pod["status"]["initContainerStatuses"];
+        assert_eq!((&sidecar_statuses[0]["started"], &sidecar_statuses[1]["ready"]), (&json!(true), &json!(true)));
+        assert_eq!(ready_pod["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"], "100m");
 
         // An ephemeral container sees the main container's processes. The same update gives the main container more
         // CPU.
-        let mut changed = ready.clone();
+        let mut updated_pod = ready_pod.clone();
         let ps_script = "/bin/busybox ps | /bin/busybox grep -c '[m]ain >> /log/ends'";
-        changed["spec"]["ephemeralContainers"] =
+        updated_pod["spec"]["ephemeralContainers"] =
             json!([container("look", ps_script, json!({ "targetContainerName": "main" }))]);
-        changed["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "200m".into();
-        changed["metadata"]["generation"] = 2.into();
-        api.put("pods", changed);
-        let debugged = api
+        updated_pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] = "200m".into();
+        updated_pod["metadata"]["generation"] = 2.into();
+        api.put("pods", updated_pod);
+        let debugged_pod = api
             .wait_until("pods", "default", "p", |p| {
                 p["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"].is_object()
             })
             .await;
-        assert_eq!(debugged["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
-        let resized = api
+        assert_eq!(debugged_pod["status"]["ephemeralContainerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
+        let resized_pod = api
             .wait_until("pods", "default", "p", |p| {
                 p["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"] == "200m"
             })
             .await;
         assert_eq!(
-            resized["status"]["containerStatuses"][0]["containerID"],
-            ready["status"]["containerStatuses"][0]["containerID"]
+            resized_pod["status"]["containerStatuses"][0]["containerID"],
+            ready_pod["status"]["containerStatuses"][0]["containerID"]
         );
-        assert_eq!(resized["status"]["observedGeneration"], 2);
+        assert_eq!(resized_pod["status"]["observedGeneration"], 2);
 
         api.delete_pod("default", "p", 20);
         api.wait_until("pods", "default", "p", Value::is_null).await;
@@ -449,10 +463,10 @@ fn probes_hooks_and_security_contexts_work() {
     on_a_node("probes", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let failing = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
+        let failing_probe = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
         // The container ignores SIGTERM.
-        let main = container("main", "trap '' TERM; while true; do /bin/busybox sleep 0.1; done", failing);
+        let main = container("main", "trap '' TERM; while true; do /bin/busybox sleep 0.1; done", failing_probe);
         api.put("pods", pod("live", json!({ "terminationGracePeriodSeconds": 600, "containers": [main] })));
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });
         api.put(
@@ -462,8 +476,8 @@ fn probes_hooks_and_security_contexts_work() {
                 json!({ "containers": [container("main", LOOP_SCRIPT, hook), container("second", LOOP_SCRIPT, json!({}))] }),
             ),
         );
-        let confined = json!({ "securityContext": { "runAsUser": 1234, "capabilities": { "drop": ["ALL"] }, "allowPrivilegeEscalation": false } });
-        api.put("pods", pod("confined", json!({ "containers": [container("main", LOOP_SCRIPT, confined)] })));
+        let restricted_context = json!({ "securityContext": { "runAsUser": 1234, "capabilities": { "drop": ["ALL"] }, "allowPrivilegeEscalation": false } });
+        api.put("pods", pod("confined", json!({ "containers": [container("main", LOOP_SCRIPT, restricted_context)] })));
         api.put("pods", pod("root", json!({ "containers": [container("main", LOOP_SCRIPT, json!({ "securityContext": { "runAsNonRoot": true } }))] })));
         api.put("pods", pod("sysctl", json!({ "securityContext": { "sysctls": [{ "name": "kernel.panic", "value": "1" }] }, "containers": [container("main", LOOP_SCRIPT, json!({}))] })));
 
@@ -471,11 +485,11 @@ fn probes_hooks_and_security_contexts_work() {
             p["status"]["containerStatuses"][0]["restartCount"].as_i64() > Some(0)
         })
         .await;
-        let hooked = api.wait_until("pods", "default", "hooked", is_ready).await;
+        let hooked_pod = api.wait_until("pods", "default", "hooked", is_ready).await;
         let started_at = |n: usize| {
-            hooked["status"]["containerStatuses"][n]["state"]["running"]["startedAt"].as_str().map(str::to_owned)
+            hooked_pod["status"]["containerStatuses"][n]["state"]["running"]["startedAt"].as_str().map(str::to_owned)
         };
-        assert!(started_at(0) < started_at(1), "the second container waits for the hook: {}", hooked["status"]);
+        assert!(started_at(0) < started_at(1), "the second container waits for the hook: {}", hooked_pod["status"]);
         api.wait_until("pods", "default", "confined", is_ready).await;
         let status = node.exec("confined", "/bin/busybox cat /proc/self/status").await;
         for line in ["Uid:\t1234", "NoNewPrivs:\t1", "CapEff:\t0000000000000000", "Seccomp:\t2"] {
@@ -488,9 +502,9 @@ fn probes_hooks_and_security_contexts_work() {
             message(p).starts_with("container has runAsNonRoot and image will run as root (pod:")
         })
         .await;
-        let rejected = api.wait_until("pods", "default", "sysctl", |p| p["status"]["phase"] == "Failed").await;
+        let rejected_pod = api.wait_until("pods", "default", "sysctl", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(
-            rejected["status"]["message"],
+            rejected_pod["status"]["message"],
             "Pod was rejected: forbidden sysctl: \"kernel.panic\" not allowlisted"
         );
         for name in ["live", "hooked", "confined", "root", "sysctl"] {
@@ -504,21 +518,21 @@ fn probes_hooks_and_security_contexts_work() {
 #[test]
 fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
     on_a_node("fake", |paths, cgroup| async move {
-        let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
-        fake.state.lock().registry.insert("test.local/data:1".into());
+        let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
+        runtime.state.lock().registry.insert("test.local/data:1".into());
         let runtime_features = RuntimeFeatures { image_volumes: true, ..RuntimeFeatures::default() };
         let (_event_sender, event_receiver) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, event_receiver);
+        let node = run_node(&paths, &cgroup, api.clone(), runtime.clone(), runtime_features, event_receiver);
         let spec_with_image = |image: Value| {
             let mount = json!([{ "name": "data", "mountPath": "/data", "subPath": "models" }]);
-            let c = container(
+            let main = container(
                 "main",
                 LOOP_SCRIPT,
                 json!({ "volumeMounts": mount, "lifecycle": { "stopSignal": "SIGUSR1" } }),
             );
             // Both volumes use the same image, so they share one pull.
             let volumes = json!([{ "name": "data", "image": image }, { "name": "same", "image": image }]);
-            json!({ "os": { "name": "linux" }, "volumes": volumes, "containers": [c] })
+            json!({ "os": { "name": "linux" }, "volumes": volumes, "containers": [main] })
         };
         api.put("pods", pod("p", spec_with_image(json!({ "reference": "test.local/data:1", "pullPolicy": "Always" }))));
         api.put(
@@ -527,7 +541,7 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
         );
         api.wait_until("pods", "default", "p", is_ready).await;
         {
-            let state = fake.state.lock();
+            let state = runtime.state.lock();
             let config = state.configs.values().next().expect("a container");
             let mount = config.mounts.iter().find(|m| m.container_path == "/data").expect("the volume");
             let image = mount.image.as_ref().map(|i| i.image.as_str());
@@ -536,9 +550,10 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
             assert_eq!(config.stop_signal, 29, "SIGUSR1 in CRI's numbering");
         }
         let waiting = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"].clone();
-        let none = api.wait_until("pods", "default", "none", |p| waiting(p)["reason"] == "ErrImageNeverPull").await;
+        let imageless_pod =
+            api.wait_until("pods", "default", "none", |p| waiting(p)["reason"] == "ErrImageNeverPull").await;
         let message = "Container image \"test.local/none:1\" is not present with pull policy of Never";
-        assert_eq!(waiting(&none)["message"], message);
+        assert_eq!(waiting(&imageless_pod)["message"], message);
         for name in ["p", "none"] {
             api.delete_pod("default", name, 0);
             api.wait_until("pods", "default", name, Value::is_null).await;
@@ -550,16 +565,16 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
 #[test]
 fn pod_can_have_its_own_user_namespace() {
     on_a_node("users", |paths, cgroup| async move {
-        let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
+        let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         let features = cri::RuntimeHandlerFeatures { user_namespaces: true, ..Default::default() };
         let runtime_features =
             RuntimeFeatures { handlers: [(String::new(), features)].into(), ..RuntimeFeatures::default() };
         let (_event_sender, event_receiver) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake.clone(), runtime_features, event_receiver);
+        let node = run_node(&paths, &cgroup, api.clone(), runtime.clone(), runtime_features, event_receiver);
         let spec = json!({ "hostUsers": false, "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("p", spec));
         api.wait_until("pods", "default", "p", is_ready).await;
-        let config = fake.state.lock().configs.values().next().expect("a container").clone();
+        let config = runtime.state.lock().configs.values().next().expect("a container").clone();
         let context = config.linux.and_then(|linux| linux.security_context).expect("a security context");
         let userns = context.namespace_options.and_then(|options| options.userns_options).expect("a user namespace");
         assert!(userns.uids[0].host_id >= 65_536 && userns.uids[0].container_id == 0);
@@ -574,9 +589,9 @@ fn pod_can_have_its_own_user_namespace() {
 #[test]
 fn conditions_set_by_others_are_kept() {
     on_a_node("gates", |paths, cgroup| async move {
-        let (api, fake) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
+        let (api, runtime) = (FakeApi::new(), Arc::new(FakeRuntime::with_images(&[BUSYBOX])));
         let (_event_sender, event_receiver) = mpsc::channel(1);
-        let node = run_node(&paths, &cgroup, api.clone(), fake, RuntimeFeatures::default(), event_receiver);
+        let node = run_node(&paths, &cgroup, api.clone(), runtime, RuntimeFeatures::default(), event_receiver);
         // Another client sets the condition after the agent has read the pod and before its first status update.
         api.before_next_patch(|pod| {
             pod["status"]["conditions"] = json!([{ "type": "example.com/gate", "status": "True" }])
@@ -589,7 +604,11 @@ fn conditions_set_by_others_are_kept() {
         let ready = api.wait_until("pods", "default", "p", is_ready).await;
         let condition_types =
             ready["status"]["conditions"].as_array().expect("conditions").iter().map(|c| c["type"].clone());
-        assert!(condition_types.clone().any(|k| k == "example.com/gate"), "{:?}", condition_types.collect::<Vec<_>>());
+        assert!(
+            condition_types.clone().any(|condition_type| condition_type == "example.com/gate"),
+            "{:?}",
+            condition_types.collect::<Vec<_>>()
+        );
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;

@@ -96,10 +96,14 @@ mod tests {
         let sigaction_address = BASE_ADDRESS + HEADERS_LEN + CODE_X86_64.len() as u64;
         let address_in_code = u32::from_le_bytes([CODE_X86_64[11], CODE_X86_64[12], CODE_X86_64[13], CODE_X86_64[14]]);
         assert_eq!(u64::from(address_in_code), sigaction_address, "the code points at its sigaction");
-        let mov_pause = 25;
-        assert_eq!(CODE_X86_64[mov_pause], 0xb8);
+        let mov_pause_offset = 25;
+        assert_eq!(CODE_X86_64[mov_pause_offset], 0xb8);
         let after_jump = CODE_X86_64.len() as i64;
-        assert_eq!(after_jump + i64::from(CODE_X86_64[33] as i8), mov_pause as i64, "the jump leads to the second mov");
+        assert_eq!(
+            after_jump + i64::from(CODE_X86_64[33] as i8),
+            mov_pause_offset as i64,
+            "the jump leads to the second mov"
+        );
     }
 
     #[test]

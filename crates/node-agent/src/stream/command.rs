@@ -65,9 +65,9 @@ fn stream_options(exec: &Exec) -> StreamOptions {
 /// Returns the container to attach to, which must be running. A new container is checked twice, because attaching to an
 /// exited process would succeed and show nothing, whereas an error makes kubectl show the log.
 async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
-    let found = find_running(handlers, attach).await?;
-    if handlers.clock.now().duration_since(found.created) >= NEW_CONTAINER_AGE {
-        return Ok(found);
+    let container = find_running(handlers, attach).await?;
+    if handlers.clock.now().duration_since(container.created) >= NEW_CONTAINER_AGE {
+        return Ok(container);
     }
     tokio::time::sleep(EXIT_REPORT_DELAY).await;
     find_running(handlers, attach).await
@@ -75,11 +75,11 @@ async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<Con
 
 /// Returns the container, which must be running.
 async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
-    let found = handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, false).await?;
-    if !found.running {
+    let container = handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, false).await?;
+    if !container.running {
         return Err(Status::internal(format!("container not found (\"{}\")", exec.container)));
     }
-    Ok(found)
+    Ok(container)
 }
 
 pub(super) async fn relay_session(url: Result<String, Status>, options: StreamOptions, pending: PendingChannel) {

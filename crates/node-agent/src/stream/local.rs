@@ -44,20 +44,20 @@ impl StreamHandlers {
 /// Returns the two ends of a new channel: the client's and the node's.
 fn connect_channels() -> Option<(Channel, Channel)> {
     // The links refer to each other, so one of the references is weak.
-    let node_link: Arc<OnceLock<Weak<Link>>> = Arc::default();
-    let to_node = node_link.clone();
-    let client = Link::new(Box::new(move |id, body| {
-        let Some(link) = to_node.get().and_then(Weak::upgrade) else { return false };
+    let node_link_cell: Arc<OnceLock<Weak<Link>>> = Arc::default();
+    let shared_node_link = node_link_cell.clone();
+    let client_link = Link::new(Box::new(move |id, body| {
+        let Some(link) = shared_node_link.get().and_then(Weak::upgrade) else { return false };
         link.deliver(id, body);
         true
     }));
-    let to_client = client.clone();
-    let node = Link::new(Box::new(move |id, body| {
+    let to_client = client_link.clone();
+    let node_link = Link::new(Box::new(move |id, body| {
         to_client.deliver(id, body);
         true
     }));
-    node_link.set(Arc::downgrade(&node)).ok();
-    Some((client.register(CHANNEL_ID)?, node.register(CHANNEL_ID)?))
+    node_link_cell.set(Arc::downgrade(&node_link)).ok();
+    Some((client_link.register(CHANNEL_ID)?, node_link.register(CHANNEL_ID)?))
 }
 
 fn response_bytes(channel: Channel, task: AbortOnDropHandle<()>) -> ResponseBytes {

@@ -103,9 +103,9 @@ impl LogOptions {
     /// Returns the journalctl arguments for reading these units.
     fn journalctl_args(&self, units: &[&str]) -> Vec<String> {
         let mut args = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
-        let time = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
-        args.extend(self.since.map(|since| format!("--since={}", time(since))));
-        args.extend(self.until.map(|until| format!("--until={}", time(until))));
+        let format_time = |format_time: Timestamp| format_time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
+        args.extend(self.since.map(|since| format!("--since={}", format_time(since))));
+        args.extend(self.until.map(|until| format!("--until={}", format_time(until))));
         args.extend(self.boot.map(|boot| format!("--boot={boot}")));
         args.extend(self.tail_lines.map(|lines| format!("--lines={lines}")));
         args.extend(self.pattern.as_ref().map(|pattern| format!("--grep={pattern}")));
@@ -124,9 +124,11 @@ pub(super) async fn send_journal<'a>(
     channel: &Channel,
 ) -> io::Result<Vec<&'a str>> {
     let logged_units = journal_units().await;
-    let unit = |service: &'a String| if service == "kubelet" { AGENT_UNIT } else { service.as_str() };
-    let is_known = |unit: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit));
-    let (units, without_entries): (Vec<&str>, Vec<&str>) = services.iter().map(unit).partition(is_known);
+    let unit_name = |service: &'a String| if service == "kubelet" { AGENT_UNIT } else { service.as_str() };
+    let has_entries =
+        |unit_name: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit_name));
+    let (units, services_without_entries): (Vec<&str>, Vec<&str>) =
+        services.iter().map(unit_name).partition(has_entries);
     if !units.is_empty() {
         let mut command = Command::new(JOURNALCTL);
         command.args(options.journalctl_args(&units)).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -136,7 +138,7 @@ pub(super) async fn send_journal<'a>(
             sent.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "journalctl did not finish within 30 s"))??;
         }
     }
-    Ok(without_entries)
+    Ok(services_without_entries)
 }
 
 /// Returns the names of the units with entries in the journal, one per line. Empty if there is no journal.

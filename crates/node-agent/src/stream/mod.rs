@@ -98,10 +98,10 @@ impl ReverseStreams {
         let mut servers = api.servers();
         let mut tasks: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
         loop {
-            let live = servers.borrow_and_update().clone();
-            tasks.retain(|address, _| live.contains(address));
+            let addresses = servers.borrow_and_update().clone();
+            tasks.retain(|address, _| addresses.contains(address));
             api.forget_removed_servers();
-            for address in live {
+            for address in addresses {
                 tasks.entry(address.clone()).or_insert_with(|| {
                     let (streams, api) = (self.clone(), api.clone());
                     AbortOnDropHandle::new(tokio::spawn(async move {
@@ -186,9 +186,9 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingC
     let (content_type, body) = match path {
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match handlers.ingress_metrics.text() {
-            Ok(ingress) => {
+            Ok(ingress_metrics) => {
                 let agent_metrics = supervise::metrics() + &handlers.stats.kubelet_metrics().await;
-                (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress).into())
+                (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into())
             }
             Err(e) => return pending.reject(&Status::internal(e.to_string())),
         },

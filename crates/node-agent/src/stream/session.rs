@@ -34,12 +34,12 @@ pub(super) async fn run_reverse_stream(
             Some(to_node::Frame::Open(open)) => {
                 // Registration fails if the ID is in use or there are too many channels. Closing the channel reports
                 // this to the server.
-                let Some(registered) = link.register(channel) else {
+                let Some(node_end) = link.register(channel) else {
                     let error = "too many channels".to_owned();
                     out.send(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) }).ok();
                     continue;
                 };
-                let pending = PendingChannel { id: channel, channel: registered, out: out.clone() };
+                let pending = PendingChannel { id: channel, channel: node_end, out: out.clone() };
                 let handlers = handlers.clone();
                 tasks.spawn(async move { handlers.serve(open.stream_target, pending).await });
             }

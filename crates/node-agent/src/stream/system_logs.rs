@@ -46,18 +46,18 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
         }
         Err(status) => return pending.reject(&status),
     };
-    let (root, entry_name, base) = (PathBuf::from(root), name.clone(), link_base(path));
-    let location = redirect_location(&base, query);
-    let found = tokio::task::spawn_blocking(move || open_log_entry(&root, &entry_name, &base)).await;
-    let found = match found.map_err(io::Error::from).flatten() {
-        Ok(found) => found,
+    let (root, entry_name, link_prefix) = (PathBuf::from(root), name.clone(), link_base(path));
+    let location = redirect_location(&link_prefix, query);
+    let entry = tokio::task::spawn_blocking(move || open_log_entry(&root, &entry_name, &link_prefix)).await;
+    let entry = match entry.map_err(io::Error::from).flatten() {
+        Ok(entry) => entry,
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return pending.reject(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
         }
         Err(e) => return pending.reject(&Status::internal(format!("cannot read the log {name}: {e}"))),
     };
     // If the connection to the server is lost, the transfer just ends.
-    match found {
+    match entry {
         LogEntry::Directory(page) => {
             let content_type = "text/html; charset=utf-8".into();
             let channel = pending.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
@@ -115,24 +115,24 @@ async fn send_service_logs(
 
 /// Returns the relative redirect target for a directory: its name with a trailing slash, followed by the request's
 /// query. Returns `None` if the request's path already ends with a slash.
-fn redirect_location(base: &str, query: &str) -> Option<String> {
+fn redirect_location(link_prefix: &str, query: &str) -> Option<String> {
     let separator = if query.is_empty() { "" } else { "?" };
-    (!base.is_empty()).then(|| format!("{base}{separator}{query}"))
+    (!link_prefix.is_empty()).then(|| format!("{link_prefix}{separator}{query}"))
 }
 
 /// Returns the prefix for a page's relative links, which resolve against the last slash of the page's URL. If the URL
 /// has no trailing slash and the server does not redirect the client, the links need the directory's name.
 fn link_base(path: &str) -> String {
-    let last = path.rsplit('/').next().unwrap_or_default();
-    if last.is_empty() {
+    let last_segment = path.rsplit('/').next().unwrap_or_default();
+    if last_segment.is_empty() {
         return String::new();
     }
-    format!("{}/", utf8_percent_encode(&percent_decode_str(last).decode_utf8_lossy(), ENCODE_SET))
+    format!("{}/", utf8_percent_encode(&percent_decode_str(last_segment).decode_utf8_lossy(), ENCODE_SET))
 }
 
 /// Opens a file or directory. Symbolic links may point to other logs, but not outside `root`, because pods that mount
 /// this directory can create links.
-fn open_log_entry(root: &Path, name: &str, base: &str) -> io::Result<LogEntry> {
+fn open_log_entry(root: &Path, name: &str, link_prefix: &str) -> io::Result<LogEntry> {
     let root = root.canonicalize()?;
     let resolved = root.join(name).canonicalize()?;
     if !resolved.starts_with(&root) {
@@ -145,12 +145,12 @@ fn open_log_entry(root: &Path, name: &str, base: &str) -> io::Result<LogEntry> {
     let file = File::from(openat2(AT_FDCWD, &resolved, how)?);
     let file_type = file.metadata()?.file_type();
     if file_type.is_dir() {
-        return directory_page(&file, base).map(LogEntry::Directory);
+        return directory_page(&file, link_prefix).map(LogEntry::Directory);
     }
     if file_type.is_file() { Ok(LogEntry::File(file)) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
-fn directory_page(directory: &File, base: &str) -> io::Result<String> {
+fn directory_page(directory: &File, link_prefix: &str) -> io::Result<String> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
         let entry = entry?;
@@ -162,7 +162,8 @@ fn directory_page(directory: &File, base: &str) -> io::Result<String> {
     for (name, slash) in names {
         let text = name.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         // Writing to a string cannot fail.
-        writeln!(page, "<a href=\"{base}{}{slash}\">{text}{slash}</a>", utf8_percent_encode(&name, ENCODE_SET)).ok();
+        writeln!(page, "<a href=\"{link_prefix}{}{slash}\">{text}{slash}</a>", utf8_percent_encode(&name, ENCODE_SET))
+            .ok();
     }
     Ok(page + "</pre>\n")
 }

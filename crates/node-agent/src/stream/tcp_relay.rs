@@ -70,13 +70,13 @@ async fn relay_or_reject(connection: Result<TcpStream, Status>, pending: Pending
 /// Relays bytes in both directions until the connection or the channel has ended.
 async fn relay(tcp: TcpStream, channel: Channel) {
     tcp.set_nodelay(true).ok();
-    let (mut read, mut write) = tcp.into_split();
+    let (mut reader, mut writer) = tcp.into_split();
     let Channel { sender, mut receiver } = channel;
     let from_connection = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_SIZE);
-            match read.read_buf(&mut buffer).await {
+            match reader.read_buf(&mut buffer).await {
                 Ok(0) => break sender.end(DATA_STREAM).map(|()| String::new()),
                 Ok(_) => {
                     if let Err(e) = sender.send(DATA_STREAM, buffer.split().freeze()).await {
@@ -92,8 +92,8 @@ async fn relay(tcp: TcpStream, channel: Channel) {
         loop {
             match receiver.recv().await {
                 Ok(Some(data)) => {
-                    let written = write.write_all(&data.bytes).await;
-                    if written.is_err() || data.end && write.shutdown().await.is_err() {
+                    let written = writer.write_all(&data.bytes).await;
+                    if written.is_err() || data.end && writer.shutdown().await.is_err() {
                         return std::future::pending().await;
                     }
                 }

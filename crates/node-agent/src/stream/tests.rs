@@ -60,7 +60,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
     let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
     let runtime: Arc<dyn crate::runtime::Runtime> = Arc::new(FakeRuntime::default());
     let stats = Arc::new(crate::node::stats::StatsProvider::new("n1", runtime.clone(), clock.clone(), "/".into()));
-    let check = NetCheck::new(NetCheckConfig {
+    let net_check = NetCheck::new(NetCheckConfig {
         node: "n1".into(),
         address: [10, 0, 0, 2].into(),
         plugin_dirs: PluginDirs { bin_dir: "/nonexistent".into(), conf_dir: "/nonexistent".into() },
@@ -78,7 +78,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
             clock,
             stats,
             content_store: None,
-            net_check: check,
+            net_check,
             ingress_metrics: Arc::default(),
             host: None,
         }),
@@ -89,20 +89,20 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
 /// Returns the server's end of a new channel, the node's end, and a queue that receives the `Opened` frame when the
 /// node accepts the channel.
 fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>) {
-    let (to_node, mut for_node) = mpsc::unbounded_channel();
-    let (to_server, mut for_server) = mpsc::unbounded_channel();
+    let (to_node, mut node_inbox) = mpsc::unbounded_channel();
+    let (to_server, mut server_inbox) = mpsc::unbounded_channel();
     let frame_sink = |queue: mpsc::UnboundedSender<(u64, FrameBody)>| -> kybern_stream::mux::FrameSink {
         Box::new(move |id, b| queue.send((id, b)).is_ok())
     };
     let (server, node) = (Link::new(frame_sink(to_node)), Link::new(frame_sink(to_server)));
     let (server_end, node_end) = (server.register(1).expect("server"), node.register(1).expect("node"));
     tokio::spawn(async move {
-        while let Some((id, body)) = for_node.recv().await {
+        while let Some((id, body)) = node_inbox.recv().await {
             node.deliver(id, body);
         }
     });
     tokio::spawn(async move {
-        while let Some((id, body)) = for_server.recv().await {
+        while let Some((id, body)) = server_inbox.recv().await {
             server.deliver(id, body);
         }
     });
@@ -110,9 +110,9 @@ fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>
     (server_end, PendingChannel { id: 1, channel: node_end, out }, responses)
 }
 
-async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
+async fn read_until(channel: &mut Channel, stream: u32, suffix: &str) {
     let mut received = Vec::new();
-    while !received.ends_with(until.as_bytes()) {
+    while !received.ends_with(suffix.as_bytes()) {
         let data = channel.receiver.recv().await.expect("recv").unwrap_or_else(|| panic!("ended after {received:?}"));
         if data.stream == stream {
             received.extend_from_slice(&data.bytes);
@@ -120,11 +120,11 @@ async fn read_until(channel: &mut Channel, stream: u32, until: &str) {
     }
 }
 
-fn logs_target(tail: i64, follow: bool) -> StreamTarget {
+fn logs_target(tail_lines: i64, follow: bool) -> StreamTarget {
     StreamTarget::Logs(pb::Logs {
         pod: "p".into(),
         container: "c".into(),
-        tail_lines: Some(tail),
+        tail_lines: Some(tail_lines),
         follow,
         stream: "All".into(),
         ..pb::Logs::default()

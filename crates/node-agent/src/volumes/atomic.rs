@@ -19,8 +19,8 @@ const NEW_DATA_LINK: &str = "..data_tmp";
 /// # Errors
 /// When a file cannot be written. The old content is then kept.
 pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) -> Result<()> {
-    let current = std::fs::read_link(dir.join(DATA_LINK)).ok().filter(|c| is_plain_name(c));
-    if current.as_ref().is_some_and(|c| has_same_files(&dir.join(c), payload)) {
+    let current_version = std::fs::read_link(dir.join(DATA_LINK)).ok().filter(|c| is_plain_name(c));
+    if current_version.as_ref().is_some_and(|c| has_same_files(&dir.join(c), payload)) {
         // The agent may have been killed after writing the files but before creating the links.
         return update_visible_links(dir, payload);
     }
@@ -34,9 +34,9 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
         return Err(e);
     }
     update_visible_links(dir, payload)?;
-    if let Some(old) = current {
-        let old = dir.join(old);
-        std::fs::remove_dir_all(&old).map_err(Error::file("remove", &old))?;
+    if let Some(old_dir) = current_version {
+        let old_dir = dir.join(old_dir);
+        std::fs::remove_dir_all(&old_dir).map_err(Error::file("remove", &old_dir))?;
     }
     Ok(())
 }
@@ -60,11 +60,11 @@ fn write_files(target: &Path, payload: &Payload, group: Option<u32>) -> Result<(
 
 /// Replaces `..data` with a link to the directory `version`.
 fn replace_data_link(dir: &Path, version: &Path) -> Result<()> {
-    let next = dir.join(NEW_DATA_LINK);
-    let _ = std::fs::remove_file(&next);
-    symlink(version, &next).map_err(Error::file("link", &next))?;
-    let data = dir.join(DATA_LINK);
-    std::fs::rename(&next, &data).map_err(Error::file("replace", &data))
+    let new_link = dir.join(NEW_DATA_LINK);
+    let _ = std::fs::remove_file(&new_link);
+    symlink(version, &new_link).map_err(Error::file("link", &new_link))?;
+    let data_link = dir.join(DATA_LINK);
+    std::fs::rename(&new_link, &data_link).map_err(Error::file("replace", &data_link))
 }
 
 /// Returns true if a link target is a single file name, and therefore cannot point outside its directory. A container
@@ -75,10 +75,10 @@ fn is_plain_name(target: &Path) -> bool {
 
 /// Returns true if the directory contains exactly these files.
 fn has_same_files(dir: &Path, payload: &Payload) -> bool {
-    let same = |(path, file): (&String, &super::payload::VolumeFile)| {
+    let has_same_content = |(path, file): (&String, &super::payload::VolumeFile)| {
         std::fs::read(dir.join(path)).is_ok_and(|content| content == file.content)
     };
-    payload.iter().all(same) && count_files(dir) == payload.len()
+    payload.iter().all(has_same_content) && count_files(dir) == payload.len()
 }
 
 fn count_files(dir: &Path) -> usize {
@@ -119,8 +119,8 @@ mod tests {
     use crate::volumes::payload::VolumeFile;
 
     fn payload(files: &[(&str, &str)]) -> Payload {
-        let file = |c: &str| VolumeFile::new(c, 0o640);
-        files.iter().map(|(n, c)| ((*n).to_owned(), file(c))).collect()
+        let file = |content: &str| VolumeFile::new(content, 0o640);
+        files.iter().map(|(name, content)| ((*name).to_owned(), file(content))).collect()
     }
 
     #[test]
@@ -130,14 +130,14 @@ mod tests {
         let read = |n: &str| std::fs::read_to_string(dir.path().join(n)).ok();
         write(dir.path(), &payload(&[("a", "1"), ("d/b", "2")]), None, at(0)).unwrap();
         assert_eq!((read("a").as_deref(), read("d/b").as_deref()), (Some("1"), Some("2")));
-        let first = std::fs::read_link(dir.path().join(DATA_LINK)).unwrap();
+        let first_version = std::fs::read_link(dir.path().join(DATA_LINK)).unwrap();
 
         write(dir.path(), &payload(&[("a", "1"), ("d/b", "2")]), None, at(5)).unwrap();
-        assert_eq!(std::fs::read_link(dir.path().join(DATA_LINK)).unwrap(), first, "nothing is rewritten");
+        assert_eq!(std::fs::read_link(dir.path().join(DATA_LINK)).unwrap(), first_version, "nothing is rewritten");
 
         write(dir.path(), &payload(&[("a", "3"), ("c", "4")]), None, at(0)).unwrap();
         assert_eq!((read("a").as_deref(), read("c").as_deref(), read("d/b")), (Some("3"), Some("4"), None));
-        assert!(!dir.path().join(first).exists());
+        assert!(!dir.path().join(first_version).exists());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 4, "..data, its target and two names");
         let mode = std::fs::metadata(dir.path().join("a")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o640);
@@ -146,8 +146,8 @@ mod tests {
     #[test]
     fn a_failed_update_leaves_no_files_behind() {
         let dir = tempfile::tempdir().unwrap();
-        let conflict = payload(&[("a", "1"), ("a/b", "2")]);
-        assert!(write(dir.path(), &conflict, None, Timestamp::UNIX_EPOCH).is_err());
+        let conflicting_files = payload(&[("a", "1"), ("a/b", "2")]);
+        assert!(write(dir.path(), &conflicting_files, None, Timestamp::UNIX_EPOCH).is_err());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
@@ -160,8 +160,8 @@ mod tests {
         write(dir.path(), &payload(&[("a", "2")]), None, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(std::fs::read_to_string(dir.path().join("a")).unwrap(), "2");
         let names = std::fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap());
-        let visible: BTreeSet<String> = names.filter(|n| !n.starts_with("..")).collect();
-        assert_eq!(visible, BTreeSet::from(["a", "directory", "file"].map(str::to_owned)));
+        let visible_names: BTreeSet<String> = names.filter(|n| !n.starts_with("..")).collect();
+        assert_eq!(visible_names, BTreeSet::from(["a", "directory", "file"].map(str::to_owned)));
     }
 
     /// Regression test for CVE-2017-1002102.

@@ -127,15 +127,15 @@ impl CsiVolumes {
     /// Keeps the volumes in the Node's status and the drivers in the CSINode up to date. `nodes` is an informer that
     /// includes this node.
     pub fn report_to_api(self: &Arc<Self>, nodes: &Arc<Informer>) {
-        let (this, source) = (self.clone(), nodes.clone());
+        let (this, informer) = (self.clone(), nodes.clone());
         supervise::spawn(&self.cancel, "csi-attachments", move || {
-            let (this, source) = (this.clone(), source.clone());
-            async move { this.attachments.run(&source).await }
+            let (this, informer) = (this.clone(), informer.clone());
+            async move { this.attachments.run(&informer).await }
         });
-        let (this, source) = (self.clone(), nodes.clone());
+        let (this, informer) = (self.clone(), nodes.clone());
         supervise::spawn(&self.cancel, "csi-node", move || {
-            let (this, source) = (this.clone(), source.clone());
-            async move { this.node_info.run(&source).await }
+            let (this, informer) = (this.clone(), informer.clone());
+            async move { this.node_info.run(&informer).await }
         });
     }
 
@@ -215,7 +215,8 @@ fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, Volum
     let mounts: HashSet<PathBuf> = mounts.unwrap_or_default().into_iter().collect();
     // Some drivers publish a block device as a device file or a link instead of a mount. Such a file survives a reboot
     // and may then refer to a different disk, so the volume does not count as mounted and is published again.
-    let is_mounted = |record: &VolumeRecord, pod: &str| mounts.contains(&paths.on_machine(&record.target_path(pod)));
+    let is_mounted =
+        |record: &VolumeRecord, pod_uid: &str| mounts.contains(&paths.on_machine(&record.target_path(pod_uid)));
     let restore = |record: VolumeRecord| (record.id.clone(), VolumeState::restore(record, is_mounted));
     records.into_iter().map(restore).collect()
 }
@@ -273,9 +274,9 @@ fn set_up_persistent(
     context: &mut VolumeContext<'_>,
     volume: &Volume,
     claim: ClaimRef<'_>,
-    (persistent, source): (&PersistentVolume, &CSIPersistentVolumeSource),
+    (persistent_volume, source): (&PersistentVolume, &CSIPersistentVolumeSource),
 ) -> Result<PathBuf> {
-    let request = VolumeRequest::persistent(context, volume, claim.name, persistent, source)?;
+    let request = VolumeRequest::persistent(context, volume, claim.name, persistent_volume, source)?;
     let can_expand = !request.read_only && context.csi.volumes.can_expand(&request.id.driver);
     let path = set_up(context, request.clone())?;
     if can_expand {
@@ -290,9 +291,9 @@ fn set_up_persistent(
 }
 
 fn set_up(context: &mut VolumeContext<'_>, request: VolumeRequest) -> Result<PathBuf> {
-    let ready = context.csi.volumes.mount(request, &context.csi.user, context.now)?;
-    if let Some(at) = ready.refresh_at {
-        context.refresh_at = Some(context.refresh_at.map_or(at, |earlier| earlier.min(at)));
+    let ready_volume = context.csi.volumes.mount(request, &context.csi.user, context.now)?;
+    if let Some(at) = ready_volume.refresh_at {
+        context.refresh_at = Some(context.refresh_at.map_or(at, |scheduled_at| scheduled_at.min(at)));
     }
-    Ok(ready.path)
+    Ok(ready_volume.path)
 }

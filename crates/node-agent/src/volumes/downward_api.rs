@@ -44,13 +44,13 @@ pub(super) fn files(
 ) -> Result<Payload> {
     let mut payload = Payload::new();
     for item in items {
-        let text = if let Some(f) = &item.field_ref {
-            fields::field_value(context.pod, context.field_context, &f.field_path)?
-        } else if let Some(r) = &item.resource_field_ref {
-            let name = r.container_name.as_deref().unwrap_or_default();
+        let text = if let Some(field_ref) = &item.field_ref {
+            fields::field_value(context.pod, context.field_context, &field_ref.field_path)?
+        } else if let Some(resource_ref) = &item.resource_field_ref {
+            let name = resource_ref.container_name.as_deref().unwrap_or_default();
             let found = context.pod.spec.as_ref().and_then(|s| spec::find(s, name));
             let (container, _) = found.ok_or_else(|| Error::Pod(format!("container {name:?} not found")))?;
-            fields::resource_value(&container, context.field_context, r)?
+            fields::resource_value(&container, context.field_context, resource_ref)?
         } else {
             continue;
         };

@@ -116,7 +116,7 @@ pub(super) fn remove(paths: &Paths, uid: &str) {
 
 /// Removes the volumes of all pods from the kubelet's directory.
 pub(crate) fn remove_all(paths: &Paths) {
-    entries(&paths.pods()).iter().for_each(|pod| remove(paths, &pod_uid(pod)));
+    entries(&paths.pods()).iter().for_each(|pod_dir| remove(paths, &pod_uid(pod_dir)));
 }
 
 /// Removes the exposed volumes of pods that no longer exist. They are left behind if a pod is removed by an older
@@ -124,15 +124,15 @@ pub(crate) fn remove_all(paths: &Paths) {
 pub(crate) fn remove_stale(paths: &Paths) {
     // If the directory belongs to another kubelet, so do the pods in it.
     if is_owned_by_kybern(paths.kubelet_dir()) {
-        let pods = entries(&paths.kubelet_dir().join("pods"));
-        let stale = pods.iter().map(|pod| pod_uid(pod)).filter(|uid| !paths.pod(uid).exists());
-        stale.for_each(|uid| remove(paths, &uid));
+        let pod_dirs = entries(&paths.kubelet_dir().join("pods"));
+        let stale_uids = pod_dirs.iter().map(|pod_dir| pod_uid(pod_dir)).filter(|uid| !paths.pod(uid).exists());
+        stale_uids.for_each(|uid| remove(paths, &uid));
     }
 }
 
 /// Returns the UID of the pod that a directory belongs to.
-fn pod_uid(pod: &Path) -> String {
-    pod.file_name().unwrap_or_default().to_string_lossy().into_owned()
+fn pod_uid(pod_dir: &Path) -> String {
+    pod_dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn mount_points_have_the_kubelets_paths() {
         let paths = Paths::new(Path::new("/d"), Path::new("/s")).with_kubelet_dir(Path::new("/k"));
-        for (field, plugin) in [
+        for (field, plugin_dir) in [
             (Some("configMap"), Some("kubernetes.io~configmap")),
             (Some("secret"), Some("kubernetes.io~secret")),
             (Some("downwardAPI"), Some("kubernetes.io~downward-api")),
@@ -159,11 +159,15 @@ mod tests {
         ] {
             let volume_type =
                 TYPES.iter().find(|volume_type| volume_type.pod_fields().first().copied() == field).unwrap();
-            let mount_point = |plugin: &str| KubeletMountPoint {
-                path: Path::new("/k/pods/u/volumes").join(plugin).join("v"),
+            let mount_point = |plugin_dir: &str| KubeletMountPoint {
+                path: Path::new("/k/pods/u/volumes").join(plugin_dir).join("v"),
                 is_remote: field == Some("nfs"),
             };
-            assert_eq!(KubeletMountPoint::new(&paths, "u", *volume_type, "v"), plugin.map(mount_point), "{field:?}");
+            assert_eq!(
+                KubeletMountPoint::new(&paths, "u", *volume_type, "v"),
+                plugin_dir.map(mount_point),
+                "{field:?}"
+            );
         }
     }
 

@@ -83,8 +83,8 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
     let mut changes = nodes.subscribe();
     while let Some(change) = changes.recv().await {
         // Only use the latest version of the Node, because older ones may request removals that are already done.
-        let queued = std::iter::once(change).chain(std::iter::from_fn(|| changes.try_recv().ok()));
-        let latest = queued.filter_map(|change| change.new).filter(|n| n.object.metadata.name == node).last();
+        let queued_changes = std::iter::once(change).chain(std::iter::from_fn(|| changes.try_recv().ok()));
+        let latest = queued_changes.filter_map(|change| change.new).filter(|n| n.object.metadata.name == node).last();
         let Some(this_node) = latest else { continue };
         let this_node: Node = match this_node.object.deserialize() {
             Ok(this_node) => this_node,
@@ -93,16 +93,16 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
                 continue;
             }
         };
-        let mut removed = Vec::new();
+        let mut removed_volumes = Vec::new();
         for volume in volumes_to_reclaim(&this_node) {
             match remove(&paths, &volume).await {
-                Ok(()) => removed.push(volume),
+                Ok(()) => removed_volumes.push(volume),
                 // The next change to the Node triggers a retry. The Node's status changes every few minutes.
                 Err(error) => tracing::warn!(volume, %error, "cannot remove a volume"),
             }
         }
-        if !removed.is_empty()
-            && let Err(error) = report_removed(&removed, &writer, &node).await
+        if !removed_volumes.is_empty()
+            && let Err(error) = report_removed(&removed_volumes, &writer, &node).await
         {
             tracing::warn!(%error, "cannot report removed volumes");
         }
@@ -134,8 +134,9 @@ fn remove_files(dir: &Path) -> Result<()> {
 /// Reports all removed volumes in one patch, because each write to the Node is sent to all its watchers.
 async fn report_removed(volumes: &[String], writer: &Writer, node: &str) -> Result<()> {
     let path = ObjectPath { resource: &Resource::new("", "v1", "nodes"), namespace: "", name: node, subresource: "" };
-    let done: BTreeMap<String, &str> = volumes.iter().map(|v| (format!("{RECLAIM_PREFIX}{v}"), "done")).collect();
-    let patch = json!({"metadata": {"annotations": done}});
+    let annotations: BTreeMap<String, &str> =
+        volumes.iter().map(|v| (format!("{RECLAIM_PREFIX}{v}"), "done")).collect();
+    let patch = json!({"metadata": {"annotations": annotations}});
     writer.patch(path, MERGE_PATCH, &patch).await.map(drop).map_err(Into::into)
 }
 
@@ -176,18 +177,25 @@ mod tests {
     fn only_the_provisioners_directories_are_created() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let provisioned = paths.storage().join("pvc-1");
-        let (v, source) = volume(&provisioned, PROVISIONER);
-        assert_eq!(resolve(&paths, &v, &source, "n1").unwrap(), provisioned);
-        assert_eq!(std::fs::metadata(&provisioned).unwrap().permissions().mode() & 0o7777, 0o777);
-        assert!(resolve(&paths, &v, &source, "n2").unwrap_err().to_string().contains("NodeAffinity check failed"));
+        let provisioned_dir = paths.storage().join("pvc-1");
+        let (persistent_volume, source) = volume(&provisioned_dir, PROVISIONER);
+        assert_eq!(resolve(&paths, &persistent_volume, &source, "n1").unwrap(), provisioned_dir);
+        assert_eq!(std::fs::metadata(&provisioned_dir).unwrap().permissions().mode() & 0o7777, 0o777);
+        assert!(
+            resolve(&paths, &persistent_volume, &source, "n2")
+                .unwrap_err()
+                .to_string()
+                .contains("NodeAffinity check failed")
+        );
 
         let elsewhere = dir.path().join("elsewhere");
-        let (v, source) = volume(&elsewhere, PROVISIONER);
-        assert!(resolve(&paths, &v, &source, "n1").unwrap_err().to_string().ends_with("does not exist"));
-        let (v, source) = volume(&elsewhere, "by-hand");
+        let (persistent_volume, source) = volume(&elsewhere, PROVISIONER);
+        assert!(
+            resolve(&paths, &persistent_volume, &source, "n1").unwrap_err().to_string().ends_with("does not exist")
+        );
+        let (persistent_volume, source) = volume(&elsewhere, "by-hand");
         std::fs::create_dir(&elsewhere).unwrap();
-        assert_eq!(resolve(&paths, &v, &source, "n1").unwrap(), elsewhere);
+        assert_eq!(resolve(&paths, &persistent_volume, &source, "n1").unwrap(), elsewhere);
     }
 
     #[test]

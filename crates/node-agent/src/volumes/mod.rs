@@ -71,7 +71,7 @@ pub async fn set_up(
     now: Timestamp,
 ) -> Result<MountedVolumes> {
     let mut context = VolumeContext { pod, field_context, lookup, tokens, csi, now, refresh_at: None };
-    let mut mounted = MountedVolumes::default();
+    let mut mounted_volumes = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
         if volume.image.is_some() {
@@ -79,16 +79,16 @@ pub async fn set_up(
             continue;
         }
         match set_up_one(&mut context, paths, volume).await {
-            Ok(path) => drop(mounted.paths.insert(volume.name.clone(), path)),
+            Ok(path) => drop(mounted_volumes.paths.insert(volume.name.clone(), path)),
             Err(e) if failure.as_ref().is_none_or(Error::is_pending) => failure = Some(volume_error(volume, e)),
             Err(_) => {}
         }
         if TYPES.iter().any(|volume_type| volume_type.is_read_only(volume)) {
-            mounted.read_only.insert(volume.name.clone());
+            mounted_volumes.read_only.insert(volume.name.clone());
         }
     }
-    mounted.refresh_at = context.refresh_at;
-    failure.map_or(Ok(mounted), Err)
+    mounted_volumes.refresh_at = context.refresh_at;
+    failure.map_or(Ok(mounted_volumes), Err)
 }
 
 async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Volume) -> Result<PathBuf> {
@@ -117,15 +117,15 @@ pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Opti
     let is_supported = |field: &str| {
         matches!(field, "name" | "image") || TYPES.iter().any(|volume_type| volume_type.pod_fields().contains(&field))
     };
-    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|v| {
-        let reason = if v.image.is_some() && !supports_image_volumes {
+    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|volume| {
+        let reason = if volume.image.is_some() && !supports_image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
-            let json = serde_json::to_value(v).ok()?;
+            let json = serde_json::to_value(volume).ok()?;
             let unsupported_field = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
             format!("no volume plugin matched: this node has none for {unsupported_field}")
         };
-        Some(Error::Volume { volume: v.name.clone(), reason })
+        Some(Error::Volume { volume: volume.name.clone(), reason })
     })
 }
 
@@ -164,9 +164,9 @@ fn remove_volumes(paths: &Paths, uid: &str) -> Result<()> {
 /// fails and has to be retried.
 fn remove_pod_dir(paths: &Paths, uid: &str) -> Result<()> {
     let dir = paths.pod(uid);
-    let mounts = [dir.join("volumes"), paths.sub_paths(uid)];
-    entries(&dir).iter().filter(|path| !mounts.contains(path)).try_for_each(|path| remove(path))?;
-    mounts.iter().chain([&dir]).try_for_each(|dir| remove_empty(dir))
+    let mount_parents = [dir.join("volumes"), paths.sub_paths(uid)];
+    entries(&dir).iter().filter(|path| !mount_parents.contains(path)).try_for_each(|path| remove(path))?;
+    mount_parents.iter().chain([&dir]).try_for_each(|dir| remove_empty(dir))
 }
 
 #[cfg(test)]
@@ -233,10 +233,10 @@ mod tests {
         std::fs::create_dir_all(&mount_point).unwrap();
         sub_path::bind(&volume, "part", &paths.sub_paths("u").join("v/c/0")).unwrap();
         sub_path::mount_bind(&volume, &mount_point).unwrap();
-        let removed = [remove(&mount_point), remove_pod_dir(&paths, "u")];
+        let results = [remove(&mount_point), remove_pod_dir(&paths, "u")];
         let is_kept = volume.join("part/f").exists();
         unmount_below(&[dir.path()]).unwrap();
-        assert!(removed.iter().all(Result::is_err) && is_kept, "{removed:?}");
+        assert!(results.iter().all(Result::is_err) && is_kept, "{results:?}");
     }
 
     #[test]

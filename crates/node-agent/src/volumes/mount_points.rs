@@ -13,9 +13,9 @@ use std::path::{Component, Path, PathBuf};
 /// When a directory cannot be created.
 pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
     let Some(spec) = &pod.spec else { return Ok(()) };
-    let declared = spec::non_ephemeral(spec).map(|(c, _)| c.volume_mounts.as_deref());
-    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|c| c.volume_mounts.as_deref());
-    for mounts in declared.chain(ephemeral).flatten() {
+    let non_ephemeral_mounts = spec::non_ephemeral(spec).map(|(c, _)| c.volume_mounts.as_deref());
+    let ephemeral_mounts = spec.ephemeral_containers.iter().flatten().map(|c| c.volume_mounts.as_deref());
+    for mounts in non_ephemeral_mounts.chain(ephemeral_mounts).flatten() {
         for path in paths_below(mounts, name) {
             sub_path::create_dir(dir, &path)?;
         }
@@ -27,23 +27,23 @@ pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
 fn paths_below(mounts: &[VolumeMount], name: &str) -> Vec<PathBuf> {
     let paths: Vec<PathBuf> = mounts.iter().map(|m| normalize(&m.mount_path)).collect();
     let volume_paths = mounts.iter().zip(&paths).filter(|(m, _)| m.name == name).map(|(_, path)| path);
-    let nested = volume_paths.flat_map(|base| paths.iter().filter_map(move |path| path.strip_prefix(base).ok()));
-    nested.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
+    let nested_paths = volume_paths.flat_map(|base| paths.iter().filter_map(move |path| path.strip_prefix(base).ok()));
+    nested_paths.filter(|path| !path.as_os_str().is_empty()).map(Path::to_owned).collect()
 }
 
 /// Resolves `.` and `..` in a container path, and makes it relative to the container's root.
 fn normalize(path: &str) -> PathBuf {
-    let mut normal = PathBuf::new();
+    let mut normalized_path = PathBuf::new();
     for part in Path::new(path).components() {
         match part {
-            Component::Normal(name) => normal.push(name),
+            Component::Normal(name) => normalized_path.push(name),
             Component::ParentDir => {
-                normal.pop();
+                normalized_path.pop();
             }
             _ => {}
         }
     }
-    normal
+    normalized_path
 }
 
 #[cfg(test)]
@@ -69,9 +69,9 @@ mod tests {
         for _ in 0..2 {
             create(&pod, "v", &volume).unwrap();
         }
-        let mut created: Vec<_> = std::fs::read_dir(&volume).unwrap().map(|e| e.unwrap().file_name()).collect();
-        created.sort();
-        assert_eq!(created, ["from", "late", "w", "y"]);
+        let mut created_dirs: Vec<_> = std::fs::read_dir(&volume).unwrap().map(|e| e.unwrap().file_name()).collect();
+        created_dirs.sort();
+        assert_eq!(created_dirs, ["from", "late", "w", "y"]);
         assert!(volume.join("from/init").is_dir());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "nothing is created outside the volume");
     }

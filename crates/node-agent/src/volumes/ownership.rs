@@ -53,15 +53,15 @@ pub(super) fn make_writable(dir: &Path, group: Option<u32>) -> Result<()> {
 }
 
 /// Applies the pod's fsGroup to the files of a persistent volume, once per pod. Nothing is changed if another pod on
-/// the node uses the volume. `pods` is the directory that contains all pod directories.
+/// the node uses the volume. `pods_dir` is the directory that contains all pod directories.
 ///
 /// Afterwards, `link` in the pod's directory points to the volume. It records that the pod uses the volume and that
 /// this step is done.
-pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, group: Option<FsGroup>) -> Result<()> {
+pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods_dir: &Path, group: Option<FsGroup>) -> Result<()> {
     if link.is_symlink() {
         return Ok(());
     }
-    if let Some(group) = group.filter(|_| !is_used(volume, pods)) {
+    if let Some(group) = group.filter(|_| !is_used(volume, pods_dir)) {
         change_group(volume, group).await;
     }
     let parent = link.parent().unwrap_or(link);
@@ -73,7 +73,7 @@ pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods: &Path, grou
 /// because not every file system supports groups.
 pub(super) async fn change_group(root: &Path, group: FsGroup) {
     let (root, stop) = (root.to_owned(), CancellationToken::new());
-    let _stop = stop.clone().drop_guard();
+    let _stop_on_drop = stop.clone().drop_guard();
     // Use a blocking thread: there may be many files, or a file server may not respond, and that must not block other
     // pods.
     let task = tokio::task::spawn_blocking(move || {
@@ -91,9 +91,9 @@ fn belongs_to_group(dir: &Path, group: u32) -> bool {
 }
 
 /// Returns true if a pod on this node uses the volume.
-fn is_used(volume: &Path, pods: &Path) -> bool {
+fn is_used(volume: &Path, pods_dir: &Path) -> bool {
     let list_dir = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let links = list_dir(pods.to_path_buf()).flat_map(|pod| list_dir(pod.join("volumes")));
+    let links = list_dir(pods_dir.to_path_buf()).flat_map(|pod| list_dir(pod.join("volumes")));
     links.filter_map(|link| std::fs::read_link(link).ok()).any(|target| target == volume)
 }
 
@@ -108,8 +108,8 @@ fn chgrp_recursive(root: &Path, group: u32, stop: &CancellationToken) -> io::Res
         if stop.is_cancelled() {
             return Ok(());
         }
-        let changed = open_entry(&root_dir, &path).and_then(|file| chgrp(&file, group).map(|()| file));
-        match changed {
+        let result = open_entry(&root_dir, &path).and_then(|file| chgrp(&file, group).map(|()| file));
+        match result {
             Ok(file) => unvisited.extend(entries(&file, &path)),
             Err(error) => log_chgrp_error(&root.join(&path), &error),
         }
@@ -152,8 +152,8 @@ fn chgrp(file: &File, group: u32) -> io::Result<()> {
     if meta.is_symlink() {
         return Ok(());
     }
-    let needed = if meta.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
-    set_permissions(proc_path(file), Permissions::from_mode((meta.mode() & 0o7777) | needed))
+    let required_mode = if meta.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
+    set_permissions(proc_path(file), Permissions::from_mode((meta.mode() & 0o7777) | required_mode))
 }
 
 #[cfg(test)]

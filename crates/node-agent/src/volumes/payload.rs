@@ -85,15 +85,15 @@ mod tests {
         let selected = project_keys(data.clone(), Some(&items), None, false, "configmap").unwrap();
         assert_eq!(selected, Payload::from([("x/y".into(), VolumeFile::new(*b"1", 0o600))]));
         assert_eq!(project_keys(data.clone(), None, None, false, "configmap").unwrap().len(), 2);
-        let missing = [KeyToPath { key: "z".into(), path: "z".into(), mode: None }];
-        assert!(project_keys(data.clone(), Some(&missing), None, false, "configmap").is_err());
-        assert!(project_keys(data, Some(&missing), None, true, "configmap").unwrap().is_empty());
+        let missing_items = [KeyToPath { key: "z".into(), path: "z".into(), mode: None }];
+        assert!(project_keys(data.clone(), Some(&missing_items), None, false, "configmap").is_err());
+        assert!(project_keys(data, Some(&missing_items), None, true, "configmap").unwrap().is_empty());
     }
 
     #[test]
     fn paths_that_escape_the_volume_are_rejected() {
-        for bad in ["", "/etc/passwd", "../x", "a/../b", "..data", "./..data", "."] {
-            assert!(clean_relative_path(bad).is_err(), "{bad}");
+        for path in ["", "/etc/passwd", "../x", "a/../b", "..data", "./..data", "."] {
+            assert!(clean_relative_path(path).is_err(), "{path}");
         }
     }
 

@@ -37,14 +37,26 @@ async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource
     let mode = source.default_mode;
     let mut payload = Payload::new();
     for projection in source.sources.iter().flatten() {
-        let files = if let Some(m) = &projection.config_map {
-            config_map::files(context, &m.name, m.items.as_deref(), mode, m.optional.unwrap_or(false))?
-        } else if let Some(s) = &projection.secret {
-            secret::files(context, &s.name, s.items.as_deref(), mode, s.optional.unwrap_or(false))?
-        } else if let Some(d) = &projection.downward_api {
-            downward_api::files(context, d.items.as_deref().unwrap_or_default(), mode)?
-        } else if let Some(t) = &projection.service_account_token {
-            token_payload(context, t, mode, dir).await?
+        let files = if let Some(config_map_source) = &projection.config_map {
+            config_map::files(
+                context,
+                &config_map_source.name,
+                config_map_source.items.as_deref(),
+                mode,
+                config_map_source.optional.unwrap_or(false),
+            )?
+        } else if let Some(secret_source) = &projection.secret {
+            secret::files(
+                context,
+                &secret_source.name,
+                secret_source.items.as_deref(),
+                mode,
+                secret_source.optional.unwrap_or(false),
+            )?
+        } else if let Some(downward_api_source) = &projection.downward_api {
+            downward_api::files(context, downward_api_source.items.as_deref().unwrap_or_default(), mode)?
+        } else if let Some(token_source) = &projection.service_account_token {
+            token_payload(context, token_source, mode, dir).await?
         } else {
             return Err(Error::Pod("this type of projection is not supported".into()));
         };
@@ -64,14 +76,15 @@ async fn token_payload(
     // If the pod has a single user or an fsGroup, make the token unreadable for everyone else.
     let is_private = owner.or(context.fs_group()).is_some();
     let mode = if is_private { 0o600 } else { mode.unwrap_or(DEFAULT_MODE) };
-    let file = |text: String| Payload::from([(path.clone(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
+    let to_payload =
+        |text: String| Payload::from([(path.clone(), VolumeFile { owner, ..VolumeFile::new(text, mode) })]);
     let last_token = std::fs::read_to_string(dir.join(&path)).ok();
     if context.lookup.is_restored(context.pod) {
         // No API server is reachable, so the pod is running from its on-disk checkpoint and no tokens can be issued.
         // Until a server is back, the pod keeps its last token, or has none after a reboot.
-        return Ok(last_token.map(file).unwrap_or_default());
+        return Ok(last_token.map(to_payload).unwrap_or_default());
     }
     let token = context.tokens.get(context.pod, projection, last_token, context.now).await?;
-    context.refresh_at = Some(context.refresh_at.map_or(token.refresh_at, |r| r.min(token.refresh_at)));
-    Ok(file(token.text))
+    context.refresh_at = Some(context.refresh_at.map_or(token.refresh_at, |at| at.min(token.refresh_at)));
+    Ok(to_payload(token.text))
 }

@@ -93,7 +93,7 @@ fn open_or_create_beneath(volume: &Path, sub_path: &Path) -> nix::Result<OwnedFd
     let root = open(volume, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
     match openat_beneath(&root, sub_path, OFlag::O_PATH) {
         Err(Errno::ENOENT) => {}
-        found => return found,
+        fd_result => return fd_result,
     }
     // A new directory gets the same permissions as the volume's root, so the same users can write to it.
     let mode = Mode::from_bits_truncate(fstat(&root)?.st_mode);
@@ -113,8 +113,8 @@ fn open_or_create_beneath(volume: &Path, sub_path: &Path) -> nix::Result<OwnedFd
 
 /// Opens a path below the directory `root`. Neither links nor `..` can lead out of that directory.
 fn openat_beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
-    let inside = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-    openat2(root, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(inside))
+    let resolve_flags = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
+    openat2(root, path, OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve_flags))
 }
 
 /// Creates the mount point: a directory if `fd` is one, and a file otherwise.
@@ -164,8 +164,8 @@ mod tests {
         symlink("..data/key", volume.join("key")).unwrap();
         symlink("/etc", volume.join("out")).unwrap();
         symlink("../sub-paths", volume.join("up")).unwrap();
-        for bad in ["out", "out/x", "../v", "/etc", "up", "up/x"] {
-            assert!(bind(&volume, bad, &mount_point).is_err(), "{bad}");
+        for escaping_path in ["out", "out/x", "../v", "/etc", "up", "up/x"] {
+            assert!(bind(&volume, escaping_path, &mount_point).is_err(), "{escaping_path}");
         }
         assert!(!Path::new("/etc/x").exists() && !root.exists());
 

@@ -100,7 +100,7 @@ impl TokenManager {
 
     /// Removes a pod's tokens.
     pub fn remove_pod(&self, uid: &str) {
-        self.tokens.lock().retain(|(u, _, _), _| u != uid);
+        self.tokens.lock().retain(|(pod_uid, _, _), _| pod_uid != uid);
     }
 
     async fn request_token(&self, pod: &Pod, (uid, audience, lifetime): &TokenKey, now: Timestamp) -> Result<Token> {
@@ -132,9 +132,9 @@ mod tests {
         // This API has no service accounts, so it issues no tokens.
         let tokens = TokenManager::new(Writer::new(Arc::new(MemoryApi::default()), "test", 0));
         let now = Timestamp::UNIX_EPOCH;
-        let get = async |audience: &str, last: Option<String>| {
+        let get = async |audience: &str, last_token: Option<String>| {
             let projection = ServiceAccountTokenProjection { audience: Some(audience.into()), ..Default::default() };
-            tokens.get(&Pod::default(), &projection, last, now).await
+            tokens.get(&Pod::default(), &projection, last_token, now).await
         };
         let token = get("a", Some("last".into())).await.unwrap();
         assert_eq!((token.text.as_str(), token.refresh_at), ("last", now + RETRY_DELAY));

@@ -20,40 +20,40 @@ pub(super) struct LogFile {
     reader: BufReader<File>,
     line: Vec<u8>,
     /// True if the file was rotated. The new file is opened once this one has been read to its end.
-    reopen: bool,
+    is_rotated: bool,
 }
 
 impl LogFile {
     /// Opens a file at its start.
     pub(super) async fn open(path: &Path) -> io::Result<Self> {
         let reader = BufReader::with_capacity(32 * 1024, File::open(path).await?);
-        Ok(Self { path: path.to_owned(), reader, line: Vec::new(), reopen: false })
+        Ok(Self { path: path.to_owned(), reader, line: Vec::new(), is_rotated: false })
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
-    /// Seeks to the start of the last `lines` lines.
+    /// Seeks to the start of the last `read_lines` lines.
     pub(super) async fn seek_to_tail(&mut self, lines: u64) -> io::Result<()> {
         let file = self.reader.get_mut();
         let mut end = file.seek(SeekFrom::End(0)).await?;
         let mut start = if lines == 0 { end } else { 0 };
-        // The final newline terminates the last line, so look for one more newline than `lines`.
+        // The final newline terminates the last line, so look for one more newline than `read_lines`.
         let mut newlines_left = lines + 1;
         let mut block = Vec::new();
         'search: while end > 0 && lines > 0 {
-            let from = end.saturating_sub(BLOCK_SIZE);
-            block.resize((end - from) as usize, 0);
-            file.seek(SeekFrom::Start(from)).await?;
+            let block_start = end.saturating_sub(BLOCK_SIZE);
+            block.resize((end - block_start) as usize, 0);
+            file.seek(SeekFrom::Start(block_start)).await?;
             file.read_exact(&mut block).await?;
             for (index, _) in block.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
                 newlines_left -= 1;
                 if newlines_left == 0 {
-                    start = from + index as u64 + 1;
+                    start = block_start + index as u64 + 1;
                     break 'search;
                 }
             }
-            end = from;
+            end = block_start;
         }
         self.reader.seek(SeekFrom::Start(start)).await.map(drop)
     }
@@ -63,9 +63,9 @@ impl LogFile {
             self.line.clear();
         }
         while !self.has_complete_line() {
-            let room = MAX_LINE_BYTES - self.line.len() as u64;
-            if (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await? == 0 {
-                if !std::mem::take(&mut self.reopen) {
+            let remaining_bytes = MAX_LINE_BYTES - self.line.len() as u64;
+            if (&mut self.reader).take(remaining_bytes).read_until(b'\n', &mut self.line).await? == 0 {
+                if !std::mem::take(&mut self.is_rotated) {
                     return Ok(None);
                 }
                 *self = Self::open(&self.path.clone()).await?;
@@ -81,7 +81,7 @@ impl LogFile {
     /// name.
     pub(super) async fn reopen_after_end(&mut self) -> io::Result<()> {
         // Until the runtime has created the new file, only the old one exists.
-        self.reopen = tokio::fs::try_exists(&self.path).await?;
+        self.is_rotated = tokio::fs::try_exists(&self.path).await?;
         Ok(())
     }
 }
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use std::io::Write;
 
-    async fn lines(file: &mut LogFile) -> String {
+    async fn read_lines(file: &mut LogFile) -> String {
         let mut all = Vec::new();
         while let Some(line) = file.next_line().await.expect("line") {
             all.extend_from_slice(line);
@@ -158,7 +158,7 @@ mod tests {
     async fn the_tail_has_the_requested_number_of_lines() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("0.log");
-        let long = "x".repeat(100_000);
+        let long_line = "x".repeat(100_000);
         let cases: [(&str, u64, &str); 7] = [
             ("a\nb\nc\n", 2, "b\nc\n"),
             ("a\nb\nc\n", 3, "a\nb\nc\n"),
@@ -169,10 +169,10 @@ mod tests {
             ("a\nLONG\nc\n", 2, "LONG\nc\n"),
         ];
         for (content, tail, expected) in cases {
-            std::fs::write(&path, content.replace("LONG", &long)).expect("write");
+            std::fs::write(&path, content.replace("LONG", &long_line)).expect("write");
             let mut file = LogFile::open(&path).await.expect("open");
             file.seek_to_tail(tail).await.expect("seek");
-            assert_eq!(lines(&mut file).await, expected.replace("LONG", &long), "{content:?} {tail}");
+            assert_eq!(read_lines(&mut file).await, expected.replace("LONG", &long_line), "{content:?} {tail}");
         }
     }
 
@@ -185,10 +185,10 @@ mod tests {
         let mut file = LogFile::open(&path).await.expect("open");
         writer.write_all(b"half").expect("write");
         assert_eq!(watch.next().await.expect("an event"), LogEvent::Written);
-        assert_eq!(lines(&mut file).await, "");
+        assert_eq!(read_lines(&mut file).await, "");
         writer.write_all(b" and half\nnext\n").expect("write");
         assert_eq!(watch.next().await.expect("an event"), LogEvent::Written);
-        assert_eq!(lines(&mut file).await, "half and half\nnext\n");
+        assert_eq!(read_lines(&mut file).await, "half and half\nnext\n");
         drop(writer);
         assert_eq!(watch.next().await.expect("an event"), LogEvent::Closed);
         std::fs::write(dir.path().join("1.log"), "another container's").expect("write");
@@ -196,6 +196,6 @@ mod tests {
         std::fs::write(&path, "new file\n").expect("write");
         assert_eq!(watch.next().await.expect("an event"), LogEvent::Replaced);
         file.reopen_after_end().await.expect("reopen");
-        assert_eq!(lines(&mut file).await, "new file\n");
+        assert_eq!(read_lines(&mut file).await, "new file\n");
     }
 }

@@ -47,10 +47,10 @@ pub(super) struct LogWriter {
     /// The requested stream, or `None` for both stdout and stderr.
     stream: Option<&'static [u8]>,
     /// The number of bytes that may still be written. None if there is no limit.
-    remaining: Option<u64>,
+    remaining_bytes: Option<u64>,
     /// True if the last line was partial and the next one continues it.
     in_partial_line: bool,
-    out: BytesMut,
+    buffer: BytesMut,
 }
 
 impl LogWriter {
@@ -61,7 +61,7 @@ impl LogWriter {
             "Stderr" => Some(b"stderr"),
             _ => None,
         };
-        Self { since, timestamps, stream, remaining: limit, in_partial_line: false, out: BytesMut::new() }
+        Self { since, timestamps, stream, remaining_bytes: limit, in_partial_line: false, buffer: BytesMut::new() }
     }
     /// Adds a line. Returns false once the byte limit is reached. Invalid lines are skipped.
     pub(super) fn write_line(&mut self, line: &[u8]) -> bool {
@@ -93,27 +93,27 @@ impl LogWriter {
     }
 
     fn write_limited(&mut self, bytes: &[u8]) {
-        let n = match &mut self.remaining {
-            Some(remaining) => {
-                let n = bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX));
-                *remaining -= n as u64;
-                n
+        let length = match &mut self.remaining_bytes {
+            Some(remaining_bytes) => {
+                let length = bytes.len().min(usize::try_from(*remaining_bytes).unwrap_or(usize::MAX));
+                *remaining_bytes -= length as u64;
+                length
             }
             None => bytes.len(),
         };
-        self.out.extend_from_slice(&bytes[..n]);
+        self.buffer.extend_from_slice(&bytes[..length]);
     }
     /// Returns true if the byte limit has been reached.
     pub(super) fn is_limit_reached(&self) -> bool {
-        self.remaining == Some(0)
+        self.remaining_bytes == Some(0)
     }
     /// Returns true if there is enough data to send.
     pub(super) fn has_full_chunk(&self) -> bool {
-        self.out.len() >= CHUNK_SIZE
+        self.buffer.len() >= CHUNK_SIZE
     }
     /// Removes and returns the buffered data.
     pub(super) fn take(&mut self) -> Bytes {
-        self.out.split().freeze()
+        self.buffer.split().freeze()
     }
 }
 
@@ -150,8 +150,8 @@ not a log line
         check("2024-05-01T10:00:01.2Z", false, "All", None, "two\nthree\n four\n\n");
         check("2024-05-01T10:00:03Z", false, "All", None, " four\n\n");
         check("2025-01-01T00:00:00Z", false, "All", None, "");
-        let stamped = "2024-05-01T10:00:02Z three\n2024-05-01T12:00:03+02:00  four\n2024-05-01T10:00:04Z \n";
-        check("2024-05-01T10:00:02Z", true, "All", None, stamped);
+        let with_timestamps = "2024-05-01T10:00:02Z three\n2024-05-01T12:00:03+02:00  four\n2024-05-01T10:00:04Z \n";
+        check("2024-05-01T10:00:02Z", true, "All", None, with_timestamps);
     }
 
     #[test]

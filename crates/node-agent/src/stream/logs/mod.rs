@@ -52,16 +52,19 @@ async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, Log
     let read_error = |e: std::io::Error| {
         Status::internal(format!("cannot read the log of container \"{}\": {e}", request.container))
     };
-    let found = find_container(handlers, request).await?;
+    let container = find_container(handlers, request).await?;
     let since = since_time(handlers, request)?;
-    let follow = request.follow && !request.previous && found.running;
-    let watch = if follow { Some(LogWatch::new(&found.log_path).map_err(read_error)?) } else { None };
-    let mut file = LogFile::open(&found.log_path).await.map_err(read_error)?;
+    let follow = request.follow && !request.previous && container.running;
+    let watch = if follow { Some(LogWatch::new(&container.log_path).map_err(read_error)?) } else { None };
+    let mut file = LogFile::open(&container.log_path).await.map_err(read_error)?;
     if let Some(lines) = request.tail_lines {
         file.seek_to_tail(u64::try_from(lines).unwrap_or(0)).await.map_err(read_error)?;
     }
     let limit = request.limit_bytes.and_then(|l| u64::try_from(l).ok());
-    Ok((Log { container: found.id, file, watch }, LogWriter::new(since, request.timestamps, &request.stream, limit)))
+    Ok((
+        Log { container: container.id, file, watch },
+        LogWriter::new(since, request.timestamps, &request.stream, limit),
+    ))
 }
 
 async fn find_container(handlers: &StreamHandlers, request: &Logs) -> Result<ContainerRef, Status> {
@@ -104,7 +107,7 @@ async fn send_log(
         }
         sender.send(0, writer.take()).await?;
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_limit_reached()) else { return Ok(()) };
-        let ended = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
+        let has_exited = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,
             Some(LogEvent::Closed) => wait_for_exit(handlers, request, &log.container).await,
             Some(LogEvent::Replaced) => {
@@ -114,7 +117,7 @@ async fn send_log(
             }
             None => !is_running(handlers, request, &log.container).await,
         };
-        if ended {
+        if has_exited {
             // Stop following, but loop once more to send the rest of the log.
             log.watch = None;
         }
@@ -123,10 +126,10 @@ async fn send_log(
 
 /// Waits for the container to exit after its log was closed. Returns false if it keeps running, which happens if the
 /// log was rotated or the program merely closed its output.
-async fn wait_for_exit(handlers: &StreamHandlers, request: &Logs, container: &str) -> bool {
+async fn wait_for_exit(handlers: &StreamHandlers, request: &Logs, container_id: &str) -> bool {
     let deadline = Instant::now() + EXIT_WAIT_TIMEOUT;
     while Instant::now() < deadline {
-        if !is_running(handlers, request, container).await {
+        if !is_running(handlers, request, container_id).await {
             return true;
         }
         tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
@@ -135,9 +138,9 @@ async fn wait_for_exit(handlers: &StreamHandlers, request: &Logs, container: &st
 }
 
 /// Returns true if the container is running, or if the runtime does not respond.
-async fn is_running(handlers: &StreamHandlers, request: &Logs, container: &str) -> bool {
+async fn is_running(handlers: &StreamHandlers, request: &Logs, container_id: &str) -> bool {
     match find_container(handlers, request).await {
-        Ok(found) => found.running && found.id == container,
+        Ok(found) => found.running && found.id == container_id,
         Err(status) => status.code >= 500,
     }
 }

@@ -38,7 +38,7 @@ impl StoredVolumes {
         [Some(&self.in_use), Some(&self.attached), self.pending_in_use.as_ref()]
             .into_iter()
             .flatten()
-            .all(|v| v.contains(volume))
+            .all(|list| list.contains(volume))
     }
 }
 
@@ -89,12 +89,12 @@ impl Attachments {
         stored.wait_for(|stored| stored.is_attached(volume)).await.map(drop).ok();
     }
 
-    /// Keeps the node's status up to date. `node` is the informer for the Node object.
-    pub(super) async fn run(&self, node: &Informer) {
-        let (mut changes, mut desired) = (node.subscribe(), self.in_use.subscribe());
+    /// Keeps the node's status up to date. `nodes` is the informer for the Node object.
+    pub(super) async fn run(&self, nodes: &Informer) {
+        let (mut changes, mut desired_in_use) = (nodes.subscribe(), self.in_use.subscribe());
         let mut backoff = MIN_BACKOFF;
         loop {
-            let volumes = desired.borrow_and_update().clone();
+            let volumes = desired_in_use.borrow_and_update().clone();
             if self.must_report(&volumes) {
                 match self.report(&volumes).await {
                     Ok(()) => backoff = MIN_BACKOFF,
@@ -107,7 +107,7 @@ impl Attachments {
                 }
             }
             tokio::select! {
-                Ok(()) = desired.changed() => {}
+                Ok(()) = desired_in_use.changed() => {}
                 change = changes.recv() => match change {
                     Some(change) => change.new.iter().for_each(|item| self.observe(&item.object)),
                     None => return,
@@ -153,11 +153,11 @@ impl Attachments {
         let in_use = volumes_in_use.unwrap_or_default();
         let new = StoredVolumes { revision, in_use, attached, pending_in_use: None };
         self.stored.send_if_modified(|current| {
-            let is_current = revision >= current.revision;
-            if is_current {
+            let is_latest = revision >= current.revision;
+            if is_latest {
                 *current = new;
             }
-            is_current
+            is_latest
         });
     }
 }
@@ -184,8 +184,8 @@ mod tests {
 
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         let attachments = Arc::new(Attachments::new("n1", writer.clone()));
-        let running = attachments.clone();
-        tokio::spawn(async move { running.run(&informer).await });
+        let background_attachments = attachments.clone();
+        tokio::spawn(async move { background_attachments.run(&informer).await });
         let in_use = || api.tree(&nodes, "", "n1").unwrap()["status"]["volumesInUse"].clone();
 
         let result = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("a")).await;
@@ -195,13 +195,13 @@ mod tests {
         assert_eq!(in_use(), json!(["a", "b"]));
         let result = tokio::time::timeout(Duration::from_secs(5), attachments.wait_until_attached("b")).await;
         assert!(result.is_err(), "it is not attached");
-        let both = json!({ "status": { "volumesAttached": [{ "name": "a" }, { "name": "b" }] } });
-        writer.patch(path("n1"), MERGE_PATCH, &both).await.unwrap();
+        let attach_both = json!({ "status": { "volumesAttached": [{ "name": "a" }, { "name": "b" }] } });
+        writer.patch(path("n1"), MERGE_PATCH, &attach_both).await.unwrap();
         attachments.wait_until_attached("b").await;
 
         // Another client has removed the list.
-        let none = json!({ "status": { "volumesInUse": null } });
-        writer.patch(path("n1"), MERGE_PATCH, &none).await.unwrap();
+        let clear_in_use = json!({ "status": { "volumesInUse": null } });
+        writer.patch(path("n1"), MERGE_PATCH, &clear_in_use).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(in_use(), json!(["a", "b"]));
         attachments.set_in_use(BTreeSet::new());

@@ -85,15 +85,15 @@ impl Driver {
         call(MOUNT_TIMEOUT, self.client.clone().node_publish_volume(request)).await.map(drop)
     }
 
-    pub(super) async fn unpublish(&self, volume: &str, target: &Path) -> Result<()> {
+    pub(super) async fn unpublish(&self, volume_handle: &str, target: &Path) -> Result<()> {
         let target_path = target.display().to_string();
-        let request = pb::NodeUnpublishVolumeRequest { volume_id: volume.into(), target_path };
+        let request = pb::NodeUnpublishVolumeRequest { volume_id: volume_handle.into(), target_path };
         ignore_not_found(call(MOUNT_TIMEOUT, self.client.clone().node_unpublish_volume(request)).await)
     }
 
-    pub(super) async fn unstage(&self, volume: &str, staging: &Path) -> Result<()> {
+    pub(super) async fn unstage(&self, volume_handle: &str, staging: &Path) -> Result<()> {
         let staging_target_path = staging.display().to_string();
-        let request = pb::NodeUnstageVolumeRequest { volume_id: volume.into(), staging_target_path };
+        let request = pb::NodeUnstageVolumeRequest { volume_id: volume_handle.into(), staging_target_path };
         ignore_not_found(call(MOUNT_TIMEOUT, self.client.clone().node_unstage_volume(request)).await)
     }
 

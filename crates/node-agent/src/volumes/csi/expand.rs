@@ -73,23 +73,24 @@ impl CsiVolumes {
 
     /// Returns true if a claim is waiting for the node expansion, or has only been expanded on another node.
     pub(super) fn needs_expansion(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> bool {
-        self.local_and_reported_size(request, claim).is_some_and(|(local, reported)| local < reported)
+        self.local_and_reported_size(request, claim)
+            .is_some_and(|(local_size, reported_size)| local_size < reported_size)
             || awaits_node_expansion(claim)
     }
 
     /// Returns the file system's size on this node and the size in the claim's status, in bytes. The local size starts
     /// out as the reported one, and can only differ for a ReadWriteMany volume.
     fn local_and_reported_size(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> Option<(i64, i64)> {
-        let reported = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
+        let reported_size = storage_bytes(claim.status.as_ref()?.capacity.as_ref())?;
         let mut volumes = self.volumes.lock();
         let Some(volume) = volumes.get_mut(&request.id).filter(|_| request.is_read_write_many()) else {
-            return Some((reported, reported));
+            return Some((reported_size, reported_size));
         };
         let is_node_expansion_required =
             claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED_ANNOTATION));
-        let local = volume.size.filter(|_| is_node_expansion_required).unwrap_or(reported);
-        volume.size = Some(local);
-        Some((local, reported))
+        let local_size = volume.size.filter(|_| is_node_expansion_required).unwrap_or(reported_size);
+        volume.size = Some(local_size);
+        Some((local_size, reported_size))
     }
 
     /// Returns the expansion that a volume needs, or `None` if its file system already has the volume's size, is
@@ -104,16 +105,26 @@ impl CsiVolumes {
         let namespace = request.pod.metadata.namespace.as_deref().unwrap_or_default();
         let claim: PersistentVolumeClaim = self.get_object("persistentvolumeclaims", namespace, claim).await?;
         let volume: PersistentVolume = self.get_object("persistentvolumes", "", &request.name).await?;
-        let desired = volume.spec.unwrap_or_default().capacity;
+        let desired_capacity = volume.spec.unwrap_or_default().capacity;
         let sizes = self.local_and_reported_size(request, &claim).filter(|_| resize_state(&claim) != INFEASIBLE);
-        let (Some(bytes), Some((local, reported))) = (storage_bytes(desired.as_ref()), sizes) else { return Ok(None) };
-        let Some(capacity) =
-            desired.and_then(|mut resources| resources.remove("storage")).filter(|_| local.min(reported) < bytes)
+        let (Some(desired_size), Some((local_size, reported_size))) = (storage_bytes(desired_capacity.as_ref()), sizes)
+        else {
+            return Ok(None);
+        };
+        let Some(capacity) = desired_capacity
+            .and_then(|mut resources| resources.remove("storage"))
+            .filter(|_| local_size.min(reported_size) < desired_size)
         else {
             return Ok(None);
         };
         let secrets = self.read_secret("NodeExpandSecretRef", request.expand_secret.as_ref()).await?;
-        Ok(Some(Expansion { claim, capacity, bytes, is_reported: reported >= bytes, secrets }))
+        Ok(Some(Expansion {
+            claim,
+            capacity,
+            bytes: desired_size,
+            is_reported: reported_size >= desired_size,
+            secrets,
+        }))
     }
 
     async fn get_object<T: DeserializeOwned>(&self, resource: &'static str, namespace: &str, name: &str) -> Result<T> {
@@ -259,8 +270,8 @@ impl CsiVolumes {
 
 /// Returns the patch for a claim's status after a successful expansion.
 fn success_status(expansion: &Expansion) -> Value {
-    let old = conditions(&expansion.claim).iter();
-    let other_conditions: Vec<_> = old.filter(|c| !RESIZE_CONDITIONS.contains(&c.type_.as_str())).collect();
+    let old_conditions = conditions(&expansion.claim).iter();
+    let other_conditions: Vec<_> = old_conditions.filter(|c| !RESIZE_CONDITIONS.contains(&c.type_.as_str())).collect();
     json!({
         "capacity": { "storage": expansion.capacity },
         "conditions": other_conditions,
@@ -273,15 +284,21 @@ fn failure_status(claim: &PersistentVolumeClaim, error: &Error, now: Timestamp) 
     let is_infeasible =
         matches!(error, Error::Plugin { code: Code::InvalidArgument | Code::OutOfRange | Code::NotFound, .. });
     let message = format!("failed to expand pvc with {error}");
-    let old = conditions(claim);
-    if !is_infeasible && old.iter().any(|c| c.type_ == NODE_RESIZE_ERROR && c.message.as_ref() == Some(&message)) {
+    let old_conditions = conditions(claim);
+    if !is_infeasible
+        && old_conditions.iter().any(|c| c.type_ == NODE_RESIZE_ERROR && c.message.as_ref() == Some(&message))
+    {
         return None;
     }
-    let new = json!({
+    let error_condition = json!({
         "type": NODE_RESIZE_ERROR, "status": "True", "lastTransitionTime": time::rfc3339(now), "message": message,
     });
-    let new_conditions: Vec<Value> =
-        old.iter().filter(|c| c.type_ != NODE_RESIZE_ERROR).map(|c| json!(c)).chain([new]).collect();
+    let new_conditions: Vec<Value> = old_conditions
+        .iter()
+        .filter(|c| c.type_ != NODE_RESIZE_ERROR)
+        .map(|c| json!(c))
+        .chain([error_condition])
+        .collect();
     let mut status = json!({ "conditions": new_conditions });
     if is_infeasible {
         status["allocatedResourceStatuses"] = json!({ "storage": INFEASIBLE });

@@ -19,23 +19,23 @@ const WATCH_PERIOD: Duration = Duration::from_secs(3600);
 impl CsiVolumes {
     /// Starts a task that unmounts a volume again if a mount appears for a removed pod. `record` must still list the
     /// pod.
-    pub(super) fn watch_for_late_mounts(self: &Arc<Self>, record: VolumeRecord, uid: String) {
+    pub(super) fn watch_for_late_mounts(self: &Arc<Self>, record: VolumeRecord, pod_uid: String) {
         let this = self.clone();
         supervise::spawn(&self.cancel, "csi-late-mounts", move || {
-            this.clone().remove_late_mounts(record.clone(), uid.clone())
+            this.clone().remove_late_mounts(record.clone(), pod_uid.clone())
         });
     }
 
-    async fn remove_late_mounts(self: Arc<Self>, record: VolumeRecord, uid: String) {
+    async fn remove_late_mounts(self: Arc<Self>, record: VolumeRecord, pod_uid: String) {
         let (id, deadline, mut backoff) = (&record.id, Instant::now() + WATCH_PERIOD, MIN_BACKOFF);
         while Instant::now() < deadline {
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
-            if !self.adopt_late_mount(&record, &uid) {
+            if !self.adopt_late_mount(&record, &pod_uid) {
                 continue;
             }
-            let saved = self.save_record(id, WriteMode::Replace).await;
-            if let Err(error) = self.unmount(id, &uid).await.and(saved) {
+            let save_result = self.save_record(id, WriteMode::Replace).await;
+            if let Err(error) = self.unmount(id, &pod_uid).await.and(save_result) {
                 tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot remove a late mount; retrying");
             }
         }
@@ -43,21 +43,21 @@ impl CsiVolumes {
 
     /// Adds a removed pod back to the volume's state if a mount has appeared, so that the normal unmount code finds it.
     /// Returns true if the volume has to be unmounted.
-    fn adopt_late_mount(&self, record: &VolumeRecord, uid: &str) -> bool {
+    fn adopt_late_mount(&self, record: &VolumeRecord, pod_uid: &str) -> bool {
         let is_mounted = |path: PathBuf| is_mount_point(&self.paths.on_machine(&path)).unwrap_or_default();
-        let (is_published, is_staged) = (is_mounted(record.target_path(uid)), is_mounted(record.staging_path()));
+        let (is_published, is_staged) = (is_mounted(record.target_path(pod_uid)), is_mounted(record.staging_path()));
         let mut volumes = self.volumes.lock();
         let is_leftover = match volumes.get(&record.id) {
             // A tracked volume gets unstaged anyway, so only the pod's mount matters. That mount may be in use again,
             // because a static pod that reappears keeps its UID.
-            Some(volume) => volume.mounts.get(uid).map_or(is_published, |mount| mount.cancel.is_cancelled()),
+            Some(volume) => volume.mounts.get(pod_uid).map_or(is_published, |mount| mount.cancel.is_cancelled()),
             None => is_published || is_staged,
         };
         if is_leftover {
             let state_without_pods =
                 || VolumeState::restore(VolumeRecord { pods: BTreeMap::new(), ..record.clone() }, |_, _| false);
-            let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
-            volumes.entry(record.id.clone()).or_insert_with(state_without_pods).add_removed_pod(uid, name);
+            let name = record.pods.get(pod_uid).map_or(&record.name, |pod| &pod.name);
+            volumes.entry(record.id.clone()).or_insert_with(state_without_pods).add_removed_pod(pod_uid, name);
         }
         is_leftover
     }

@@ -223,8 +223,8 @@ impl CsiVolumes {
         let record = {
             let volumes = self.volumes.lock();
             let Some(volume) = volumes.get(&request.id) else { return Ok(()) };
-            let (old, new) = (&volume.record.attachment, &context.attachment_uid);
-            let is_replaced = !old.is_empty() && !new.is_empty() && old != new;
+            let (old_uid, new_uid) = (&volume.record.attachment, &context.attachment_uid);
+            let is_replaced = !old_uid.is_empty() && !new_uid.is_empty() && old_uid != new_uid;
             if !is_replaced || volume.staging == Staging::None || !context.driver.stages(&volume.record) {
                 return Ok(());
             }
@@ -289,14 +289,14 @@ impl CsiVolumes {
 
     /// Mounts the volume for the pod. If it is already mounted, the driver updates its content.
     async fn publish(&self, request: &VolumeRequest, context: &MountContext) -> Result<()> {
-        let (uid, driver) = (request.pod_uid(), &context.driver);
+        let (pod_uid, driver) = (request.pod_uid(), &context.driver);
         let Some(record) = self.record(&request.id) else { return Ok(()) };
-        record.create_target_dir(&self.paths, &self.node, uid)?;
+        record.create_target_dir(&self.paths, &self.node, pod_uid)?;
         let publish_request = pb::NodePublishVolumeRequest {
             volume_id: request.id.handle.clone(),
             publish_context: context.publish_context.clone(),
             staging_target_path: driver.staging_path(&record),
-            target_path: record.target_path(uid).display().to_string(),
+            target_path: record.target_path(pod_uid).display().to_string(),
             volume_capability: Some(request.capability(driver)),
             readonly: request.read_only,
             secrets: context.parameters.secrets.clone(),
@@ -309,7 +309,7 @@ impl CsiVolumes {
             self.set_staging(&request.id, Staging::Unknown);
             return Err(error);
         }
-        if request.block { record.link_device(&self.paths, uid) } else { Ok(()) }
+        if request.block { record.link_device(&self.paths, pod_uid) } else { Ok(()) }
     }
 
     /// Applies the pod's fsGroup to the files, unless the driver does that itself or its `fsGroupPolicy` rules it out.

@@ -83,8 +83,8 @@ impl NodeInfoWriter {
             return Ok(());
         }
         let nodes = Resource::new("", "v1", "nodes");
-        let stored = self.writer.transport().get(&nodes, "", &self.node);
-        let Ok(Ok(node)) = tokio::time::timeout(TOPOLOGY_CHECK_TIMEOUT, stored).await else { return Ok(()) };
+        let get_node = self.writer.transport().get(&nodes, "", &self.node);
+        let Ok(Ok(node)) = tokio::time::timeout(TOPOLOGY_CHECK_TIMEOUT, get_node).await else { return Ok(()) };
         for (key, value) in &info.topology {
             if let Some(label) = node.metadata.label(key).filter(|label| label != value) {
                 return Err(Error::Pod(format!(
@@ -96,9 +96,9 @@ impl NodeInfoWriter {
         Ok(())
     }
 
-    /// Creates the node's CSINode, and writes all changes to it. `node` is the informer for the Node object.
-    pub(super) async fn run(&self, node: &Informer) {
-        self.ensure_csi_node(node).await;
+    /// Creates the node's CSINode, and writes all changes to it. `node_informer` is the informer for the Node object.
+    pub(super) async fn run(&self, node_informer: &Informer) {
+        self.ensure_csi_node(node_informer).await;
         let mut backoff = MIN_BACKOFF;
         loop {
             let changes = self.changes.lock().clone();
@@ -111,7 +111,7 @@ impl NodeInfoWriter {
                 // Write each driver separately: the API may reject one, for example for an invalid ID, and that must
                 // not block the others.
                 let change = BTreeMap::from([(driver.clone(), change)]);
-                match self.write(&change, node).await {
+                match self.write(&change, node_informer).await {
                     Ok(()) => self.changes.lock().retain(|name, latest| change.get(name) != Some(latest)),
                     Err(error) => {
                         tracing::warn!(driver, %error, "cannot update a driver in the CSINode; retrying");
@@ -131,62 +131,64 @@ impl NodeInfoWriter {
     }
 
     /// Creates the CSINode as soon as the node is registered, even if it has no drivers. Retries until it succeeds.
-    async fn ensure_csi_node(&self, node: &Informer) {
+    async fn ensure_csi_node(&self, node_informer: &Informer) {
         let mut backoff = MIN_BACKOFF;
-        while let Err(error) = self.write(&BTreeMap::new(), node).await {
+        while let Err(error) = self.write(&BTreeMap::new(), node_informer).await {
             tracing::warn!(%error, "cannot create this node's CSINode; retrying");
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    fn key(&self) -> NamespacedName {
+    fn node_key(&self) -> NamespacedName {
         NamespacedName::new("", self.node.as_str())
     }
 
-    async fn write(&self, changes: &BTreeMap<String, Option<DriverInfo>>, node: &Informer) -> Result<()> {
-        node.wait_until(|nodes| nodes.get(&self.key()).is_some()).await;
-        let uid = node.get(&self.key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default();
-        let stored = self.stored_drivers(&uid).await?;
-        let (retained, drivers) = merge(stored.as_deref().unwrap_or_default(), changes);
+    async fn write(&self, changes: &BTreeMap<String, Option<DriverInfo>>, node_informer: &Informer) -> Result<()> {
+        node_informer.wait_until(|nodes| nodes.get(&self.node_key()).is_some()).await;
+        let node_uid =
+            node_informer.get(&self.node_key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default();
+        let stored_drivers = self.stored_drivers(&node_uid).await?;
+        let (retained_drivers, drivers) = merge(stored_drivers.as_deref().unwrap_or_default(), changes);
         if !changes.is_empty() {
             // A topology label must exist before the scheduler sees its key in the CSINode.
             self.patch_node(changes, &drivers).await?;
         }
-        match stored {
-            None => self.create(&uid, &drivers).await,
-            Some(stored) => {
+        match stored_drivers {
+            None => self.create(&node_uid, &drivers).await,
+            Some(stored_drivers) => {
                 // An entry is immutable, except for its volume limit, so a changed entry is removed first.
-                let written = if retained.len() < stored.len() {
-                    self.patch(&retained).await?;
-                    retained
+                let current_drivers = if retained_drivers.len() < stored_drivers.len() {
+                    self.patch(&retained_drivers).await?;
+                    retained_drivers
                 } else {
-                    stored
+                    stored_drivers
                 };
-                if written == drivers { Ok(()) } else { self.patch(&drivers).await }
+                if current_drivers == drivers { Ok(()) } else { self.patch(&drivers).await }
             }
         }
     }
 
     /// Returns the drivers in the node's CSINode, or `None` if there is no such object. A CSINode that belongs to an
     /// earlier node with the same name is deleted.
-    async fn stored_drivers(&self, uid: &str) -> Result<Option<Vec<CSINodeDriver>>> {
+    async fn stored_drivers(&self, node_uid: &str) -> Result<Option<Vec<CSINodeDriver>>> {
         let resource = csi_nodes();
         let object = match self.writer.transport().get(&resource, "", &self.node).await {
             Err(e) if e.reason == Reason::NotFound => return Ok(None),
             object => object?,
         };
-        if object.metadata.owner_references.iter().any(|owner| owner.uid == uid) {
-            let node: CSINode = object.deserialize().map_err(|source| Error::Decode { target: "CSINode", source })?;
-            return Ok(Some(node.spec.drivers));
+        if object.metadata.owner_references.iter().any(|owner| owner.uid == node_uid) {
+            let csi_node: CSINode =
+                object.deserialize().map_err(|source| Error::Decode { target: "CSINode", source })?;
+            return Ok(Some(csi_node.spec.drivers));
         }
         let options = DeleteOptions { uid: Some(object.metadata.uid.to_string()), ..DeleteOptions::default() };
         self.writer.delete(cluster_scoped_path(&resource, &self.node), &options).await?;
         Ok(None)
     }
 
-    async fn create(&self, uid: &str, drivers: &[CSINodeDriver]) -> Result<()> {
-        let owner = json!([{ "apiVersion": "v1", "kind": "Node", "name": self.node, "uid": uid }]);
+    async fn create(&self, node_uid: &str, drivers: &[CSINodeDriver]) -> Result<()> {
+        let owner = json!([{ "apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node_uid }]);
         let object = json!({
             "kind": "CSINode", "apiVersion": "storage.k8s.io/v1",
             "metadata": { "name": self.node, "ownerReferences": owner }, "spec": { "drivers": drivers },
@@ -294,23 +296,23 @@ mod tests {
         let nodes = Resource::new("", "v1", "nodes");
         let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
         writer.create(path, &json!({ "metadata": { "name": "n1" } })).await.unwrap();
-        let uid = api.tree(&nodes, "", "n1").unwrap()["metadata"]["uid"].clone();
+        let node_uid = api.tree(&nodes, "", "n1").unwrap()["metadata"]["uid"].clone();
         let informer = Informer::start(transport, nodes.clone(), Selection::default(), None, CancellationToken::new());
         informer.wait_for_sync().await;
 
         let node_info = Arc::new(NodeInfoWriter::new("n1", writer));
-        let (running, source) = (node_info.clone(), informer.clone());
-        tokio::spawn(async move { running.run(&source).await });
-        let stored = async || {
+        let (background_writer, node_informer) = (node_info.clone(), informer.clone());
+        tokio::spawn(async move { background_writer.run(&node_informer).await });
+        let read_back = async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let node = api.tree(&nodes, "", "n1").unwrap()["metadata"].clone();
             (api.tree(&csi_nodes(), "", "n1").unwrap(), node["labels"].clone(), node["annotations"].clone())
         };
-        let (object, _, annotations) = stored().await;
+        let (object, _, annotations) = read_back().await;
         assert_eq!((&object["spec"]["drivers"], annotations), (&json!([]), Value::Null), "the node has no drivers yet");
         node_info.change("d", Some(info("d", "id-1", 8, "z1")));
-        let (object, labels, annotations) = stored().await;
-        assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], uid);
+        let (object, labels, annotations) = read_back().await;
+        assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], node_uid);
         let (keys, limit) = (json!(["example.com/zone"]), json!({ "count": 8 }));
         let entry = json!({ "name": "d", "nodeID": "id-1", "topologyKeys": keys, "allocatable": limit });
         assert_eq!(object["spec"]["drivers"], json!([entry]));
@@ -326,7 +328,7 @@ mod tests {
 
         node_info.change("d", None);
         node_info.change("e", Some(info("e", "id-2", 0, "")));
-        let (object, labels, annotations) = stored().await;
+        let (object, labels, annotations) = read_back().await;
         assert_eq!(object["spec"]["drivers"], json!([{ "name": "e", "nodeID": "id-2" }]));
         assert_eq!(labels["example.com/zone"], "z1", "labels are kept");
         assert_eq!(annotations[NODE_ID_ANNOTATION], r#"{"e":"id-2"}"#);

@@ -30,8 +30,8 @@ impl CsiVolumes {
             parameters.volume_context.extend(pod_info(request));
         }
         if let Some(tokens) = self.pod_tokens(request, spec).await? {
-            let is_secret = spec.service_account_token_in_secrets == Some(true);
-            let destination = if is_secret { &mut parameters.secrets } else { &mut parameters.volume_context };
+            let goes_in_secrets = spec.service_account_token_in_secrets == Some(true);
+            let destination = if goes_in_secrets { &mut parameters.secrets } else { &mut parameters.volume_context };
             destination.insert(TOKENS_KEY.into(), tokens);
         }
         Ok(parameters)

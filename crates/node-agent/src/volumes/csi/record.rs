@@ -344,17 +344,17 @@ pub(super) mod tests {
 
     /// Returns the files and directories that volumes have left in the plugin directory.
     pub(in crate::volumes::csi) fn leftovers(paths: &Paths) -> Vec<String> {
-        let (top, mut found) = (paths.on_machine(&plugin_dir()), Vec::new());
-        let mut unvisited = vec![top.clone()];
+        let (root, mut names) = (paths.on_machine(&plugin_dir()), Vec::new());
+        let mut unvisited = vec![root.clone()];
         while let Some(dir) = unvisited.pop() {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
-                found.push(entry.strip_prefix(&top).unwrap().display().to_string());
+                names.push(entry.strip_prefix(&root).unwrap().display().to_string());
                 unvisited.extend(entry.is_dir().then_some(entry));
             }
         }
-        let shared = ["d.example.com", "volumeDevices", "volumeDevices/publish", "volumeDevices/staging"];
-        found.retain(|name| !shared.contains(&name.as_str()));
-        found
+        let shared_dirs = ["d.example.com", "volumeDevices", "volumeDevices/publish", "volumeDevices/staging"];
+        names.retain(|name| !shared_dirs.contains(&name.as_str()));
+        names
     }
 
     fn record(block: bool) -> VolumeRecord {
@@ -435,9 +435,9 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = RecordStore::new(&Paths::new(dir.path(), dir.path()));
         let file = store.file(&record(false).id);
-        for (block, tail) in [(false, "\0\0\0"), (true, "\n{\"id\":"), (false, "")] {
+        for (block, garbage) in [(false, "\0\0\0"), (true, "\n{\"id\":"), (false, "")] {
             store.append_and_sync(&record(block)).unwrap();
-            OpenOptions::new().append(true).open(&file).unwrap().write_all(tail.as_bytes()).unwrap();
+            OpenOptions::new().append(true).open(&file).unwrap().write_all(garbage.as_bytes()).unwrap();
             assert_eq!(store.load(), [record(block)]);
         }
         (0..1000).for_each(|_| store.append(&record(true)).unwrap());

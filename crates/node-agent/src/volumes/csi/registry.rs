@@ -16,7 +16,7 @@ use tracing::Instrument;
 
 /// The shortest interval between `NodeGetInfo` calls. The API enforces the same minimum for
 /// `nodeAllocatableUpdatePeriodSeconds`.
-const MIN_PERIOD_SECONDS: u64 = 10;
+const MIN_UPDATE_PERIOD_SECONDS: u64 = 10;
 
 /// A registered driver.
 pub(super) struct RegisteredDriver {
@@ -24,7 +24,7 @@ pub(super) struct RegisteredDriver {
     /// The driver's registration socket.
     socket: PathBuf,
     /// The task that keeps the node's volume limit up to date.
-    _refresh: AbortOnDropHandle<()>,
+    _refresh_task: AbortOnDropHandle<()>,
 }
 
 /// Registers CSI drivers.
@@ -57,7 +57,7 @@ impl PluginHandler for CsiDriverHandler {
         let span = tracing::error_span!("driver", name = %plugin.name);
         let refresh = tokio::spawn(restart_on_panic("csi-node-info", start_refresh).instrument(span));
         let registered =
-            RegisteredDriver { driver, socket: plugin.socket.clone(), _refresh: AbortOnDropHandle::new(refresh) };
+            RegisteredDriver { driver, socket: plugin.socket.clone(), _refresh_task: AbortOnDropHandle::new(refresh) };
         volumes.drivers.send_modify(|drivers| drop(drivers.insert(plugin.name.clone(), registered)));
         Ok(())
     }
@@ -85,7 +85,7 @@ fn check_versions(plugin: &Plugin) -> Result<()> {
 
 /// Periodically refreshes a driver's volume limit, at the interval that its CSIDriver object sets in
 /// `nodeAllocatableUpdatePeriodSeconds`. Stays idle while that field is not set.
-async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: DriverInfo) {
+async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current_info: DriverInfo) {
     let cancel = volumes.cancel.clone();
     let refresh = async {
         loop {
@@ -93,9 +93,9 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
             tokio::time::sleep(period).await;
             let response = driver.node_info().await.and_then(|response| DriverInfo::new(&driver.name, response));
             match response {
-                Ok(info) if info != current => {
+                Ok(info) if info != current_info => {
                     volumes.node_info.change(&driver.name, Some(info.clone()));
-                    current = info;
+                    current_info = info;
                 }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(driver = driver.name, %error, "cannot refresh a driver's volume limit"),
@@ -107,15 +107,15 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current: Dri
 
 /// Waits until a driver's CSIDriver object has an update period, and returns it.
 async fn wait_for_update_period(volumes: &Arc<CsiVolumes>, driver: &str) -> Duration {
-    let (drivers, key) = (volumes.driver_objects(), NamespacedName::new("", driver));
+    let (informer, key) = (volumes.driver_objects(), NamespacedName::new("", driver));
     let period = |store: &Store| {
         let object: CSIDriver = store.get(&key)?.object.deserialize().ok()?;
         u64::try_from(object.spec.node_allocatable_update_period_seconds?).ok()
     };
     loop {
-        drivers.wait_until(|store| period(store).is_some()).await;
-        if let Some(seconds) = period(&drivers.store()) {
-            return Duration::from_secs(seconds.max(MIN_PERIOD_SECONDS));
+        informer.wait_until(|store| period(store).is_some()).await;
+        if let Some(seconds) = period(&informer.store()) {
+            return Duration::from_secs(seconds.max(MIN_UPDATE_PERIOD_SECONDS));
         }
     }
 }

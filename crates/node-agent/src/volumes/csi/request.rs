@@ -121,16 +121,16 @@ impl VolumeRequest {
         context: &VolumeContext<'_>,
         volume: &Volume,
         claim: &str,
-        persistent: &PersistentVolume,
+        persistent_volume: &PersistentVolume,
         source: &CSIPersistentVolumeSource,
     ) -> Result<Self> {
-        let spec = persistent.spec.clone().unwrap_or_default();
+        let spec = persistent_volume.spec.clone().unwrap_or_default();
         let block = spec.volume_mode.as_deref() == Some("Block");
         check_driver_name(&source.driver)?;
         check_volume_mode(context.pod, &volume.name, block)?;
         Ok(Self {
             id: VolumeId { driver: source.driver.clone(), handle: source.volume_handle.clone() },
-            name: persistent.metadata.name.clone().unwrap_or_default(),
+            name: persistent_volume.metadata.name.clone().unwrap_or_default(),
             pod_volume: volume.name.clone(),
             claim: Some(claim.to_owned()),
             block,
@@ -182,9 +182,9 @@ impl VolumeRequest {
     }
 
     /// Checks that the driver's CSIDriver object allows this kind of volume: inline or persistent.
-    pub(super) fn check_lifecycle_mode(&self, driver: Option<&CSIDriverSpec>) -> Result<()> {
+    pub(super) fn check_lifecycle_mode(&self, driver_spec: Option<&CSIDriverSpec>) -> Result<()> {
         let (name, mode) = (&self.id.driver, if self.is_ephemeral() { "Ephemeral" } else { "Persistent" });
-        let Some(spec) = driver else {
+        let Some(spec) = driver_spec else {
             let message = format!("volume mode {mode:?} not supported by driver {name} (no CSIDriver object)");
             return if self.is_ephemeral() { Err(Error::Pod(message)) } else { Ok(()) };
         };
@@ -248,10 +248,10 @@ fn check_driver_name(name: &str) -> Result<()> {
 
 /// Checks that containers list a block volume in `volumeDevices`, and a file system volume in `volumeMounts`.
 fn check_volume_mode(pod: &Pod, name: &str, block: bool) -> Result<()> {
-    let containers = pod.spec.iter().flat_map(spec::non_ephemeral).map(|(c, _)| c);
-    for c in containers {
-        let is_mounted = c.volume_mounts.iter().flatten().any(|m| m.name == name);
-        let is_device = c.volume_devices.iter().flatten().any(|d| d.name == name);
+    let containers = pod.spec.iter().flat_map(spec::non_ephemeral).map(|(container, _)| container);
+    for container in containers {
+        let is_mounted = container.volume_mounts.iter().flatten().any(|m| m.name == name);
+        let is_device = container.volume_devices.iter().flatten().any(|d| d.name == name);
         let mismatch = match block {
             true if is_mounted => "Block, but is specified in volumeMounts",
             false if is_device => "Filesystem, but is specified in volumeDevices",

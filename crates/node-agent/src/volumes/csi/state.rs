@@ -145,15 +145,15 @@ impl VolumeState {
 
     /// Restores the state of a volume from its record. `is_mounted` returns true if a pod's mount still exists.
     pub(super) fn restore(record: VolumeRecord, is_mounted: impl Fn(&VolumeRecord, &str) -> bool) -> Self {
-        let restore = |(pod, pod_record): (&String, &PodRecord)| {
-            let is_ready = pod_record.ready && is_mounted(&record, pod);
+        let restore = |(pod_uid, pod_record): (&String, &PodRecord)| {
+            let is_ready = pod_record.ready && is_mounted(&record, pod_uid);
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
             let mut mount = PodMount::new(status, true);
             mount.may_mount_late = !pod_record.ready;
             // The record stores neither the time of the last call nor whether the driver requires republishing, so make
             // the republish check due immediately.
             mount.republish_at = is_ready.then_some(Timestamp::UNIX_EPOCH);
-            (pod.clone(), mount)
+            (pod_uid.clone(), mount)
         };
         let mounts = record.pods.iter().map(restore).collect();
         Self::with_record(record, Staging::Unknown, mounts)
@@ -171,7 +171,7 @@ impl VolumeState {
         if self.record.block != request.block {
             return Err(Error::Pod("the volume is in use with another volumeMode".into()));
         }
-        let is_shared = self.mounts.keys().any(|pod| pod != request.pod_uid());
+        let is_shared = self.mounts.keys().any(|pod_uid| pod_uid != request.pod_uid());
         if is_shared && request.is_read_write_once_pod() {
             let message = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
             return Err(Error::Pod(message.into()));
@@ -181,10 +181,10 @@ impl VolumeState {
 
     /// Returns the mount for a pod, and adds it if it is new.
     pub(super) fn mount_for(&mut self, request: &VolumeRequest, user: &VolumeUser) -> &mut PodMount {
-        let pod = request.pod_uid();
+        let pod_uid = request.pod_uid();
         let new_record = || PodRecord { name: request.name.clone(), ready: false };
-        self.record.pods.entry(pod.to_owned()).or_insert_with(new_record);
-        let mount = self.mounts.entry(pod.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, false));
+        self.record.pods.entry(pod_uid.to_owned()).or_insert_with(new_record);
+        let mount = self.mounts.entry(pod_uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, false));
         if mount.cancel.is_cancelled() {
             // The pod was being removed, but is back: a static pod keeps its UID when it reappears.
             *mount = PodMount::new(MountStatus::Idle, true);

@@ -92,8 +92,8 @@ impl CsiVolumes {
 
     async fn usage(&self) -> Arc<Vec<VolumeUsage>> {
         let mut cached = self.stats.0.lock().await;
-        if let Some((at, volumes)) = &*cached
-            && at.elapsed() < MAX_AGE
+        if let Some((fetched_at, volumes)) = &*cached
+            && fetched_at.elapsed() < MAX_AGE
         {
             return volumes.clone();
         }
@@ -152,8 +152,8 @@ impl CsiVolumes {
             let mut volumes = self.volumes.lock();
             let mount = volumes.get_mut(&query.id).and_then(|volume| volume.mounts.get_mut(&pod.uid));
             mount.is_some_and(|mount| {
-                let last = std::mem::replace(&mut mount.problem, problem.map(str::to_owned));
-                last.as_deref() != problem
+                let last_problem = std::mem::replace(&mut mount.problem, problem.map(str::to_owned));
+                last_problem.as_deref() != problem
             })
         };
         if let Some(problem) = problem.filter(|_| is_new) {
@@ -185,7 +185,7 @@ fn metrics(volumes: &[VolumeUsage]) -> String {
     let claims: BTreeMap<(&str, &str), &VolumeUsage> =
         volumes.iter().filter_map(|v| Some(((v.namespace.as_str(), v.claim.as_deref()?), v))).collect();
     let mut text = String::new();
-    for (name, help, value) in METRICS {
+    for (name, help, get_value) in METRICS {
         let samples = claims.iter().filter_map(|((namespace, claim), volume)| {
             let labels = format!("{{namespace=\"{namespace}\",persistentvolumeclaim=\"{claim}\"}}");
             Some((labels, value(volume)?.to_string()))
@@ -213,13 +213,14 @@ mod tests {
             ..VolumeUsage::default()
         };
         let text = metrics(&[usage("a", Some("data")), usage("b", Some("data")), usage("a", None)]);
-        let rows: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        let row = |name: &str, value: i64| {
+        let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let sample = |name: &str, value: i64| {
             format!("kubelet_volume_stats_{name}{{namespace=\"ns\",persistentvolumeclaim=\"data\"}} {value}")
         };
-        let expected = [("capacity_bytes", 100), ("available_bytes", 60), ("used_bytes", 40)].map(|(n, v)| row(n, v));
-        assert_eq!(rows[..3], expected);
-        assert_eq!(rows[3..], [row("health_status_abnormal", 1)]);
+        let expected =
+            [("capacity_bytes", 100), ("available_bytes", 60), ("used_bytes", 40)].map(|(n, v)| sample(n, v));
+        assert_eq!(samples[..3], expected);
+        assert_eq!(samples[3..], [sample("health_status_abnormal", 1)]);
         assert_eq!(metrics(&[]), "");
     }
 

@@ -82,8 +82,8 @@ struct TestNode {
     nodes: Arc<Informer>,
     references: ReferenceManager,
     notify: Arc<Notify>,
-    _agent: DropGuard,
-    _serving: AbortOnDropHandle<()>,
+    _agent_guard: DropGuard,
+    _driver_task: AbortOnDropHandle<()>,
     dir: TempDir,
 }
 
@@ -113,21 +113,21 @@ impl TestNode {
         }
         let transport: Arc<dyn Transport> = Arc::new(TestApi(api.clone()));
         let writer = Writer::new(transport.clone(), "test", 0);
-        let fake = FakeDriver::new(paths.clone());
-        let serving = fake.serve(&dir.path().join("driver.sock"));
-        let (csi, nodes, agent) = start_agent(&paths, &writer);
+        let driver = FakeDriver::new(paths.clone());
+        let driver_task = driver.serve(&dir.path().join("driver.sock"));
+        let (csi, nodes, agent_guard) = start_agent(&paths, &writer);
         let references = ReferenceManager::new(transport, None, CancellationToken::new());
         let node = Self {
             api,
             writer,
             paths,
-            driver: fake,
+            driver,
             csi,
             nodes,
             references,
             notify: Arc::default(),
-            _agent: agent,
-            _serving: serving,
+            _agent_guard: agent_guard,
+            _driver_task: driver_task,
             dir,
         };
         node.create("nodes", "", json!({ "metadata": { "name": "n1" } })).await;
@@ -137,7 +137,7 @@ impl TestNode {
 
     /// Replaces the agent, as after a crash.
     fn restart(&mut self) {
-        (self.csi, self.nodes, self._agent) = start_agent(&self.paths, &self.writer);
+        (self.csi, self.nodes, self._agent_guard) = start_agent(&self.paths, &self.writer);
     }
 
     fn plugin(&self) -> Plugin {
@@ -183,8 +183,8 @@ impl TestNode {
         let involved_object = InvolvedObject { namespace: "ns".into(), uid, ..InvolvedObject::default() };
         let user = VolumeUser { notify: self.notify.clone(), events: EventRecorder::disabled(), involved_object };
         let csi = PodCsi { volumes: self.csi.clone(), user };
-        let mounted = crate::volumes::set_up(&self.paths, pod, &fields, &self.references, &tokens, &csi, now).await?;
-        Ok(mounted.paths["data"].clone())
+        let volumes = crate::volumes::set_up(&self.paths, pod, &fields, &self.references, &tokens, &csi, now).await?;
+        Ok(volumes.paths["data"].clone())
     }
 
     /// Retries setting up a pod's volume until `is_final` accepts the result.
@@ -220,8 +220,8 @@ impl TestNode {
     /// Waits until the Node object satisfies a condition.
     async fn wait_for_node(&self, condition: impl Fn(&Value) -> bool) {
         let satisfies = |item: &kybern_client::store::Item| condition(&item.object.tree().unwrap());
-        let reached = self.nodes.wait_until(|nodes| nodes.iter().any(satisfies));
-        tokio::time::timeout(Duration::from_secs(30), reached).await.unwrap();
+        let waiting = self.nodes.wait_until(|nodes| nodes.iter().any(satisfies));
+        tokio::time::timeout(Duration::from_secs(30), waiting).await.unwrap();
     }
 
     /// Attaches a volume once the node reports it as in use, as the control plane does.
@@ -511,8 +511,8 @@ async fn file_systems_grow_with_their_volumes() {
 
     // The volume grows while the pod uses it.
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "capacity": { "storage": "3Gi" } } })).await;
-    let waiting = json!({ "status": { "allocatedResourceStatuses": { "storage": "NodeResizePending" } } });
-    node.patch("persistentvolumeclaims", "ns", "v", waiting).await;
+    let resize_pending = json!({ "status": { "allocatedResourceStatuses": { "storage": "NodeResizePending" } } });
+    node.patch("persistentvolumeclaims", "ns", "v", resize_pending).await;
     node.set_up_until(&pod, |_| capacity() == "3Gi").await.unwrap();
     assert_eq!(node.driver.wait_for_calls(4).await[3], "expand v");
 }

@@ -23,24 +23,24 @@ impl CsiVolumes {
     ///
     /// # Errors
     /// When a driver fails or is not registered. The other volumes are still unmounted.
-    pub async fn unmount_pod(self: &Arc<Self>, uid: &str) -> Result<()> {
-        let volumes = self.cancel_mounts(uid);
+    pub async fn unmount_pod(self: &Arc<Self>, pod_uid: &str) -> Result<()> {
+        let volumes = self.cancel_mounts(pod_uid);
         if !volumes.is_empty() {
             // Remove the subpath mounts first. They keep the file systems in use, so the latest writes would otherwise
             // not be flushed before the volume is detached.
-            sub_path::remove_binds(&self.paths.sub_paths(uid))?;
+            sub_path::remove_binds(&self.paths.sub_paths(pod_uid))?;
         }
-        let results = join_all(volumes.iter().map(|id| self.unmount(id, uid))).await;
-        self.tokens.remove_pod(uid);
+        let results = join_all(volumes.iter().map(|id| self.unmount(id, pod_uid))).await;
+        self.tokens.remove_pod(pod_uid);
         results.into_iter().collect()
     }
 
     /// Waits until the volumes that these pods currently use have been unmounted. For a volume that other pods also
     /// use, it only waits for the mounts of these pods.
-    pub fn wait_until_unmounted(&self, pods: BTreeSet<String>) -> impl Future<Output = ()> {
-        let used: Vec<VolumeId> = {
+    pub fn wait_until_unmounted(&self, pod_uids: BTreeSet<String>) -> impl Future<Output = ()> {
+        let volume_ids: Vec<VolumeId> = {
             let volumes = self.volumes.lock();
-            volumes.iter().filter(|(_, volume)| is_used_by_any(volume, &pods)).map(|(id, _)| id.clone()).collect()
+            volumes.iter().filter(|(_, volume)| is_used_by_any(volume, &pod_uids)).map(|(id, _)| id.clone()).collect()
         };
         async move {
             loop {
@@ -49,9 +49,10 @@ impl CsiVolumes {
                 let is_mounted = {
                     let volumes = self.volumes.lock();
                     // A volume without pods still has to be unstaged.
-                    used.iter()
+                    volume_ids
+                        .iter()
                         .filter_map(|id| volumes.get(id))
-                        .any(|v| v.mounts.is_empty() || is_used_by_any(v, &pods))
+                        .any(|v| v.mounts.is_empty() || is_used_by_any(v, &pod_uids))
                 };
                 if !is_mounted {
                     return;
@@ -62,17 +63,17 @@ impl CsiVolumes {
     }
 
     /// Cancels the mounting of a pod's volumes, and returns their IDs.
-    fn cancel_mounts(&self, uid: &str) -> Vec<VolumeId> {
+    fn cancel_mounts(&self, pod_uid: &str) -> Vec<VolumeId> {
         let volumes = self.volumes.lock();
-        let used = volumes.iter().filter_map(|(id, volume)| Some((id, volume.mounts.get(uid)?)));
-        used.inspect(|(_, mount)| mount.cancel.cancel()).map(|(id, _)| id.clone()).collect()
+        let pod_mounts = volumes.iter().filter_map(|(id, volume)| Some((id, volume.mounts.get(pod_uid)?)));
+        pod_mounts.inspect(|(_, mount)| mount.cancel.cancel()).map(|(id, _)| id.clone()).collect()
     }
 
-    pub(super) async fn unmount(self: &Arc<Self>, id: &VolumeId, uid: &str) -> Result<()> {
+    pub(super) async fn unmount(self: &Arc<Self>, id: &VolumeId, pod_uid: &str) -> Result<()> {
         let Some(lock) = self.volume_lock(id) else { return Ok(()) };
         {
             let _guard = lock.lock().await;
-            self.unpublish(id, uid).await?;
+            self.unpublish(id, pod_uid).await?;
         }
         self.unmounted.notify_waiters();
         self.start_unstaging(id);
@@ -81,23 +82,24 @@ impl CsiVolumes {
 
     /// Unpublishes a volume for a pod, and removes the pod from the volume's state. The caller must hold the volume's
     /// lock.
-    async fn unpublish(self: &Arc<Self>, id: &VolumeId, uid: &str) -> Result<()> {
+    async fn unpublish(self: &Arc<Self>, id: &VolumeId, pod_uid: &str) -> Result<()> {
         let Some(record) = self.record(id) else { return Ok(()) };
-        let name = record.pods.get(uid).map_or(&record.name, |pod| &pod.name);
+        let name = record.pods.get(pod_uid).map_or(&record.name, |pod_uid_copy| &pod_uid_copy.name);
         let step_error = |e: Error| Error::from(StepError::new("UnmountVolume.TearDown", name, &id.driver, &e));
-        let is_published = self.volumes.lock().get(id).and_then(|v| v.mounts.get(uid)).is_some_and(|m| m.is_published);
+        let is_published =
+            self.volumes.lock().get(id).and_then(|v| v.mounts.get(pod_uid)).is_some_and(|m| m.is_published);
         if is_published {
             let driver = self.driver(&id.driver).map_err(step_error)?;
-            driver.unpublish(&id.handle, &record.target_path(uid)).await.map_err(step_error)?;
+            driver.unpublish(&id.handle, &record.target_path(pod_uid)).await.map_err(step_error)?;
         }
-        let (record_copy, paths, pod) = (record.clone(), self.paths.clone(), uid.to_owned());
-        run_blocking(move || record_copy.remove_target(&paths, &pod)).await.map_err(step_error)?;
-        let removed = self.volumes.lock().get_mut(id).and_then(|volume| {
-            volume.record.pods.remove(uid);
-            volume.mounts.remove(uid)
+        let (record_copy, paths, pod_uid_copy) = (record.clone(), self.paths.clone(), pod_uid.to_owned());
+        run_blocking(move || record_copy.remove_target(&paths, &pod_uid_copy)).await.map_err(step_error)?;
+        let removed_mount = self.volumes.lock().get_mut(id).and_then(|volume| {
+            volume.record.pods.remove(pod_uid);
+            volume.mounts.remove(pod_uid)
         });
-        if removed.is_some_and(|mount| mount.may_mount_late) {
-            self.watch_for_late_mounts(record.clone(), uid.to_owned());
+        if removed_mount.is_some_and(|mount| mount.may_mount_late) {
+            self.watch_for_late_mounts(record.clone(), pod_uid.to_owned());
         }
         // Don't return an error from saving the record: nothing would retry, and the volume would stay staged. On a
         // full disk the record's file cannot be rewritten, but it can still be removed later. If a restarted agent
@@ -112,8 +114,8 @@ impl CsiVolumes {
     pub(super) fn start_unstaging(self: &Arc<Self>, id: &VolumeId) {
         {
             let mut volumes = self.volumes.lock();
-            let unused = volumes.get_mut(id).filter(|volume| volume.mounts.is_empty() && !volume.is_unstaging);
-            let Some(volume) = unused else { return };
+            let unused_volume = volumes.get_mut(id).filter(|volume| volume.mounts.is_empty() && !volume.is_unstaging);
+            let Some(volume) = unused_volume else { return };
             volume.is_unstaging = true;
         }
         let (this, id) = (self.clone(), id.clone());
@@ -189,6 +191,6 @@ impl CsiVolumes {
     }
 }
 
-fn is_used_by_any(volume: &VolumeState, pods: &BTreeSet<String>) -> bool {
-    volume.mounts.keys().any(|uid| pods.contains(uid))
+fn is_used_by_any(volume: &VolumeState, pod_uids: &BTreeSet<String>) -> bool {
+    volume.mounts.keys().any(|uid| pod_uids.contains(uid))
 }

@@ -10,9 +10,9 @@ async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_s
     node.patch("persistentvolumes", "", "v", json!({ "spec": { "accessModes": ["ReadWriteMany"] } })).await;
     let pod = pod_with_claim("u1", "v");
     node.mount(&pod).await;
-    let larger = json!({ "capacity": { "storage": "2Gi" } });
-    node.patch("persistentvolumes", "", "v", json!({ "spec": larger })).await;
-    node.patch("persistentvolumeclaims", "ns", "v", json!({ "status": larger })).await;
+    let new_capacity = json!({ "capacity": { "storage": "2Gi" } });
+    node.patch("persistentvolumes", "", "v", json!({ "spec": new_capacity })).await;
+    node.patch("persistentvolumeclaims", "ns", "v", json!({ "status": new_capacity })).await;
     tokio::select! {
         result = node.set_up_until(&pod, Result::is_err) => panic!("{result:?}"),
         calls = node.driver.wait_for_calls(3) => assert_eq!(calls, ["stage v", "publish v", "expand v"]),

@@ -67,19 +67,19 @@ impl FakeDriver {
     /// Waits until the driver has received at least `count` calls, and returns all calls so far.
     pub(super) async fn wait_for_calls(&self, count: usize) -> Vec<String> {
         let mut state = self.state.subscribe();
-        let reached = state.wait_for(|state| state.calls.len() >= count);
-        let is_reached = tokio::time::timeout(Duration::from_secs(30), reached).await.is_ok();
-        assert!(is_reached, "timed out; calls so far: {:?}", self.state.borrow().calls);
+        let waiting = state.wait_for(|state| state.calls.len() >= count);
+        let has_enough_calls = tokio::time::timeout(Duration::from_secs(30), waiting).await.is_ok();
+        assert!(has_enough_calls, "timed out; calls so far: {:?}", self.state.borrow().calls);
         self.state.borrow().calls.clone()
     }
 
     /// Records a call. Fails if the test has injected an error for the method.
-    async fn record(&self, method: &str, volume: &str) -> Result<(), Status> {
+    async fn record_call(&self, method: &str, volume: &str) -> Result<(), Status> {
         let mut error = None;
         self.state.send_modify(|state| {
             state.calls.push(format!("{method} {volume}"));
-            let next = state.errors.iter().position(|(m, _)| *m == method);
-            error = next.map(|index| state.errors.remove(index).1);
+            let error_index = state.errors.iter().position(|(m, _)| *m == method);
+            error = error_index.map(|index| state.errors.remove(index).1);
         });
         if volume == HANGING_VOLUME {
             std::future::pending::<()>().await;
@@ -111,7 +111,7 @@ impl Node for FakeDriver {
         request: Request<pb::NodeStageVolumeRequest>,
     ) -> RpcResult<pb::NodeStageVolumeResponse> {
         let request = request.into_inner();
-        self.record("stage", &request.volume_id).await?;
+        self.record_call("stage", &request.volume_id).await?;
         self.state.send_modify(|state| state.staged = request);
         empty_response()
     }
@@ -119,7 +119,7 @@ impl Node for FakeDriver {
         &self,
         request: Request<pb::NodeUnstageVolumeRequest>,
     ) -> RpcResult<pb::NodeUnstageVolumeResponse> {
-        self.record("unstage", &request.get_ref().volume_id).await?;
+        self.record_call("unstage", &request.get_ref().volume_id).await?;
         empty_response()
     }
     async fn node_publish_volume(
@@ -127,7 +127,7 @@ impl Node for FakeDriver {
         request: Request<pb::NodePublishVolumeRequest>,
     ) -> RpcResult<pb::NodePublishVolumeResponse> {
         let request = request.into_inner();
-        self.record("publish", &request.volume_id).await?;
+        self.record_call("publish", &request.volume_id).await?;
         let target = self.paths.on_machine(Path::new(&request.target_path));
         if mounts_below(&[&target]).unwrap().is_empty() {
             std::fs::create_dir_all(&target).unwrap();
@@ -141,7 +141,7 @@ impl Node for FakeDriver {
         request: Request<pb::NodeUnpublishVolumeRequest>,
     ) -> RpcResult<pb::NodeUnpublishVolumeResponse> {
         let request = request.into_inner();
-        self.record("unpublish", &request.volume_id).await?;
+        self.record_call("unpublish", &request.volume_id).await?;
         unmount_below(&[&self.paths.on_machine(Path::new(&request.target_path))]).unwrap();
         empty_response()
     }
@@ -157,7 +157,7 @@ impl Node for FakeDriver {
         &self,
         request: Request<pb::NodeExpandVolumeRequest>,
     ) -> RpcResult<pb::NodeExpandVolumeResponse> {
-        self.record("expand", &request.get_ref().volume_id).await?;
+        self.record_call("expand", &request.get_ref().volume_id).await?;
         empty_response()
     }
     async fn node_get_capabilities(

@@ -45,17 +45,17 @@ async fn a_force_detached_volume_is_staged_again() {
     let node = TestNode::start(json!({})).await;
     node.register().await;
     node.create_claim("v", "1Gi").await;
-    let (old, new) = (pod_with_claim("u1", "v"), pod_with_claim("u2", "v"));
-    tokio::join!(node.mount(&old), node.attach("v"));
+    let (old_pod, new_pod) = (pod_with_claim("u1", "v"), pod_with_claim("u2", "v"));
+    tokio::join!(node.mount(&old_pod), node.attach("v"));
     let name = VolumeId { driver: DRIVER.into(), handle: "v".into() }.attachment_name("n1");
     let attachments = resource("volumeattachments");
     let path = ObjectPath { resource: &attachments, namespace: "", name: &name, subresource: "" };
     node.writer.delete(path, &Default::default()).await.unwrap();
     node.attach("v").await;
 
-    let error = node.mount_error(&new).await;
+    let error = node.mount_error(&new_pod).await;
     assert!(error.ends_with("they have to end first"), "{error}");
     node.csi.unmount_pod("u1").await.unwrap();
-    node.mount(&new).await;
+    node.mount(&new_pod).await;
     assert_eq!(node.driver.wait_for_calls(6).await[2..], ["unpublish v", "unstage v", "stage v", "publish v"]);
 }
