@@ -56,7 +56,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
 
     let mut elf = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0];
     elf.extend([0; 8]);
-    elf.extend([2, 0, machine, 0, 1, 0, 0, 0]); // executable, processor, version 1
+    elf.extend([2, 0, machine, 0, 1, 0, 0, 0]); // executable, architecture, version 1
     elf.extend((BASE_ADDRESS + HEADERS_LEN).to_le_bytes()); // entry
     elf.extend(64u64.to_le_bytes()); // offset of the program headers
     elf.extend(0u64.to_le_bytes()); // no sections

@@ -101,10 +101,10 @@ impl CsiVolumes {
         cancel: CancellationToken,
     ) -> Arc<Self> {
         let records = RecordStore::new(&paths);
-        let restored = records.load();
+        let stored_records = records.load();
         let this = Arc::new(Self {
             node: node.into(),
-            volumes: Mutex::new(restore(restored, &paths)),
+            volumes: Mutex::new(restore(stored_records, &paths)),
             unmounted: Notify::new(),
             tokens: TokenManager::new(writer.clone()),
             records,
@@ -119,8 +119,8 @@ impl CsiVolumes {
             cancel,
         });
         this.report_in_use();
-        let restored: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
-        restored.iter().for_each(|id| this.start_unstaging(id));
+        let restored_ids: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
+        restored_ids.iter().for_each(|id| this.start_unstaging(id));
         this
     }
 

@@ -98,12 +98,12 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     let mut command = tokio::process::Command::new(program);
     command.args(&arguments).stdin(Stdio::null()).kill_on_drop(true);
     let result = tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await;
-    let result = result.map_err(|_| mount_error(format!("timed out after {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
-    let result = result.map_err(|e| mount_error(e.to_string(), b""))?;
-    if result.status.success() {
+    let output = result.map_err(|_| mount_error(format!("timed out after {} s", MOUNT_TIMEOUT.as_secs()), b""))?;
+    let output = output.map_err(|e| mount_error(e.to_string(), b""))?;
+    if output.status.success() {
         return Ok(());
     }
-    Err(mount_error(result.status.to_string().replace(": ", " "), &[result.stdout, result.stderr].concat()))
+    Err(mount_error(output.status.to_string().replace(": ", " "), &[output.stdout, output.stderr].concat()))
 }
 
 #[cfg(test)]

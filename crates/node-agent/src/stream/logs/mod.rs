@@ -42,7 +42,7 @@ pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending: Pen
 /// An open log.
 struct Log {
     /// The ID of the container. A restarted container has a new ID and a new log.
-    container: String,
+    container_id: String,
     file: LogFile,
     /// Watches for more data. Created before the first read, so that nothing is missed.
     watch: Option<LogWatch>,
@@ -62,7 +62,7 @@ async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, Log
     }
     let limit = request.limit_bytes.and_then(|l| u64::try_from(l).ok());
     Ok((
-        Log { container: container.id, file, watch },
+        Log { container_id: container.id, file, watch },
         LogWriter::new(since, request.timestamps, &request.stream, limit),
     ))
 }
@@ -109,13 +109,13 @@ async fn send_log(
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_limit_reached()) else { return Ok(()) };
         let has_exited = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,
-            Some(LogEvent::Closed) => wait_for_exit(handlers, request, &log.container).await,
+            Some(LogEvent::Closed) => wait_for_exit(handlers, request, &log.container_id).await,
             Some(LogEvent::Replaced) => {
                 log.file.reopen_after_end().await?;
                 *watch = LogWatch::new(log.file.path())?;
                 false
             }
-            None => !is_running(handlers, request, &log.container).await,
+            None => !is_running(handlers, request, &log.container_id).await,
         };
         if has_exited {
             // Stop following, but loop once more to send the rest of the log.

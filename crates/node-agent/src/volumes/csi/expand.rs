@@ -38,7 +38,7 @@ const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-r
 pub(super) struct Expansion {
     /// The claim that is being expanded.
     claim: PersistentVolumeClaim,
-    /// The new capacity.
+    /// The new capacity, which `bytes` holds as a number.
     capacity: Quantity,
     bytes: i64,
     /// True if another node has already reported the new capacity.

@@ -96,7 +96,7 @@ impl NodeInfoWriter {
         Ok(())
     }
 
-    /// Creates the node's CSINode, and writes all changes to it. `node_informer` is the informer for the Node object.
+    /// Creates the node's CSINode, and writes all changes to it.
     pub(super) async fn run(&self, node_informer: &Informer) {
         self.ensure_csi_node(node_informer).await;
         let mut backoff = MIN_BACKOFF;

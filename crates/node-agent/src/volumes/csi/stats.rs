@@ -50,7 +50,7 @@ pub(super) struct StatsCache(tokio::sync::Mutex<Option<(Instant, Arc<Vec<VolumeU
 #[derive(Debug, Clone, Default)]
 struct VolumeUsage {
     /// The pod's UID.
-    pod: String,
+    pod_uid: String,
     namespace: String,
     /// The volume's name in the pod.
     name: String,
@@ -77,7 +77,7 @@ impl CsiVolumes {
     pub async fn add_to_summary(&self, summary: &mut Value) {
         let volumes = self.usage().await;
         for pod in summary["pods"].as_array_mut().into_iter().flatten() {
-            let pod_volumes = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod.as_str());
+            let pod_volumes = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod_uid.as_str());
             let pod_volumes: Vec<Value> = pod_volumes.map(VolumeUsage::to_summary).collect();
             if !pod_volumes.is_empty() {
                 pod["volume"] = pod_volumes.into();
@@ -134,7 +134,7 @@ impl CsiVolumes {
             Some([usage.total, usage.available, usage.used])
         };
         Some(VolumeUsage {
-            pod: query.user.involved_object.uid,
+            pod_uid: query.user.involved_object.uid,
             namespace: query.user.involved_object.namespace,
             name: query.name,
             claim: query.claim,
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn a_claim_has_one_sample_in_each_metric() {
         let usage = |pod: &str, claim: Option<&str>| VolumeUsage {
-            pod: pod.into(),
+            pod_uid: pod.into(),
             namespace: "ns".into(),
             claim: claim.map(str::to_owned),
             bytes: Some([100, 60, 40]),
