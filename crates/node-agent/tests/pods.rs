@@ -333,10 +333,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
     on_a_node("ends", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let containers = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
-        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": containers("exit 0") })));
-        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": containers("exit 7") })));
-        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": containers("exit 1") })));
+        let run = |script: &str| json!([{ "name": "main", "image": BUSYBOX, "command": ["/bin/busybox", "sh", "-c", script] }]);
+        api.put("pods", pod("done", json!({ "restartPolicy": "Never", "containers": run("exit 0") })));
+        api.put("pods", pod("failed", json!({ "restartPolicy": "Never", "containers": run("exit 7") })));
+        api.put("pods", pod("loop", json!({ "restartPolicy": "Always", "containers": run("exit 1") })));
         api.put("pods", pod("nocm", json!({ "containers": [{ "name": "main", "image": BUSYBOX, "envFrom": [{ "configMapRef": { "name": "gone" } }] }] })));
         api.put(
             "pods",
@@ -345,8 +345,8 @@ fn exits_restarts_and_invalid_pods_are_reported() {
                 json!({ "containers": [{ "name": "main", "image": "test.local/none:1", "imagePullPolicy": "Never" }] }),
             ),
         );
-        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": containers("exit 0") })));
-        let mut greedy = containers("exit 0");
+        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": run("exit 0") })));
+        let mut greedy = run("exit 0");
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));
         let state = |p: &Value| p["status"]["containerStatuses"][0]["state"].clone();
@@ -476,8 +476,8 @@ fn probes_hooks_and_security_contexts_work() {
                 json!({ "containers": [container("main", LOOP_SCRIPT, hook), container("second", LOOP_SCRIPT, json!({}))] }),
             ),
         );
-        let restricted_context = json!({ "securityContext": { "runAsUser": 1234, "capabilities": { "drop": ["ALL"] }, "allowPrivilegeEscalation": false } });
-        api.put("pods", pod("confined", json!({ "containers": [container("main", LOOP_SCRIPT, restricted_context)] })));
+        let confined = json!({ "securityContext": { "runAsUser": 1234, "capabilities": { "drop": ["ALL"] }, "allowPrivilegeEscalation": false } });
+        api.put("pods", pod("confined", json!({ "containers": [container("main", LOOP_SCRIPT, confined)] })));
         api.put("pods", pod("root", json!({ "containers": [container("main", LOOP_SCRIPT, json!({ "securityContext": { "runAsNonRoot": true } }))] })));
         api.put("pods", pod("sysctl", json!({ "securityContext": { "sysctls": [{ "name": "kernel.panic", "value": "1" }] }, "containers": [container("main", LOOP_SCRIPT, json!({}))] })));
 

@@ -103,7 +103,7 @@ impl LogOptions {
     /// Returns the journalctl arguments for reading these units.
     fn journalctl_args(&self, units: &[&str]) -> Vec<String> {
         let mut args = ["--utc", "--no-pager", "--output=short-precise"].map(str::to_owned).to_vec();
-        let format_time = |format_time: Timestamp| format_time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
+        let format_time = |time: Timestamp| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string();
         args.extend(self.since.map(|since| format!("--since={}", format_time(since))));
         args.extend(self.until.map(|until| format!("--until={}", format_time(until))));
         args.extend(self.boot.map(|boot| format!("--boot={boot}")));
@@ -125,8 +125,7 @@ pub(super) async fn send_journal<'a>(
 ) -> io::Result<Vec<&'a str>> {
     let logged_units = journal_units().await;
     let unit_name = |service: &'a String| if service == "kubelet" { AGENT_UNIT } else { service.as_str() };
-    let has_entries =
-        |unit_name: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit_name));
+    let has_entries = |unit: &&str| logged_units.lines().any(|line| line.strip_suffix(".service") == Some(*unit));
     let (units, services_without_entries): (Vec<&str>, Vec<&str>) =
         services.iter().map(unit_name).partition(has_entries);
     if !units.is_empty() {

@@ -46,7 +46,7 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
         }
         Err(status) => return pending.reject(&status),
     };
-    let (root, entry_name, link_prefix) = (PathBuf::from(root), name.clone(), link_base(path));
+    let (root, entry_name, link_prefix) = (PathBuf::from(root), name.clone(), relative_link_prefix(path));
     let location = redirect_location(&link_prefix, query);
     let entry = tokio::task::spawn_blocking(move || open_log_entry(&root, &entry_name, &link_prefix)).await;
     let entry = match entry.map_err(io::Error::from).flatten() {
@@ -122,7 +122,7 @@ fn redirect_location(link_prefix: &str, query: &str) -> Option<String> {
 
 /// Returns the prefix for a page's relative links, which resolve against the last slash of the page's URL. If the URL
 /// has no trailing slash and the server does not redirect the client, the links need the directory's name.
-fn link_base(path: &str) -> String {
+fn relative_link_prefix(path: &str) -> String {
     let last_segment = path.rsplit('/').next().unwrap_or_default();
     if last_segment.is_empty() {
         return String::new();
@@ -211,11 +211,12 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("a b")).unwrap();
         std::fs::write(dir.path().join("a b/c.log"), "").unwrap();
         for (path, link) in [("/logs/a%20b/", "c.log"), ("/logs/a%20b", "a%20b/c.log"), ("/logs/a%20b/.", "./c.log")] {
-            let LogEntry::Directory(page) = open_log_entry(dir.path(), "a b", &link_base(path)).unwrap() else {
+            let LogEntry::Directory(page) = open_log_entry(dir.path(), "a b", &relative_link_prefix(path)).unwrap()
+            else {
                 panic!("no page")
             };
             assert!(page.contains(&format!("<a href=\"{link}\">c.log</a>")), "{path}: {page}");
         }
-        assert_eq!(link_base("/logs"), "logs/");
+        assert_eq!(relative_link_prefix("/logs"), "logs/");
     }
 }

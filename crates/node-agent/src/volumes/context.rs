@@ -28,7 +28,7 @@ impl VolumeContext<'_> {
     /// Returns the user ID that all containers run as, or `None` unless they all specify the same one.
     pub(super) fn common_run_as_user(&self) -> Option<u32> {
         let spec = self.pod.spec.as_ref()?;
-        let pod_user = spec.security_context.as_ref().and_then(|container| container.run_as_user);
+        let pod_user = spec.security_context.as_ref().and_then(|security| security.run_as_user);
         let mut users = spec::non_ephemeral(spec).map(|(container, _)| {
             container.security_context.as_ref().and_then(|security| security.run_as_user).or(pod_user)
         });

@@ -33,30 +33,18 @@ impl VolumeType for ProjectedVolume {
     }
 }
 
-async fn payload(context: &mut VolumeContext<'_>, source: &ProjectedVolumeSource, dir: &Path) -> Result<Payload> {
-    let mode = source.default_mode;
+async fn payload(context: &mut VolumeContext<'_>, volume: &ProjectedVolumeSource, dir: &Path) -> Result<Payload> {
+    let mode = volume.default_mode;
     let mut payload = Payload::new();
-    for projection in source.sources.iter().flatten() {
-        let files = if let Some(config_map_source) = &projection.config_map {
-            config_map::files(
-                context,
-                &config_map_source.name,
-                config_map_source.items.as_deref(),
-                mode,
-                config_map_source.optional.unwrap_or(false),
-            )?
-        } else if let Some(secret_source) = &projection.secret {
-            secret::files(
-                context,
-                &secret_source.name,
-                secret_source.items.as_deref(),
-                mode,
-                secret_source.optional.unwrap_or(false),
-            )?
-        } else if let Some(downward_api_source) = &projection.downward_api {
-            downward_api::files(context, downward_api_source.items.as_deref().unwrap_or_default(), mode)?
-        } else if let Some(token_source) = &projection.service_account_token {
-            token_payload(context, token_source, mode, dir).await?
+    for projection in volume.sources.iter().flatten() {
+        let files = if let Some(source) = &projection.config_map {
+            config_map::files(context, &source.name, source.items.as_deref(), mode, source.optional.unwrap_or(false))?
+        } else if let Some(source) = &projection.secret {
+            secret::files(context, &source.name, source.items.as_deref(), mode, source.optional.unwrap_or(false))?
+        } else if let Some(source) = &projection.downward_api {
+            downward_api::files(context, source.items.as_deref().unwrap_or_default(), mode)?
+        } else if let Some(source) = &projection.service_account_token {
+            token_payload(context, source, mode, dir).await?
         } else {
             return Err(Error::Pod("this type of projection is not supported".into()));
         };

@@ -33,12 +33,12 @@ impl LogFile {
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
-    /// Seeks to the start of the last `read_lines` lines.
+    /// Seeks to the start of the last `lines` lines.
     pub(super) async fn seek_to_tail(&mut self, lines: u64) -> io::Result<()> {
         let file = self.reader.get_mut();
         let mut end = file.seek(SeekFrom::End(0)).await?;
         let mut start = if lines == 0 { end } else { 0 };
-        // The final newline terminates the last line, so look for one more newline than `read_lines`.
+        // The final newline terminates the last line, so look for one more newline than `lines`.
         let mut newlines_left = lines + 1;
         let mut block = Vec::new();
         'search: while end > 0 && lines > 0 {

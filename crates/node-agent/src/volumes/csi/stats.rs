@@ -188,7 +188,7 @@ fn metrics(volumes: &[VolumeUsage]) -> String {
     for (name, help, get_value) in METRICS {
         let samples = claims.iter().filter_map(|((namespace, claim), volume)| {
             let labels = format!("{{namespace=\"{namespace}\",persistentvolumeclaim=\"{claim}\"}}");
-            Some((labels, value(volume)?.to_string()))
+            Some((labels, get_value(volume)?.to_string()))
         });
         let samples: Vec<(String, String)> = samples.collect();
         if !samples.is_empty() {

@@ -84,7 +84,7 @@ impl CsiVolumes {
     /// lock.
     async fn unpublish(self: &Arc<Self>, id: &VolumeId, pod_uid: &str) -> Result<()> {
         let Some(record) = self.record(id) else { return Ok(()) };
-        let name = record.pods.get(pod_uid).map_or(&record.name, |pod_uid_copy| &pod_uid_copy.name);
+        let name = record.pods.get(pod_uid).map_or(&record.name, |pod| &pod.name);
         let step_error = |e: Error| Error::from(StepError::new("UnmountVolume.TearDown", name, &id.driver, &e));
         let is_published =
             self.volumes.lock().get(id).and_then(|v| v.mounts.get(pod_uid)).is_some_and(|m| m.is_published);
