@@ -47,6 +47,7 @@ const SIGACTION: [u64; 4] = [1, 0, 0, 0];
 
 /// Returns the program as a static ELF file for an architecture, named as in `std::env::consts::ARCH`.
 fn build_elf(arch: &str) -> Vec<u8> {
+    // The ELF header identifies the architecture by a number: EM_AARCH64 is 183, and EM_X86_64 is 62.
     let (machine, mut body) = match arch {
         "aarch64" => (183, CODE_AARCH64.iter().flat_map(|w| w.to_le_bytes()).collect()),
         _ => (62, CODE_X86_64.to_vec()),
@@ -54,7 +55,7 @@ fn build_elf(arch: &str) -> Vec<u8> {
     body.extend(SIGACTION.iter().flat_map(|w| w.to_le_bytes()));
     let size = HEADERS_LEN + body.len() as u64;
 
-    let mut elf = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0];
+    let mut elf = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0]; // 64-bit, little-endian, version 1, System V ABI
     elf.extend([0; 8]);
     elf.extend([2, 0, machine, 0, 1, 0, 0, 0]); // executable, architecture, version 1
     elf.extend((BASE_ADDRESS + HEADERS_LEN).to_le_bytes()); // entry

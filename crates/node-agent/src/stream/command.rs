@@ -75,7 +75,9 @@ async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<Con
 
 /// Returns the container, which must be running.
 async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
-    let container = handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, false).await?;
+    let previous_instance = false;
+    let container =
+        handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, previous_instance).await?;
     if !container.running {
         return Err(Status::internal(format!("container not found (\"{}\")", exec.container)));
     }

@@ -39,8 +39,13 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-/// The initial and maximum delay before reconnecting to a server.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The initial delay before reconnecting to a server.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The maximum delay before reconnecting to a server.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+
+/// The ID of the stream within the channel that carries an HTTP response body.
+const DATA_STREAM: u32 = 0;
 
 const OPENMETRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -117,18 +122,18 @@ impl ReverseStreams {
     }
     /// Keeps the stream to a server open.
     async fn run_stream(&self, address: &str, api: &ApiConnection) {
-        let mut backoff = BACKOFF.0;
+        let mut backoff = MIN_BACKOFF;
         loop {
             if let Some(channel) = (self.connect)(address) {
                 match run_reverse_stream(channel, &self.node, &self.handlers, || api.set_reachable(address, true)).await
                 {
-                    Ok(()) => backoff = BACKOFF.0,
+                    Ok(()) => backoff = MIN_BACKOFF,
                     Err(status) => tracing::debug!(address, %status, "cannot open the reverse stream"),
                 }
                 api.set_reachable(address, false);
             }
             tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF.1);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 }
@@ -222,7 +227,7 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingC
     };
     let channel = pending.accept(200, content_type);
     // If the connection to the server is lost, there is nothing more to do.
-    if channel.sender.send(0, body).await.is_ok() {
+    if channel.sender.send(DATA_STREAM, body).await.is_ok() {
         channel.sender.close("");
     }
 }

@@ -25,6 +25,9 @@ const TEXT_TYPE: &str = "text/plain; charset=utf-8";
 /// The chunk size in bytes for sending a file.
 const CHUNK_SIZE: usize = 64 << 10;
 
+/// The ID of the stream within the channel that carries the response body.
+const DATA_STREAM: u32 = 0;
+
 /// The characters that are percent-encoded in links: all except RFC 3986's unreserved characters.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
 
@@ -61,7 +64,7 @@ pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: Pendi
         LogEntry::Directory(page) => {
             let content_type = "text/html; charset=utf-8".into();
             let channel = pending.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
-            if channel.sender.send(0, page.into()).await.is_ok() {
+            if channel.sender.send(DATA_STREAM, page.into()).await.is_ok() {
                 channel.sender.close("");
             }
         }
@@ -83,7 +86,7 @@ pub(super) async fn send_all(mut reader: impl AsyncRead + Unpin, channel: &Chann
         if reader.read_buf(&mut chunk).await? == 0 {
             return Ok(());
         }
-        channel.sender.send(0, Bytes::from(chunk)).await.map_err(io::Error::other)?;
+        channel.sender.send(DATA_STREAM, Bytes::from(chunk)).await.map_err(io::Error::other)?;
     }
 }
 

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 const DATA_LINK: &str = "..data";
 const NEW_DATA_LINK: &str = "..data_tmp";
+/// The permission bit that lets the group read a file.
+const GROUP_READ: u32 = 0o040;
 
 /// Writes the files in `payload` to `dir`, unless their content is unchanged. `group` is the pod's fsGroup, which gets
 /// read access to the files.
@@ -48,7 +50,7 @@ fn write_files(target: &Path, payload: &Payload, group: Option<u32>) -> Result<(
         let parent = file_path.parent().unwrap_or(target);
         std::fs::create_dir_all(parent).map_err(Error::file("create", parent))?;
         std::fs::write(&file_path, &file.content).map_err(Error::file("write", &file_path))?;
-        let mode = if group.is_some() { file.mode | 0o040 } else { file.mode };
+        let mode = if group.is_some() { file.mode | GROUP_READ } else { file.mode };
         std::fs::set_permissions(&file_path, std::fs::Permissions::from_mode(mode))
             .map_err(Error::file("chmod", &file_path))?;
         if group.or(file.owner).is_some() {

@@ -28,7 +28,8 @@ impl VolumeType for ConfigMapVolume {
     async fn set_up(&self, context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         let Some(source) = &target.volume.config_map else { return Ok(None) };
         let files = payload(context, source)?;
-        write_files(context, target, &files, false).map(Some)
+        let in_memory = false;
+        write_files(context, target, &files, in_memory).map(Some)
     }
 }
 

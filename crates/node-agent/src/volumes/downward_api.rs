@@ -29,7 +29,8 @@ impl VolumeType for DownwardApiVolume {
     async fn set_up(&self, context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         let Some(source) = &target.volume.downward_api else { return Ok(None) };
         let files = payload(context, source)?;
-        write_files(context, target, &files, true).map(Some)
+        let in_memory = true;
+        write_files(context, target, &files, in_memory).map(Some)
     }
 }
 

@@ -103,7 +103,9 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    Err(mount_error(output.status.to_string().replace(": ", " "), &[output.stdout, output.stderr].concat()))
+    // Rust prints "exit status: 32", but the kubelet's message has no colon.
+    let exit_status = output.status.to_string().replace(": ", " ");
+    Err(mount_error(exit_status, &[output.stdout, output.stderr].concat()))
 }
 
 #[cfg(test)]

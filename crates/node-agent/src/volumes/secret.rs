@@ -28,7 +28,8 @@ impl VolumeType for SecretVolume {
     async fn set_up(&self, context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         let Some(source) = &target.volume.secret else { return Ok(None) };
         let files = payload(context, source)?;
-        write_files(context, target, &files, true).map(Some)
+        let in_memory = true;
+        write_files(context, target, &files, in_memory).map(Some)
     }
 }
 

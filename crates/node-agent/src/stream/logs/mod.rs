@@ -21,6 +21,8 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval for checking the container's state. A container may exit long after its log was closed, and no file
 /// event signals that.
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The ID of the stream within the channel that carries the log.
+const DATA_STREAM: u32 = 0;
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
 pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending: PendingChannel) {
@@ -99,13 +101,13 @@ async fn send_log(
         while let Some(line) = log.file.next_line().await? {
             let is_below_limit = writer.write_line(line);
             if writer.has_full_chunk() {
-                sender.send(0, writer.take()).await?;
+                sender.send(DATA_STREAM, writer.take()).await?;
             }
             if !is_below_limit {
                 break;
             }
         }
-        sender.send(0, writer.take()).await?;
+        sender.send(DATA_STREAM, writer.take()).await?;
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_limit_reached()) else { return Ok(()) };
         let has_exited = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,

@@ -183,6 +183,7 @@ impl VolumeRecord {
         let staging = self.staging_path();
         unmount_unused(&paths.on_machine(&staging))?;
         remove_empty(&paths.on_machine(&staging))?;
+        // All pods share a block volume's data directory, so no pod UID is needed.
         let data_dir = if self.block { self.pod_data_dir("") } else { staging.parent().unwrap_or(&staging).to_owned() };
         let file = data_dir.join(DATA_FILE);
         remove_empty(&paths.on_machine(&file))?;

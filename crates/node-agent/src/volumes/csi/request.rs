@@ -96,13 +96,14 @@ impl VolumeRequest {
         let publish_secret = secret
             .map(|s| SecretReference { name: Some(s.name.clone()), namespace: Some(context.namespace().to_owned()) });
         check_driver_name(&source.driver)?;
-        check_volume_mode(context.pod, &volume.name, false)?;
+        let block = false;
+        check_volume_mode(context.pod, &volume.name, block)?;
         Ok(Self {
             id: VolumeId { driver: source.driver.clone(), handle },
             name: volume.name.clone(),
             pod_volume: volume.name.clone(),
             claim: None,
-            block: false,
+            block,
             read_only: source.read_only.unwrap_or(false),
             attributes: source.volume_attributes.clone().unwrap_or_default(),
             stage_secret: None,

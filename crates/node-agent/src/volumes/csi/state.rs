@@ -148,7 +148,8 @@ impl VolumeState {
         let restore = |(pod_uid, pod_record): (&String, &PodRecord)| {
             let is_ready = pod_record.ready && is_mounted(&record, pod_uid);
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
-            let mut mount = PodMount::new(status, true);
+            let is_published = true;
+            let mut mount = PodMount::new(status, is_published);
             mount.may_mount_late = !pod_record.ready;
             // The record stores neither the time of the last call nor whether the driver requires republishing, so make
             // the republish check due immediately.
@@ -163,7 +164,8 @@ impl VolumeState {
     /// name from the pod's [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
         self.record.pods.insert(uid.to_owned(), PodRecord { name: name.to_owned(), ready: false });
-        self.mounts.entry(uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, true)).cancel.cancel();
+        let published_mount = || PodMount::new(MountStatus::Idle, true);
+        self.mounts.entry(uid.to_owned()).or_insert_with(published_mount).cancel.cancel();
     }
 
     /// Checks that a pod may use the volume alongside the pods that already use it.
@@ -184,10 +186,12 @@ impl VolumeState {
         let pod_uid = request.pod_uid();
         let new_record = || PodRecord { name: request.name.clone(), ready: false };
         self.record.pods.entry(pod_uid.to_owned()).or_insert_with(new_record);
-        let mount = self.mounts.entry(pod_uid.to_owned()).or_insert_with(|| PodMount::new(MountStatus::Idle, false));
+        let unpublished_mount = || PodMount::new(MountStatus::Idle, false);
+        let mount = self.mounts.entry(pod_uid.to_owned()).or_insert_with(unpublished_mount);
         if mount.cancel.is_cancelled() {
             // The pod was being removed, but is back: a static pod keeps its UID when it reappears.
-            *mount = PodMount::new(MountStatus::Idle, true);
+            let is_published = true;
+            *mount = PodMount::new(MountStatus::Idle, is_published);
         }
         if mount.user.is_none() {
             mount.user = Some(user.clone());
