@@ -128,16 +128,9 @@ fn run_node(
         notifiers: Default::default(),
         config,
     };
-    let workers_task =
+    let task =
         tokio::spawn(PodWorkers::new(Arc::new(context)).run(static_pods, event_receiver, commands, cancel.clone()));
-    TestNode {
-        runtime,
-        pods: pod_informer,
-        paths: paths.clone(),
-        cancel,
-        tasks: vec![workers_task],
-        commands: command_sender,
-    }
+    TestNode { runtime, pods: pod_informer, paths: paths.clone(), cancel, tasks: vec![task], commands: command_sender }
 }
 
 /// Returns resource managers that have no device plugins, DRA drivers or stored state.
@@ -463,10 +456,10 @@ fn probes_hooks_and_security_contexts_work() {
     on_a_node("probes", |paths, cgroup| async move {
         let api = FakeApi::new();
         let node = start_node(&paths, &cgroup, api.clone()).await;
-        let failing_probe = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
+        let liveness = json!({ "livenessProbe": { "exec": { "command": ["/bin/busybox", "false"] }, "periodSeconds": 1,
             "failureThreshold": 1, "terminationGracePeriodSeconds": 1 } });
         // The container ignores SIGTERM.
-        let main = container("main", "trap '' TERM; while true; do /bin/busybox sleep 0.1; done", failing_probe);
+        let main = container("main", "trap '' TERM; while true; do /bin/busybox sleep 0.1; done", liveness);
         api.put("pods", pod("live", json!({ "terminationGracePeriodSeconds": 600, "containers": [main] })));
         let hook = json!({ "lifecycle": { "postStart": { "exec": { "command": ["/bin/busybox", "sleep", "2"] } } } });
         api.put(
