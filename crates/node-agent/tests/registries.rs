@@ -44,7 +44,7 @@ struct FakeRegistry {
     archive: ImageArchive,
     port: u16,
     /// The paths of the registry API requests that have been served.
-    served: Mutex<Vec<String>>,
+    served_paths: Mutex<Vec<String>>,
     /// While true, blob responses stop after their first half and the connections stay open.
     stalls_blobs: AtomicBool,
     /// While true, requests get no response and the connections stay open.
@@ -74,7 +74,7 @@ impl FakeRegistry {
         let this = Arc::new(Self {
             archive,
             port,
-            served: Mutex::default(),
+            served_paths: Mutex::default(),
             stalls_blobs: false.into(),
             is_silent: false.into(),
             stalled: Notify::new(),
@@ -123,7 +123,7 @@ impl FakeRegistry {
             unauthorized.headers_mut().insert(header::WWW_AUTHENTICATE, challenge.parse().expect("a header"));
             return Ok(unauthorized);
         }
-        self.served.lock().expect("lock").push(path.clone());
+        self.served_paths.lock().expect("lock").push(path.clone());
         Ok(self.serve_blob(&path))
     }
 
@@ -165,10 +165,10 @@ fn settings(paths: &Paths, registry: &FakeRegistry, mirror: &str) -> Registries 
 }
 
 /// Waits in real time, even while tokio's clock is paused.
-fn after_real_time(wait: Duration) -> oneshot::Receiver<()> {
+fn after_real_time(duration: Duration) -> oneshot::Receiver<()> {
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
-        std::thread::sleep(wait);
+        std::thread::sleep(duration);
         // The test may have ended.
         sender.send(()).ok();
     });
@@ -246,12 +246,15 @@ fn mirror_receives_rewritten_names_and_its_own_credentials() {
             let image = format!("127.0.0.1:9/{image}");
             let [credentials] = registries.credentials(&image).try_into().expect("the mirror's login");
             cri.pull(&image, Some(credentials)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
-            let pulled = cri.image(&image).await.expect("image").expect("the image exists");
+            let pulled_image = cri.image(&image).await.expect("image").expect("the image exists");
             assert!(
-                pulled.repo_digests.iter().any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))
+                pulled_image
+                    .repo_digests
+                    .iter()
+                    .any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))
             );
-            let served = std::mem::take(&mut *registry.served.lock().expect("lock"));
-            assert!(served.iter().any(|path| path == expected_path), "{mirror}: {served:?}");
+            let served_paths = std::mem::take(&mut *registry.served_paths.lock().expect("lock"));
+            assert!(served_paths.iter().any(|path| path == expected_path), "{mirror}: {served_paths:?}");
         }
         cancel.cancel();
         containerd.stop().await;

@@ -37,6 +37,6 @@ pub async fn connect(socket: &Path) -> io::Result<UnixStream> {
     }
     // Shorten the path by opening the directory and referring to it through `/proc/self/fd`.
     let directory = File::open(directory)?;
-    let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
-    UnixStream::connect(short).await
+    let short_path = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
+    UnixStream::connect(short_path).await
 }

@@ -117,15 +117,15 @@ impl StoreBuilder {
     pub fn finish(mut self, cluster: &str, revision: Revision) -> Result<(), Error> {
         let revision = revision.checked_add(self.revision_bump).ok_or(Error::Damaged)?;
         // The Raft log is recorded as purged up to this entry, so that members that join receive a snapshot first.
-        let last = log_id(FIRST_TERM, 1);
+        let last_log_id = log_id(FIRST_TERM, 1);
         // The member's address is not known yet. The member updates its own membership record when it starts.
         let voter = openraft::Membership::new_with_defaults(vec![[FIRST_MEMBER].into()], []);
-        let membership = Membership::new(Some(last), voter);
-        let applied = Applied { last: Some(last), membership, revision, generation: self.generation };
+        let membership = Membership::new(Some(last_log_id), voter);
+        let applied = Applied { last: Some(last_log_id), membership, revision, generation: self.generation };
         let vote = Vote { leader_id: RaftLeaderId::new(FIRST_TERM, FIRST_MEMBER), committed: true };
         let identity = Identity { format: FORMAT, cluster: cluster.to_owned(), member: FIRST_MEMBER, runs: 0 };
         self.batch.put(meta::APPLIED, encode(&applied));
-        self.batch.put(meta::PURGED, encode(&last));
+        self.batch.put(meta::PURGED, encode(&last_log_id));
         self.batch.put(meta::VOTE, encode(&vote));
         self.batch.put(meta::IDENTITY, encode(&identity));
         self.remove_old_data();
@@ -140,9 +140,11 @@ impl StoreBuilder {
             return;
         }
         self.batch.delete(meta::DAMAGED);
-        let all = (Bytes::from_static(&[0; 8]), Bytes::from_static(&[u8::MAX; 8]));
+        let all_keys = (Bytes::from_static(&[0; 8]), Bytes::from_static(&[u8::MAX; 8]));
         let old_state = (state_key(0, b""), state_key(self.generation, b""));
-        for (family, (from, to)) in [(Family::State, old_state), (Family::Log, all.clone()), (Family::Events, all)] {
+        for (family, (from, to)) in
+            [(Family::State, old_state), (Family::Log, all_keys.clone()), (Family::Events, all_keys)]
+        {
             if let Some(handle) = self.db.cf_handle(family.name()) {
                 self.batch.delete_range_cf(handle, from, to);
             }
@@ -165,12 +167,12 @@ impl StoreBuilder {
 
 /// Adds `bump` to a key's revisions, including the copy of `mod_revision` that is embedded in its value.
 fn raise_revisions(mut kv: KeyValue, bump: Revision) -> Result<KeyValue, Error> {
-    let old = kv.mod_revision.to_string();
+    let old_revision = kv.mod_revision.to_string();
     kv.mod_revision = kv.mod_revision.checked_add(bump).ok_or(Error::Damaged)?;
     kv.create_revision = kv.create_revision.checked_add(bump).ok_or(Error::Damaged)?;
     if let Some(offset) = kv.revision_offset {
         let (before, rest) = kv.value.split_at_checked(offset as usize).ok_or(Error::Damaged)?;
-        let after = rest.strip_prefix(old.as_bytes()).ok_or(Error::Damaged)?;
+        let after = rest.strip_prefix(old_revision.as_bytes()).ok_or(Error::Damaged)?;
         kv.value = [before, kv.mod_revision.to_string().as_bytes(), after].concat().into();
     }
     Ok(kv)
@@ -223,16 +225,16 @@ mod tests {
         let snapshot = store.snapshot();
         let dir = tempfile::TempDir::new().unwrap();
         let mut builder = StoreBuilder::create(dir.path(), 1_000).unwrap();
-        let (mut chunks, mut keys) = (0, 0);
+        let (mut chunk_count, mut keys) = (0, 0);
         for chunk in snapshot.chunks {
-            chunks += 1;
+            chunk_count += 1;
             for kv in rows(&chunk) {
                 builder.add(kv.unwrap()).unwrap();
                 keys += 1;
             }
             assert!(rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a truncated chunk is an error");
         }
-        assert_eq!((chunks > 1, keys), (true, 300));
+        assert_eq!((chunk_count > 1, keys), (true, 300));
         builder.finish("restored", snapshot.revision).unwrap();
         assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("restored".to_owned(), FIRST_MEMBER)));
     }

@@ -118,42 +118,42 @@ const WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// shortened log would lose votes or acknowledged entries.
 pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     let cache = Cache::new_lru_cache(4 << 20);
-    let mut db = Options::default();
-    db.create_if_missing(true);
-    db.create_missing_column_families(true);
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
     let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFER_BYTES, false);
-    db.set_write_buffer_manager(&buffers);
+    options.set_write_buffer_manager(&buffers);
     // Families that skip the write-ahead log are only consistent if they are flushed together.
-    db.set_atomic_flush(true);
+    options.set_atomic_flush(true);
     // There is one writer thread.
-    db.set_allow_concurrent_memtable_write(false);
-    db.set_max_background_jobs(2);
-    db.set_max_open_files(64);
-    db.set_max_file_opening_threads(1);
-    db.set_max_total_wal_size(3 * WRITE_BUFFER_BYTES as u64);
-    db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    db.set_recycle_log_file_num(0);
+    options.set_allow_concurrent_memtable_write(false);
+    options.set_max_background_jobs(2);
+    options.set_max_open_files(64);
+    options.set_max_file_opening_threads(1);
+    options.set_max_total_wal_size(3 * WRITE_BUFFER_BYTES as u64);
+    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    options.set_recycle_log_file_num(0);
     // The manifest grows with every flush and compaction. Above this size it is rewritten.
-    db.set_max_manifest_file_size(1 << 20);
-    db.set_manifest_preallocation_size(64 << 10);
-    db.set_keep_log_file_num(2);
-    db.set_max_log_file_size(1 << 20);
-    db.set_log_level(LogLevel::Warn);
-    db.set_stats_dump_period_sec(0);
-    db.set_stats_persist_period_sec(0);
+    options.set_max_manifest_file_size(1 << 20);
+    options.set_manifest_preallocation_size(64 << 10);
+    options.set_keep_log_file_num(2);
+    options.set_max_log_file_size(1 << 20);
+    options.set_log_level(LogLevel::Warn);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
     let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), family_options(family, &cache)));
-    DB::open_cf_descriptors(&db, path, families)
+    DB::open_cf_descriptors(&options, path, families)
 }
 
 /// Opens an existing database read-only, without taking its lock. A member may be using the database at the same time;
 /// if it deletes a file before the file is opened here, this function fails.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
-    let mut db = Options::default();
-    db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    let mut options = Options::default();
+    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // Open all files now, so that they stay readable if the member deletes them later.
-    db.set_max_open_files(-1);
+    options.set_max_open_files(-1);
     let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), Options::default()));
-    DB::open_cf_descriptors_read_only(&db, path, families, false)
+    DB::open_cf_descriptors_read_only(&options, path, families, false)
 }
 
 fn family_options(family: Family, cache: &Cache) -> Options {
@@ -175,8 +175,8 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     // Log and event rows are added and removed in key order, so their SST files can move down a level unchanged and
     // later be deleted whole. RocksDB cannot delete whole files in level 0, so these files are compacted out of it at
     // once. Files in the other families must be merged, and merging more of them at a time is cheaper.
-    let in_order = matches!(family, Family::Log | Family::Events);
-    options.set_level_zero_file_num_compaction_trigger(if in_order { 1 } else { 8 });
+    let is_in_key_order = matches!(family, Family::Log | Family::Events);
+    options.set_level_zero_file_num_compaction_trigger(if is_in_key_order { 1 } else { 8 });
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_block_based_table_factory(&table);
     options
@@ -302,15 +302,15 @@ pub(crate) fn decode_events(row: &[u8]) -> Result<Vec<KeyChange>, CorruptRow> {
         .collect()
 }
 
-const BLANK: u8 = 0;
-const BATCH: u8 = 1;
-const MEMBERSHIP: u8 = 2;
+const BLANK_ENTRY: u8 = 0;
+const BATCH_ENTRY: u8 = 1;
+const MEMBERSHIP_ENTRY: u8 = 2;
 
 pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
     let (kind, payload) = match &entry.payload {
-        EntryPayload::Blank => (BLANK, Bytes::new()),
-        EntryPayload::Normal(batch) => (BATCH, batch.0.clone()),
-        EntryPayload::Membership(membership) => (MEMBERSHIP, encode(membership).into()),
+        EntryPayload::Blank => (BLANK_ENTRY, Bytes::new()),
+        EntryPayload::Normal(batch) => (BATCH_ENTRY, batch.0.clone()),
+        EntryPayload::Membership(membership) => (MEMBERSHIP_ENTRY, encode(membership).into()),
     };
     let mut row = Vec::with_capacity(payload.len() + 9);
     row.extend_from_slice(&entry.log_id.leader_id.term.to_be_bytes());
@@ -323,9 +323,9 @@ pub(crate) fn decode_entry(index: u64, row: &[u8]) -> Result<Entry, CorruptRow> 
     let (term, rest) = row.split_first_chunk::<8>().ok_or(CorruptRow("log"))?;
     let (kind, payload) = rest.split_first().ok_or(CorruptRow("log"))?;
     let payload = match *kind {
-        BLANK => EntryPayload::Blank,
-        BATCH => EntryPayload::Normal(crate::batch::Batch(Bytes::copy_from_slice(payload))),
-        MEMBERSHIP => EntryPayload::Membership(decode(payload, "log")?),
+        BLANK_ENTRY => EntryPayload::Blank,
+        BATCH_ENTRY => EntryPayload::Normal(crate::batch::Batch(Bytes::copy_from_slice(payload))),
+        MEMBERSHIP_ENTRY => EntryPayload::Membership(decode(payload, "log")?),
         _ => return Err(CorruptRow("log")),
     };
     Ok(Entry { log_id: log_id(u64::from_be_bytes(*term), index), payload })

@@ -43,14 +43,14 @@ impl MemberData {
     /// `Open`, `NewerFormat` or `Damaged`. `WrongRole` if the directory belongs to a witness (a member that stores no
     /// keys).
     pub fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
-        let mut data = read_once(data_dir);
+        let mut result = read_once(data_dir);
         for _ in 1..ATTEMPTS {
-            if data.is_ok() {
+            if result.is_ok() {
                 break;
             }
-            data = read_once(data_dir);
+            result = read_once(data_dir);
         }
-        data
+        result
     }
 
     /// Returns the key-value pair for `key`, if it exists.

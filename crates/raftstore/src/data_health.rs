@@ -186,12 +186,12 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     // Servers that a majority has already found to be damaged are not compared again.
     let already_damaged = reports::current(context).damaged;
     let is_compared = |server: &MemberInfo| server.id != context.id && !already_damaged.contains(&server.id);
-    let others: Vec<MemberInfo> = voting_servers(context).into_iter().filter(is_compared).collect();
-    let requests = others.iter().map(|member| request_checksum(context, member, revision, None));
+    let other_servers: Vec<MemberInfo> = voting_servers(context).into_iter().filter(is_compared).collect();
+    let requests = other_servers.iter().map(|member| request_checksum(context, member, revision, None));
     let responses = futures::future::join_all(requests).await;
-    let responses = others.iter().zip(responses).filter_map(|(member, checksum)| Some((member.id, checksum?)));
+    let responses = other_servers.iter().zip(responses).filter_map(|(member, checksum)| Some((member.id, checksum?)));
     let checksums: Vec<(MemberId, u32)> = std::iter::once((context.id, own_checksum)).chain(responses).collect();
-    let Some(majority_checksum) = find_majority_checksum(&checksums, others.len() + 1) else {
+    let Some(majority_checksum) = find_majority_checksum(&checksums, other_servers.len() + 1) else {
         return Ok(DataComparison {
             undecided: report_undecided(context, revision, &checksums),
             ..DataComparison::default()
@@ -201,7 +201,7 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     context.data.update_damaged_metric(false);
     let damaged: Vec<MemberId> =
         checksums.iter().filter(|(_, checksum)| *checksum != majority_checksum).map(|(id, _)| *id).collect();
-    for member in others.iter().filter(|member| damaged.contains(&member.id)) {
+    for member in other_servers.iter().filter(|member| damaged.contains(&member.id)) {
         request_checksum(context, member, revision, Some(majority_checksum)).await;
     }
     if damaged.contains(&context.id) {
@@ -310,18 +310,20 @@ enum LogComparison {
 }
 
 /// Compares consecutive entries from a leader with this member's log. `local_entry` looks up an entry in this member's
-/// log by index, and `applied` is the last entry that this member has applied.
+/// log by index, and `last_applied` is the last entry that this member has applied.
 fn compare_log(
     leader_entries: &[LogId],
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     local_entry: impl Fn(u64) -> Option<LogId>,
 ) -> LogComparison {
-    let Some(applied) = applied else { return LogComparison::Equal };
+    let Some(last_applied) = last_applied else { return LogComparison::Equal };
     for entry in leader_entries {
         match local_entry(entry.index) {
             // If an entry matches, all entries before it match too.
-            Some(local_entry) if local_entry == *entry && entry.index >= applied.index => return LogComparison::Equal,
-            Some(local_entry) if local_entry != *entry && entry.index <= applied.index => {
+            Some(local_entry) if local_entry == *entry && entry.index >= last_applied.index => {
+                return LogComparison::Equal;
+            }
+            Some(local_entry) if local_entry != *entry && entry.index <= last_applied.index => {
                 return LogComparison::Different;
             }
             // This entry decides nothing. For example, it cannot be compared if a snapshot has replaced it locally.
@@ -392,8 +394,9 @@ mod tests {
     fn applied_entries_are_compared_with_the_leaders_entries() {
         use LogComparison::{Different, Equal, Incomplete};
         // Pairs are (index, term). Entries 0 to 3 are purged, and entries up to 6 are applied.
-        let local_entry =
-            |index: u64| [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(at, _)| *at == index);
+        let local_entry = |index: u64| {
+            [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(entry_index, _)| *entry_index == index)
+        };
         let local_entry = |index| local_entry(index).map(|(index, term)| log_id(term, index));
         let cases: [(&[(u64, u64)], LogComparison); 8] = [
             (&[], Incomplete),

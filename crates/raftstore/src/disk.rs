@@ -84,15 +84,15 @@ pub(crate) struct Database {
 impl Database {
     /// Starts the writer thread.
     pub(crate) fn start(db: DB, metrics: Metrics) -> std::io::Result<Self> {
-        let (jobs, queue) = mpsc::channel();
+        let (job_sender, job_receiver) = mpsc::channel();
         let send = move |job: WriteJob| {
             // The send fails only when the process is exiting.
-            let _ = jobs.send(job);
+            let _ = job_sender.send(job);
         };
         let (mut database, mut writer) = Self::with_queue(db, metrics, send);
         let write_all = move || {
-            while let Ok(first) = queue.recv() {
-                let write = AssertUnwindSafe(|| writer.write(first, || queue.try_recv().ok()));
+            while let Ok(first) = job_receiver.recv() {
+                let write = AssertUnwindSafe(|| writer.write(first, || job_receiver.try_recv().ok()));
                 if let Err(panic) = std::panic::catch_unwind(write) {
                     abort_after_panic("store-writer", &*panic);
                 }
@@ -222,11 +222,11 @@ impl Writer {
     /// Writes a job together with the jobs queued behind it, and runs their callbacks.
     pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
         let (mut logged, mut applied) = (MergedRows::default(), MergedRows::default());
-        let mut sync = false;
+        let mut must_sync = false;
         let mut callbacks = Vec::new();
         let mut next = Some(first);
         while let Some(job) = next.take() {
-            sync |= job.durability == Durability::Synced;
+            must_sync |= job.durability == Durability::Synced;
             let merged = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
             merged.add(job.rows);
             callbacks.extend(job.done);
@@ -236,12 +236,12 @@ impl Writer {
         }
         let logged = logged.into_batch(&self.db, &mut self.pending_drops);
         let applied = applied.into_batch(&self.db, &mut self.pending_drops);
-        if sync || !logged.is_empty() {
+        if must_sync || !logged.is_empty() {
             let started = Instant::now();
             let mut options = WriteOptions::default();
-            options.set_sync(sync);
+            options.set_sync(must_sync);
             write(&self.db, logged, &options);
-            if sync {
+            if must_sync {
                 self.metrics.record_sync(started.elapsed());
                 self.pending_drops.delete_sst_files(&self.db);
             }
@@ -292,8 +292,8 @@ struct PendingDrops(HashMap<Family, Bytes>);
 
 impl PendingDrops {
     fn delete_sst_files(&mut self, db: &DB) {
-        for (family, upto) in self.0.drain() {
-            let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &upto[..]));
+        for (family, last_key) in self.0.drain() {
+            let result = db.cf_handle(family.name()).map(|f| db.delete_file_in_range_cf(f, &b""[..], &last_key[..]));
             if let Some(Err(error)) = result {
                 tracing::warn!(%error, family = family.name(), "cannot delete old store files; will retry later");
             }
@@ -314,7 +314,7 @@ fn add_to_batch(db: &DB, batch: &mut WriteBatch, pending_drops: &mut PendingDrop
         RowChange::Put(_, key, value) => batch.put_cf(handle, key, value),
         RowChange::Delete(_, key) => batch.delete_cf(handle, key),
         RowChange::DeleteRange(_, from, to) => batch.delete_range_cf(handle, from, to),
-        RowChange::DropUpTo(_, upto) => drop(pending_drops.0.insert(family, upto)),
+        RowChange::DropUpTo(_, last_key) => drop(pending_drops.0.insert(family, last_key)),
     }
 }
 

@@ -86,8 +86,8 @@ pub type DiskProbe = Arc<dyn Fn(&Path) -> std::io::Result<DiskUsage> + Send + Sy
 /// If the directory cannot be accessed.
 pub fn disk_usage(dir: &Path) -> std::io::Result<DiskUsage> {
     let disk = statvfs(dir)?;
-    let block = disk.fragment_size();
-    Ok(DiskUsage { total: disk.blocks() * block, available: disk.blocks_available() * block })
+    let block_size = disk.fragment_size();
+    Ok(DiskUsage { total: disk.blocks() * block_size, available: disk.blocks_available() * block_size })
 }
 
 /// The members whose disks are full, according to the leader.
@@ -207,14 +207,14 @@ impl DiskSpace {
             Err(error) => return tracing::debug!(%error, "cannot measure the free space of the store's disk"),
         };
         let was_full = self.is_full();
-        let full = self.reserve.is_disk_full(disk, was_full);
-        self.full.store(full, Ordering::Relaxed);
+        let is_full = self.reserve.is_disk_full(disk, was_full);
+        self.full.store(is_full, Ordering::Relaxed);
         self.metrics.disk_available.set(i64::try_from(disk.available).unwrap_or(i64::MAX));
-        self.metrics.disk_full.set(i64::from(full));
+        self.metrics.disk_full.set(i64::from(is_full));
         let (dir, free_mib) = (self.dir.display(), disk.available >> 20);
-        if full && !was_full {
+        if is_full && !was_full {
             tracing::warn!(%dir, "the store's disk is full: {free_mib} MiB are available; free some space");
-        } else if was_full && !full {
+        } else if was_full && !is_full {
             tracing::info!(%dir, "the store's disk has free space again: {free_mib} MiB");
         }
     }
@@ -223,8 +223,8 @@ impl DiskSpace {
     /// an election, a member that has not reported yet counts as free.
     fn disk_state(&self, member: MemberId, time_as_leader: Duration) -> DiskState {
         match self.reports.lock().get(&member) {
-            Some((at, true)) if at.elapsed() < DEAD_AFTER => DiskState::Full,
-            Some((at, false)) if at.elapsed() < DEAD_AFTER => DiskState::Free,
+            Some((reported_at, true)) if reported_at.elapsed() < DEAD_AFTER => DiskState::Full,
+            Some((reported_at, false)) if reported_at.elapsed() < DEAD_AFTER => DiskState::Free,
             _ if time_as_leader < DEAD_AFTER => DiskState::Free,
             _ => DiskState::Unreachable,
         }
@@ -232,7 +232,7 @@ impl DiskSpace {
 
     /// Returns true if the member recently reported free space.
     fn is_known_free(&self, member: MemberId) -> bool {
-        self.reports.lock().get(&member).is_some_and(|(at, full)| !full && at.elapsed() < DEAD_AFTER)
+        self.reports.lock().get(&member).is_some_and(|(reported_at, full)| !full && reported_at.elapsed() < DEAD_AFTER)
     }
 }
 

@@ -49,7 +49,7 @@ impl Deadlines {
         }
         let now = Instant::now();
         let mut heap = self.heap.lock();
-        let earliest = heap.peek().map(|Reverse((at, _, _))| *at);
+        let earliest_before = heap.peek().map(|Reverse((at, _, _))| *at);
         for kv in keys {
             // A key whose time to live overflows the clock never expires.
             if let Some(at) = now.checked_add(Duration::from_secs(kv.ttl)) {
@@ -57,7 +57,7 @@ impl Deadlines {
             }
         }
         self.prune_stale(&mut heap, view);
-        if heap.peek().map(|Reverse((at, _, _))| *at) != earliest {
+        if heap.peek().map(|Reverse((at, _, _))| *at) != earliest_before {
             self.earliest_changed.notify_one();
         }
     }
@@ -81,15 +81,15 @@ impl Deadlines {
     fn take_due(&self, view: &dyn View) -> Vec<(Bytes, Revision)> {
         let now = Instant::now();
         let mut heap = self.heap.lock();
-        let mut due = Vec::new();
-        while due.len() < BATCH_SIZE
+        let mut due_keys = Vec::new();
+        while due_keys.len() < BATCH_SIZE
             && let Some(Reverse((_, key, revision))) = pop_if(&mut heap, |at| at <= now)
         {
             if is_current(view, &key, revision) {
-                due.push((key, revision));
+                due_keys.push((key, revision));
             }
         }
-        due
+        due_keys
     }
 
     fn put_back(&self, keys: Vec<(Bytes, Revision)>, at: Instant) {
@@ -121,10 +121,10 @@ pub(crate) async fn run<S: Store>(
             }
         }
         // A follower ignores its deadlines until it becomes the leader.
-        let next = if current.leading { deadlines.earliest_deadline() } else { None };
-        let next = next.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
+        let wake_at = if current.leading { deadlines.earliest_deadline() } else { None };
+        let wake_at = wake_at.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
-            () = tokio::time::sleep_until(next) => {}
+            () = tokio::time::sleep_until(wake_at) => {}
             () = deadlines.earliest_changed.notified() => {}
             changed = leadership.changed() => if changed.is_err() { return },
         }
@@ -134,11 +134,11 @@ pub(crate) async fn run<S: Store>(
 /// Proposes the deletion of every expired key, on the condition that the key has not been written again.
 async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> Result<(), Error> {
     loop {
-        let due = deadlines.take_due(&*store.view());
-        if due.is_empty() {
+        let due_keys = deadlines.take_due(&*store.view());
+        if due_keys.is_empty() {
             return Ok(());
         }
-        let proposals = due.iter().map(|(key, revision)| {
+        let proposals = due_keys.iter().map(|(key, revision)| {
             let guards = vec![Guard::Revision(key.clone(), *revision)];
             store.txn(Txn { guards, ops: vec![Op::Delete(key.clone())], term })
         });
@@ -149,8 +149,8 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
         };
         if let Some(error) = first_error {
             // Keys whose deletion succeeded are no longer in the view, and are skipped at the next attempt.
-            tracing::debug!(%error, keys = due.len(), "cannot delete expired keys");
-            deadlines.put_back(due, Instant::now() + RETRY_DELAY);
+            tracing::debug!(%error, keys = due_keys.len(), "cannot delete expired keys");
+            deadlines.put_back(due_keys, Instant::now() + RETRY_DELAY);
             return Err(error);
         }
     }

@@ -120,14 +120,14 @@ mod tests {
     async fn requests_to_a_former_leader_do_not_occupy_the_slots_of_the_next_term() {
         let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
         let mut slots = Slots::new(1);
-        let mut occupied = Vec::new();
+        let mut permits = Vec::new();
         for _ in 0..MAX_IN_FLIGHT {
-            occupied.push(slots.acquire(1, leadership.subscribe()).await.unwrap());
+            permits.push(slots.acquire(1, leadership.subscribe()).await.unwrap());
         }
         assert!(slots.acquire(1, leadership.subscribe()).now_or_never().is_none(), "all slots are occupied");
         leadership.send_modify(|current| current.term = 2);
         assert!(slots.acquire(1, leadership.subscribe()).await.is_none(), "the term has ended");
         assert!(slots.acquire(2, leadership.subscribe()).await.is_some());
-        drop(occupied);
+        drop(permits);
     }
 }

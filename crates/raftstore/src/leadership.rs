@@ -66,7 +66,7 @@ pub(crate) async fn watch_leadership(
             // Wakes the callers that are waiting for a leader: they may have had its ID but not its address.
             context.leadership.send_modify(|_| {});
         }
-        let expired = async {
+        let lease_expired = async {
             match lease_expiry {
                 Some(lease_expiry) => tokio::time::sleep_until(lease_expiry).await,
                 None => std::future::pending().await,
@@ -75,7 +75,7 @@ pub(crate) async fn watch_leadership(
         tokio::select! {
             changed = roles.changed() => if changed.is_err() { break },
             changed = progress.changed(), if is_unconfirmed_leader => if changed.is_err() { break },
-            () = expired => {}
+            () = lease_expired => {}
         }
     }
     context.leadership.send_replace(Leadership::default());
@@ -113,10 +113,10 @@ pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: im
     let config = &metrics.membership_config;
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
     let is_other_live_member = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
-    let others = config.voter_ids().filter(|id| is_other_live_member(id) && is_server(id) && is_eligible(*id));
+    let candidates = config.voter_ids().filter(|id| is_other_live_member(id) && is_server(id) && is_eligible(*id));
     let matched_log_id =
         |id: &MemberId| metrics.replication.as_ref().and_then(|replication| replication.get(id).copied().flatten());
-    let Some(successor) = others.max_by_key(|id| matched_log_id(id).map(|log| log.index)) else { return };
+    let Some(successor) = candidates.max_by_key(|id| matched_log_id(id).map(|log| log.index)) else { return };
     if context.raft.trigger().transfer_leader(successor).await.is_ok() {
         let mut changes = context.leadership.subscribe();
         let stepped_down = changes.wait_for(|current| !current.leading);

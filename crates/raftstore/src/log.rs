@@ -36,7 +36,7 @@ pub(crate) struct Log {
     disk: Arc<Database>,
     state: Arc<Mutex<State>>,
     limits: LogLimits,
-    grown: Arc<Notify>,
+    growth_notify: Arc<Notify>,
 }
 
 struct State {
@@ -61,12 +61,12 @@ impl Log {
         let last = read_last_log_id(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
         let synced_index = last.map_or(0, |id| id.index);
         let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, synced_index, growth_bytes: 0 };
-        Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, grown: Arc::default() })
+        Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, growth_notify: Arc::default() })
     }
 
     /// Waits until the log has grown by a quarter of its limit, or by `MAX_GROWTH_BYTES`.
     pub(crate) async fn wait_for_growth(&self) {
-        self.grown.notified().await;
+        self.growth_notify.notified().await;
     }
 
     /// Returns the log's database.
@@ -84,8 +84,8 @@ impl Log {
         self.state.lock().purged.map(|id| id.index)
     }
 
-    /// Reads a range of entries, up to about `limit` bytes.
-    fn read(&self, range: (u64, u64), limit: usize) -> io::Result<Vec<Entry>> {
+    /// Reads a range of entries, up to about `max_bytes` bytes.
+    fn read(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (mut start, end) = range;
         // Entries leave the cache only after they are written, so any entry missing from `cached` is on disk.
         let cached: Vec<Entry> = {
@@ -93,7 +93,7 @@ impl Log {
             // Purged entries may remain on disk for a moment.
             start = start.max(state.purged.map_or(0, |id| id.index + 1));
             let skip = state.cache.partition_point(|entry| entry.log_id.index < start);
-            let mut budget = limit;
+            let mut budget = max_bytes;
             let is_within_limits = |entry: &&Entry| {
                 let fits = budget > 0;
                 budget = budget.saturating_sub(entry_size(entry));
@@ -108,7 +108,7 @@ impl Log {
         if first_cached <= start {
             return Ok(cached);
         }
-        let (mut entries, is_complete) = self.read_disk((start, first_cached), limit)?;
+        let (mut entries, is_complete) = self.read_disk((start, first_cached), max_bytes)?;
         if is_complete {
             entries.extend(cached);
         }
@@ -116,7 +116,7 @@ impl Log {
     }
 
     /// Reads entries from disk. The second value is false if the limit cut the result short.
-    fn read_disk(&self, (start, end): (u64, u64), limit: usize) -> io::Result<(Vec<Entry>, bool)> {
+    fn read_disk(&self, (start, end): (u64, u64), max_bytes: usize) -> io::Result<(Vec<Entry>, bool)> {
         let family = self.disk.family(Family::Log)?;
         let from = start.to_be_bytes();
         let mut entries = Vec::new();
@@ -127,7 +127,7 @@ impl Log {
             if index >= end {
                 break;
             }
-            if bytes >= limit {
+            if bytes >= max_bytes {
                 return Ok((entries, false));
             }
             bytes += value.len();
@@ -192,13 +192,13 @@ fn meta_row<T: serde::Serialize>(name: &'static [u8], record: &T) -> RowChange {
 
 fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
-        Bound::Included(at) => *at,
-        Bound::Excluded(at) => at + 1,
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index + 1,
         Bound::Unbounded => 0,
     };
     let end = match range.end_bound() {
-        Bound::Included(at) => at + 1,
-        Bound::Excluded(at) => *at,
+        Bound::Included(index) => index + 1,
+        Bound::Excluded(index) => *index,
         Bound::Unbounded => u64::MAX,
     };
     (start, end)
@@ -250,17 +250,17 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let mut rows = Vec::new();
-        let mut last = 0;
+        let mut last_index = 0;
         {
             let mut state = self.state.lock();
             for entry in entries {
-                last = entry.log_id.index;
-                rows.push(RowChange::Put(Family::Log, index_key(last), encode_entry(&entry)));
+                last_index = entry.log_id.index;
+                rows.push(RowChange::Put(Family::Log, index_key(last_index), encode_entry(&entry)));
                 state.push(entry);
             }
             if state.growth_bytes >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {
                 state.growth_bytes = 0;
-                self.grown.notify_one();
+                self.growth_notify.notify_one();
             }
         }
         if is_on(KnownBug::AcknowledgedBeforeSync) {
@@ -272,7 +272,7 @@ impl RaftLogStorage<Types> for Log {
         self.disk.write_synced(rows, move || {
             {
                 let mut state = state.lock();
-                state.synced_index = state.synced_index.max(last);
+                state.synced_index = state.synced_index.max(last_index);
                 state.evict();
             }
             callback.io_completed(Ok(()));
@@ -292,19 +292,19 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
+    async fn purge(&mut self, last_purged: LogId) -> io::Result<()> {
         {
             let mut state = self.state.lock();
-            state.purged = Some(upto);
-            state.last = state.last.max(Some(upto));
-            state.remove_entries(|index| index <= upto.index);
-            state.synced_index = state.synced_index.max(upto.index);
+            state.purged = Some(last_purged);
+            state.last = state.last.max(Some(last_purged));
+            state.remove_entries(|index| index <= last_purged.index);
+            state.synced_index = state.synced_index.max(last_purged.index);
         }
         // openraft waits for this call in its main task, so waiting for a slow disk here could cost a leader its lease.
         // No sync is needed: the write-ahead log preserves the order of writes.
         self.disk.write_unsynced(vec![
-            meta_row(meta::PURGED, &upto),
-            RowChange::DropUpTo(Family::Log, index_key(upto.index)),
+            meta_row(meta::PURGED, &last_purged),
+            RowChange::DropUpTo(Family::Log, index_key(last_purged.index)),
         ]);
         Ok(())
     }

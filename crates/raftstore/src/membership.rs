@@ -121,12 +121,13 @@ async fn request_run_id(context: &MemberContext, id: MemberId, address: &str) ->
 pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Member) -> Result<(), JoinError> {
     let _membership_lock = context.membership.lock().await;
     let all_members = members(context);
-    let (existing, others): (Vec<_>, Vec<_>) = all_members.into_iter().partition(|m| m.id == id);
-    let (is_voter, is_recorded) = (existing.iter().any(|m| m.voter), existing.iter().any(|m| m.member == member));
+    let (existing_records, others): (Vec<_>, Vec<_>) = all_members.into_iter().partition(|m| m.id == id);
+    let (is_voter, is_recorded) =
+        (existing_records.iter().any(|m| m.voter), existing_records.iter().any(|m| m.member == member));
     if is_voter && is_recorded {
         return Ok(());
     }
-    let was_removed = existing.is_empty() && context.replica.state().map.contains_key(&removed_key(id));
+    let was_removed = existing_records.is_empty() && context.replica.state().map.contains_key(&removed_key(id));
     if was_removed && !is_on(KnownBug::RemovedMemberReturns) {
         return Err(JoinError::Removed);
     }
@@ -189,11 +190,11 @@ async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, in
 /// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
 /// leader were lost, the witness could not send those entries to the new member.
 fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index: u64) -> bool {
-    let needed = index.max(reports.replicated_index().unwrap_or_default());
+    let required_index = index.max(reports.replicated_index().unwrap_or_default());
     // Without replication metrics this member is no longer the leader. Stop waiting: the next membership change will
     // fail.
     let Some(replicated) = &metrics.replication else { return true };
-    replicated.get(&id).copied().flatten().is_some_and(|log| log.index >= needed)
+    replicated.get(&id).copied().flatten().is_some_and(|log| log.index >= required_index)
 }
 
 /// Removes a member from the cluster; runs on the leader. The ID is never reused.
@@ -209,11 +210,12 @@ pub(crate) async fn remove_member(context: &MemberContext, id: MemberId) -> Resu
 fn check_removal(metrics: &RaftMetrics<Types>, id: MemberId) -> Result<(), String> {
     let config = &metrics.membership_config;
     let remaining_voters: Vec<MemberId> = config.voter_ids().filter(|other| *other != id).collect();
-    let alive: Vec<MemberId> = remaining_voters.iter().copied().filter(|other| is_alive(metrics, *other)).collect();
-    if alive.len() <= remaining_voters.len() / 2 {
+    let live_voters: Vec<MemberId> =
+        remaining_voters.iter().copied().filter(|other| is_alive(metrics, *other)).collect();
+    if live_voters.len() <= remaining_voters.len() / 2 {
         return Err(format!("cannot remove member {id}: the cluster would have no quorum"));
     }
-    if !alive.iter().any(|other| config.get_node(other).is_some_and(|member| !member.is_witness())) {
+    if !live_voters.iter().any(|other| config.get_node(other).is_some_and(|member| !member.is_witness())) {
         return Err(format!("cannot remove member {id}: no other running server has the cluster's data"));
     }
     Ok(())

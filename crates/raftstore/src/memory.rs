@@ -23,8 +23,8 @@ pub struct MemoryStore {
     replica: Replica,
     leadership: watch::Sender<Leadership>,
     /// The state that transactions are applied to; the lock serialises them. Readers see the copy in `replica`.
-    writer: Mutex<State>,
-    expiry_task: std::sync::Once,
+    writer_state: Mutex<State>,
+    start_expiry_once: std::sync::Once,
     weak_self: Weak<Self>,
 }
 
@@ -40,8 +40,8 @@ impl MemoryStore {
         Arc::new_cyclic(|weak_self| Self {
             replica: Replica::new(State::default(), &[], retention),
             leadership: watch::Sender::new(SINGLE_MEMBER),
-            writer: Mutex::new(State::default()),
-            expiry_task: std::sync::Once::new(),
+            writer_state: Mutex::new(State::default()),
+            start_expiry_once: std::sync::Once::new(),
             weak_self: weak_self.clone(),
         })
     }
@@ -64,7 +64,7 @@ impl MemoryStore {
     fn start_expiry_task(&self) {
         let (store, leadership) = (self.weak_self.clone(), self.leadership.subscribe());
         let deadlines = self.replica.deadlines().clone();
-        self.expiry_task.call_once(|| drop(tokio::spawn(expire::run(store, deadlines, leadership))));
+        self.start_expiry_once.call_once(|| drop(tokio::spawn(expire::run(store, deadlines, leadership))));
     }
 }
 
@@ -98,7 +98,7 @@ impl Store for MemoryStore {
             return Err(Error::TooLarge(txn.size()));
         }
         let (outcome, commit) = {
-            let mut state = self.writer.lock();
+            let mut state = self.writer_state.lock();
             let (outcome, commit) = apply(&mut state, &txn, SINGLE_MEMBER.term);
             if let Some(commit) = &commit {
                 self.replica.publish(state.clone(), std::slice::from_ref(commit));

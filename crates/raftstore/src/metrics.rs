@@ -9,8 +9,8 @@ use std::time::Duration;
 /// The store's metrics. Clones share their values.
 #[derive(Clone)]
 pub(crate) struct Metrics {
-    fsync: Histogram,
-    batch: Histogram,
+    fsync_seconds: Histogram,
+    batch_transactions: Histogram,
     proposals: Counter,
     forwards: Counter,
     barriers: Counter,
@@ -35,8 +35,8 @@ impl Metrics {
     /// Registers the metrics under `kybern_store_`.
     pub(crate) fn new(registry: &mut Registry) -> Self {
         let metrics = Self {
-            fsync: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
-            batch: Histogram::new(exponential_buckets(1.0, 2.0, 13)),
+            fsync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
+            batch_transactions: Histogram::new(exponential_buckets(1.0, 2.0, 13)),
             proposals: Counter::default(),
             forwards: Counter::default(),
             barriers: Counter::default(),
@@ -49,8 +49,12 @@ impl Metrics {
             damaged: Gauge::default(),
         };
         let registry = registry.sub_registry_with_prefix("kybern_store");
-        registry.register("fsync_seconds", "Duration of synced writes", metrics.fsync.clone());
-        registry.register("batch_transactions", "Transactions per proposed log entry", metrics.batch.clone());
+        registry.register("fsync_seconds", "Duration of synced writes", metrics.fsync_seconds.clone());
+        registry.register(
+            "batch_transactions",
+            "Transactions per proposed log entry",
+            metrics.batch_transactions.clone(),
+        );
         registry.register("proposals", "Transactions proposed by callers of this member", metrics.proposals.clone());
         registry.register("forwards", "Proposal groups forwarded to the leader", metrics.forwards.clone());
         registry.register("read_barriers", "Rounds of the read barrier", metrics.barriers.clone());
@@ -66,11 +70,11 @@ impl Metrics {
     }
 
     pub(crate) fn record_sync(&self, duration: Duration) {
-        self.fsync.observe(duration.as_secs_f64());
+        self.fsync_seconds.observe(duration.as_secs_f64());
     }
 
     pub(crate) fn record_batch(&self, transactions: usize) {
-        self.batch.observe(transactions as f64);
+        self.batch_transactions.observe(transactions as f64);
     }
 
     pub(crate) fn record_proposal(&self) {

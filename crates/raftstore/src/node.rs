@@ -399,10 +399,10 @@ fn supervised_peer_server<C: Connection + Connected + 'static>(
     connections: impl Stream<Item = std::io::Result<C>> + Send + 'static,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let shared = Arc::new(Mutex::new(Box::pin(connections)));
+    let shared_connections = Arc::new(Mutex::new(Box::pin(connections)));
     supervised("peer-server", context, move |context| {
-        let shared = shared.clone();
-        let connections = futures::stream::poll_fn(move |cx| shared.lock().as_mut().poll_next(cx));
+        let shared_connections = shared_connections.clone();
+        let connections = futures::stream::poll_fn(move |cx| shared_connections.lock().as_mut().poll_next(cx));
         server::serve(context, connections, stop.clone())
     })
 }

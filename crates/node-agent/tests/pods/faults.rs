@@ -87,21 +87,21 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
         let (node, fake) = fake_node(&paths, &cgroup, &api);
         api.put("pods", simple_pod("p"));
         api.wait_until("pods", "default", "p", is_ready).await;
-        let stuck = fake.state.lock().sandboxes.keys().cloned().collect();
-        fake.state.lock().unremovable = stuck;
+        let sandbox_ids = fake.state.lock().sandboxes.keys().cloned().collect();
+        fake.state.lock().unremovable = sandbox_ids;
         delete_pods(&api, &["p"]).await;
         let removals = || fake.state.lock().calls.iter().filter(|c| c.starts_with("RemovePodSandbox")).count();
         assert!(removals() <= 2, "the removal is not repeated constantly: {}", removals());
 
         // The log directory cannot be created for a pod with such a long name.
-        let long = format!("{}.{}", "b".repeat(100), "c".repeat(152));
-        api.put("pods", simple_pod(&long));
-        let message = api.wait_for_event(&long, "FailedCreatePodSandBox").await;
+        let long_name = format!("{}.{}", "b".repeat(100), "c".repeat(152));
+        api.put("pods", simple_pod(&long_name));
+        let message = api.wait_for_event(&long_name, "FailedCreatePodSandBox").await;
         assert!(
             message.starts_with("Failed to create pod sandbox: ") && message.contains("File name too long"),
             "{message}"
         );
-        delete_pods(&api, &[&long]).await;
+        delete_pods(&api, &[&long_name]).await;
         node.stop().await;
     });
 }
@@ -115,11 +115,11 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
             spec["containers"] = json!([container("main", LOOP_SCRIPT, json!({}))]);
             spec
         };
-        let volume = |source: Value| with_container(json!({ "volumes": [source] }));
-        let waiting = [
-            ("disk", volume(json!({ "name": "v", "gcePersistentDisk": { "pdName": "x" } })), "FailedMount"),
-            ("csi", volume(json!({ "name": "v", "csi": { "driver": "x.example.com" } })), "FailedMount"),
-            ("image", volume(json!({ "name": "v", "image": { "reference": "x" } })), "FailedMount"),
+        let with_volume = |source: Value| with_container(json!({ "volumes": [source] }));
+        let pending_cases = [
+            ("disk", with_volume(json!({ "name": "v", "gcePersistentDisk": { "pdName": "x" } })), "FailedMount"),
+            ("csi", with_volume(json!({ "name": "v", "csi": { "driver": "x.example.com" } })), "FailedMount"),
+            ("image", with_volume(json!({ "name": "v", "image": { "reference": "x" } })), "FailedMount"),
             ("users", with_container(json!({ "hostUsers": false })), "FailedCreatePodSandBox"),
             (
                 "device",
@@ -127,24 +127,25 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
                 "FailedPrepareDynamicResources",
             ),
         ];
-        for (name, spec, reason) in waiting {
+        for (name, spec, reason) in pending_cases {
             api.put("pods", pod(name, spec));
             api.wait_for_event(name, reason).await;
             let waiting_reason = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-            let pending = api.wait_until("pods", "default", name, |p| waiting_reason(p) == "ContainerCreating").await;
-            assert_eq!(pending["status"]["phase"], "Pending", "{name}");
+            let pending_pod =
+                api.wait_until("pods", "default", name, |p| waiting_reason(p) == "ContainerCreating").await;
+            assert_eq!(pending_pod["status"]["phase"], "Pending", "{name}");
             delete_pods(&api, &[name]).await;
         }
         let sysctl =
             |name: &str| with_container(json!({ "securityContext": { "sysctls": [{ "name": name, "value": "1" }] } }));
         let mut greedy = with_container(json!({}));
         greedy["containers"][0]["resources"] = json!({ "requests": { "cpu": "99" } });
-        let rejected = [
+        let rejected_cases = [
             ("somaxconn", sysctl("net.core.somaxconn"), "SysctlForbidden"),
             ("shared", sysctl("net.ipv4.tcp_syncookies"), "SysctlForbidden"),
             ("greedy", greedy, "OutOfcpu"),
         ];
-        for (name, spec, _) in &rejected {
+        for (name, spec, _) in &rejected_cases {
             api.put("pods", pod(name, spec.clone()));
             api.wait_until("pods", "default", name, |p| p["status"]["phase"] == "Failed").await;
         }
@@ -153,7 +154,7 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
         let node = restart_fake_node(&paths, &cgroup, &api, &fake);
         api.put("pods", simple_pod("later"));
         api.wait_until("pods", "default", "later", is_ready).await;
-        for (name, _, reason) in &rejected {
+        for (name, _, reason) in &rejected_cases {
             let status = api.get("pods", "default", name).expect("the pod")["status"].clone();
             assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!(reason)), "{name}");
             assert_eq!(status["containerStatuses"], Value::Null, "{name}");
@@ -168,10 +169,9 @@ fn a_pull_error_stays_in_the_status_during_retries() {
     on_a_node("pull", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
-        let missing = json!({ "name": "main", "image": "test.local/none:1" });
-        api.put("pods", pod("p", json!({ "containers": [missing] })));
-        let with_init =
-            json!({ "initContainers": [missing], "containers": [container("main", LOOP_SCRIPT, json!({}))] });
+        let missing_image_container = json!({ "name": "main", "image": "test.local/none:1" });
+        api.put("pods", pod("p", json!({ "containers": [missing_image_container] })));
+        let with_init = json!({ "initContainers": [missing_image_container], "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("init", with_init));
         let pulls = || fake.state.lock().calls.iter().filter(|c| c.starts_with("PullImage")).count();
         wait_until("each pod has attempted two pulls", || pulls() >= 4).await;
@@ -197,8 +197,8 @@ fn containers_survive_an_unavailable_runtime() {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
         let probe = json!({ "exec": { "command": ["x"] }, "periodSeconds": 1, "failureThreshold": 1 });
-        let probed = json!({ "livenessProbe": probe, "readinessProbe": probe, "startupProbe": probe });
-        api.put("pods", pod("p", json!({ "containers": [container("main", LOOP_SCRIPT, probed)] })));
+        let probes = json!({ "livenessProbe": probe, "readinessProbe": probe, "startupProbe": probe });
+        api.put("pods", pod("p", json!({ "containers": [container("main", LOOP_SCRIPT, probes)] })));
         api.put("pods", simple_pod("deleted"));
         for name in ["p", "deleted"] {
             api.wait_until("pods", "default", name, is_ready).await;
@@ -245,9 +245,9 @@ fn containers_survive_failures_of_containerd() {
         // The threshold is 3, because a single probe may exceed its one-second timeout on a busy machine.
         let probe =
             json!({ "exec": { "command": ["/bin/busybox", "true"] }, "periodSeconds": 1, "failureThreshold": 3 });
-        let probed = json!({ "livenessProbe": probe, "readinessProbe": probe });
+        let probes = json!({ "livenessProbe": probe, "readinessProbe": probe });
         for name in ["p", "deleted"] {
-            api.put("pods", pod(name, json!({ "containers": [container("main", LOOP_SCRIPT, probed.clone())] })));
+            api.put("pods", pod(name, json!({ "containers": [container("main", LOOP_SCRIPT, probes.clone())] })));
         }
         let mut before = Vec::new();
         for name in ["p", "deleted"] {
@@ -269,8 +269,8 @@ fn containers_survive_failures_of_containerd() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let after = api.wait_until("pods", "default", "p", is_ready).await["status"]["containerStatuses"].clone();
         assert_eq!(after, before[0]);
-        let remaining = node.runtime.containers(None).await.expect("list");
-        assert_eq!(remaining.len(), 1, "the deleted pod was not started again: {remaining:?}");
+        let containers = node.runtime.containers(None).await.expect("list");
+        assert_eq!(containers.len(), 1, "the deleted pod was not started again: {containers:?}");
         api.delete_pod("default", "p", 0);
         api.wait_until("pods", "default", "p", Value::is_null).await;
         node.stop().await;
@@ -286,8 +286,8 @@ fn a_pod_is_deleted_even_if_the_runtime_has_lost_a_container() {
         let init = json!([container("init", "exit 0", json!({}))]);
         let spec = json!({ "initContainers": init, "containers": [container("main", LOOP_SCRIPT, json!({}))] });
         api.put("pods", pod("p", spec));
-        let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let id = ready["status"]["initContainerStatuses"][0]["containerID"].as_str().expect("id");
+        let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
+        let id = ready_pod["status"]["initContainerStatuses"][0]["containerID"].as_str().expect("id");
         let ctr = std::process::Command::new("ctr")
             .arg("--address")
             .arg(paths.containerd_socket())

@@ -25,9 +25,9 @@ fn termination_messages_stay_in_the_status() {
         }
         let restarting = "echo $$ > /dev/termination-log; test -f /work/again || { touch /work/again; exit 3; }";
         let restarting = restarting.replace("$$", "again").replace("touch", "/bin/busybox touch");
-        let work = json!({ "volumeMounts": [{ "name": "work", "mountPath": "/work" }] });
+        let work_mount = json!({ "volumeMounts": [{ "name": "work", "mountPath": "/work" }] });
         let restarting = json!({ "restartPolicy": "OnFailure", "volumes": [{ "name": "work", "emptyDir": {} }],
-            "containers": [container("main", &restarting, work)] });
+            "containers": [container("main", &restarting, work_mount)] });
         api.put("pods", pod("again", restarting));
 
         let is_terminal = |p: &Value| matches!(p["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));

@@ -8,11 +8,11 @@ use tokio::time::{Instant, sleep};
 fn config_map_volumes_are_read_only_and_updated_independently() {
     on_a_node("volumes", |paths, cgroup| async move {
         let api = FakeApi::new();
-        let put = |name: &str, data: Value| {
+        let put_config_map = |name: &str, data: Value| {
             api.put("configmaps", json!({ "metadata": { "name": name, "namespace": "default" }, "data": data }));
         };
-        put("outer", json!({ "a": "1" }));
-        put("inner", json!({ "b": "1" }));
+        put_config_map("outer", json!({ "a": "1" }));
+        put_config_map("inner", json!({ "b": "1" }));
         let node = start_node(&paths, &cgroup, api.clone()).await;
         let outer = json!({ "name": "outer", "items": [{ "key": "a", "path": "a" }] });
         let mounts = json!({ "volumeMounts": [
@@ -22,8 +22,8 @@ fn config_map_volumes_are_read_only_and_updated_independently() {
             "containers": [container("main", LOOP_SCRIPT, mounts)],
         });
         api.put("pods", pod("p", spec));
-        let ready = api.wait_until("pods", "default", "p", is_ready).await;
-        let kubelet_volumes = paths.kubelet_volumes(ready["metadata"]["uid"].as_str().expect("uid"));
+        let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
+        let kubelet_volumes = paths.kubelet_volumes(ready_pod["metadata"]["uid"].as_str().expect("uid"));
         let content =
             |volume: &str| std::fs::read_to_string(kubelet_volumes.join("kubernetes.io~configmap").join(volume)).ok();
         assert_eq!(content("outer/a").as_deref(), Some("1"), "the volumes are visible at the kubelet's path");
@@ -42,11 +42,11 @@ fn config_map_volumes_are_read_only_and_updated_independently() {
             }
         };
         wait_for_content("11").await;
-        put("outer", json!({ "a": "2" }));
+        put_config_map("outer", json!({ "a": "2" }));
         wait_for_content("21").await;
         // Updating the outer volume now fails, because its key is missing. The inner volume is still updated.
-        put("outer", json!({}));
-        put("inner", json!({ "b": "2" }));
+        put_config_map("outer", json!({}));
+        put_config_map("inner", json!({ "b": "2" }));
         wait_for_content("22").await;
         assert_eq!(content("inner/b").as_deref(), Some("2"));
 

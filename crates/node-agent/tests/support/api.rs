@@ -61,10 +61,10 @@ impl FakeApi {
         *self.next_patch_hook.lock() = Some(Box::new(change));
     }
     /// Deletes a pod with a grace period, as kubectl does.
-    pub fn delete_pod(&self, namespace: &str, name: &str, grace: i64) {
+    pub fn delete_pod(&self, namespace: &str, name: &str, grace_seconds: i64) {
         let mut pod = self.get("pods", namespace, name).expect("the pod is there");
         pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        pod["metadata"]["deletionGracePeriodSeconds"] = grace.into();
+        pod["metadata"]["deletionGracePeriodSeconds"] = grace_seconds.into();
         self.put("pods", pod);
     }
     /// Waits for an event that has this reason and concerns the object called `name`, and returns its message.
@@ -121,7 +121,7 @@ impl FakeApi {
 }
 
 fn key(plural: &str, object: &Value) -> Key {
-    let text = |f: &str| object["metadata"][f].as_str().unwrap_or_default().to_owned();
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
     (plural.into(), text("namespace"), text("name"))
 }
 
@@ -167,8 +167,8 @@ impl Transport for FakeApi {
     }
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         let state = self.state.lock();
-        let chosen = state.objects.iter().filter(|(k, _)| selects(selection, &resource.plural, k));
-        Ok(List { revision: state.revision, items: chosen.map(|(_, v)| to_object(v)).collect() })
+        let selected = state.objects.iter().filter(|(k, _)| selects(selection, &resource.plural, k));
+        Ok(List { revision: state.revision, items: selected.map(|(_, v)| to_object(v)).collect() })
     }
     async fn watch(
         &self,

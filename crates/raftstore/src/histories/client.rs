@@ -114,9 +114,9 @@ impl Client {
     /// Returns the member for the next request. Like a real client, this one sticks to a member that responds, so most
     /// clients keep working while one member is partitioned.
     fn choose<'a, E: Endpoint>(&mut self, members: &'a [E]) -> &'a E {
-        let last = members.iter().find(|member| Some(member.member()) == self.member);
+        let previous_member = members.iter().find(|member| Some(member.member()) == self.member);
         let keeps_member = !self.random.one_in(SWITCH_MEMBER_ONE_IN);
-        last.filter(|_| keeps_member).unwrap_or_else(|| self.random.choose(members))
+        previous_member.filter(|_| keeps_member).unwrap_or_else(|| self.random.choose(members))
     }
 
     /// Sends a request, and records its outcome.
@@ -142,7 +142,7 @@ impl Client {
     }
 
     fn record_revisions(&mut self, response: Option<&Response>) {
-        let found: Vec<_> = match response {
+        let key_values: Vec<_> = match response {
             Some(Response::Written(Ok(TxnOutcome::Applied { changed, .. }))) => changed.iter().flatten().collect(),
             Some(Response::Written(Ok(TxnOutcome::GuardFailed { current, .. }))) => current.iter().collect(),
             Some(Response::Keys(Ok(listing))) => {
@@ -151,7 +151,7 @@ impl Client {
             }
             _ => return,
         };
-        for kv in found {
+        for kv in key_values {
             self.newest_revision = self.newest_revision.max(kv.mod_revision);
             self.key_revisions.insert(kv.key.clone(), kv.mod_revision);
         }
@@ -174,8 +174,8 @@ impl Client {
             15 => self.transaction(vec![Guard::Revision(key.clone(), known_revision)], vec![Op::Delete(key)]),
             16 => self.put_expiring_key(),
             17 => {
-                let other = format!("{KEYS}pair").into();
-                self.put_keys(Vec::new(), &[key, other])
+                let second_key = format!("{KEYS}pair").into();
+                self.put_keys(Vec::new(), &[key, second_key])
             }
             _ => self.put_keys(Vec::new(), &[key]),
         }
@@ -221,18 +221,18 @@ impl Client {
 }
 
 /// Watches a prefix on the member that `find_member` returns, starting at the first revision, and resumes whenever the
-/// watch ends. Returns when it reaches the revision in `until`. If `pause_random` is set, the watcher is slow: it uses
+/// watch ends. Returns when it reaches the revision in `final_revision`. If `pause_random` is set, the watcher is slow: it uses
 /// that random number generator to decide when to pause.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
     pause_random: Option<Random>,
     recorder: Arc<Recorder>,
-    until: watch::Receiver<Revision>,
+    final_revision: watch::Receiver<Revision>,
 ) {
-    let mut watcher = Watcher { find_member, prefix, pause_random, recorder, until };
+    let mut watcher = Watcher { find_member, prefix, pause_random, recorder, final_revision };
     let mut next_revision = 2;
-    while next_revision <= *watcher.until.borrow() {
+    while next_revision <= *watcher.final_revision.borrow() {
         match watcher.watch(next_revision, usize::MAX).await {
             // Resume immediately, before the oldest revision is compacted too.
             (None, Some(Error::Compacted(oldest))) if oldest > next_revision => {
@@ -261,7 +261,7 @@ struct Watcher<F> {
     pause_random: Option<Random>,
     recorder: Arc<Recorder>,
     /// The last revision of the history, or `Revision::MAX` until that is known.
-    until: watch::Receiver<Revision>,
+    final_revision: watch::Receiver<Revision>,
 }
 
 impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
@@ -281,20 +281,20 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
         (last, error)
     }
 
-    /// Reads items until the watch ends, reaches the revision in `until`, or has been open for `WATCH_DURATION`.
+    /// Reads items until the watch ends, reaches the revision in `final_revision`, or has been open for `WATCH_DURATION`.
     async fn read(&mut self, mut watch: Box<dyn Watch>, max_items: usize, record: &mut WatchRecord) {
-        let end = Instant::now() + WATCH_DURATION;
+        let deadline = Instant::now() + WATCH_DURATION;
         let mut last_revision = record.from - 1;
-        while record.items.len() < max_items && last_revision < *self.until.borrow_and_update() {
+        while record.items.len() < max_items && last_revision < *self.final_revision.borrow_and_update() {
             let item = tokio::select! {
                 biased;
                 item = watch.next() => item,
-                changed = self.until.changed() => match changed {
+                changed = self.final_revision.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return,
                 },
                 // A slow watcher keeps its watch open, so that events pile up.
-                () = tokio::time::sleep_until(end), if self.pause_random.is_none() => return,
+                () = tokio::time::sleep_until(deadline), if self.pause_random.is_none() => return,
             };
             match item {
                 Ok(item) => {
@@ -307,7 +307,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
                 }
             }
             // Slow watchers stop pausing once the history's last revision is known.
-            let may_pause = *self.until.borrow() == Revision::MAX;
+            let may_pause = *self.final_revision.borrow() == Revision::MAX;
             if let Some(random) = self.pause_random.as_mut().filter(|_| may_pause)
                 && random.one_in(20)
             {

@@ -39,15 +39,18 @@ fn step(operation: &Operation, keys: &Keys, revision: Revision) -> Option<(Keys,
         let is_correct = listing.revision == revision && listing.keys.iter().eq(expected);
         return is_correct.then(unchanged).flatten();
     };
-    let next = apply(keys, txn, revision + 1);
-    match (&operation.response, next) {
-        (Some(Response::Written(Ok(TxnOutcome::Applied { revision: at, .. }))), Ok(next)) => {
-            (*at == revision + 1).then_some((next, revision + 1))
+    let next_keys = apply(keys, txn, revision + 1);
+    match (&operation.response, next_keys) {
+        (Some(Response::Written(Ok(TxnOutcome::Applied { revision: reported_revision, .. }))), Ok(next_keys)) => {
+            (*reported_revision == revision + 1).then_some((next_keys, revision + 1))
         }
-        (Some(Response::Written(Ok(TxnOutcome::GuardFailed { index, revision: at, .. }))), Err(failed_index)) => {
-            (*at == revision && *index == failed_index).then(unchanged).flatten()
+        (
+            Some(Response::Written(Ok(TxnOutcome::GuardFailed { index, revision: reported_revision, .. }))),
+            Err(failed_index),
+        ) => (*reported_revision == revision && *index == failed_index).then(unchanged).flatten(),
+        (None | Some(Response::Written(Err(Error::Unknown(_)))), next_keys) => {
+            next_keys.ok().map(|next_keys| (next_keys, revision + 1))
         }
-        (None | Some(Response::Written(Err(Error::Unknown(_)))), next) => next.ok().map(|next| (next, revision + 1)),
         (Some(Response::Written(Err(_))), _) => unchanged(),
         _ => None,
     }

@@ -90,10 +90,10 @@ fn list(view: &dyn View, prefix: &[u8]) -> Listing {
     let mut keys: Vec<KeyValue> = Vec::new();
     let mut start = prefix.to_vec();
     loop {
-        let (page, more) = view.range(&start, &end, PAGE_SIZE);
+        let (page, has_more) = view.range(&start, &end, PAGE_SIZE);
         keys.extend(page);
         match keys.last() {
-            Some(last) if more => start = [&last.key[..], b"\0"].concat(),
+            Some(last) if has_more => start = [&last.key[..], b"\0"].concat(),
             _ => return Listing { revision: view.revision(), keys, count: view.count(prefix, &end) },
         }
     }

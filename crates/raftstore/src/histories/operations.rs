@@ -34,11 +34,11 @@ type Marker = (Bytes, Bytes);
 
 /// Checks all operations.
 pub(super) fn check(history: &History, log: &Log, violations: &mut Vec<String>) {
-    let applied = applied_markers(log, violations);
-    check_log(history, log, &applied, violations);
+    let marker_revisions = applied_markers(log, violations);
+    check_log(history, log, &marker_revisions, violations);
     let mut positions = Vec::new();
     for operation in &history.operations {
-        match check_response(operation, log, &applied) {
+        match check_response(operation, log, &marker_revisions) {
             Ok(Some(position)) => positions.push((operation, position)),
             Ok(None) => {}
             Err(reason) => violations.push(format!("{reason}: {operation:?}")),
@@ -50,16 +50,16 @@ pub(super) fn check(history: &History, log: &Log, violations: &mut Vec<String>) 
 
 /// Returns the revision at which each marker was written.
 fn applied_markers(log: &Log, violations: &mut Vec<String>) -> BTreeMap<Marker, Revision> {
-    let mut applied = BTreeMap::new();
+    let mut marker_revisions = BTreeMap::new();
     for (revision, commit) in log.after(0) {
         let written = commit.events.iter().filter_map(|event| event.current.as_ref());
         for kv in written.filter(|kv| kv.key.starts_with(MARKERS.as_bytes())) {
-            if let Some(first) = applied.insert((kv.key.clone(), kv.value.clone()), revision) {
+            if let Some(first) = marker_revisions.insert((kv.key.clone(), kv.value.clone()), revision) {
                 violations.push(format!("atomicity: a write was applied at revisions {first} and {revision}: {kv:?}"));
             }
         }
     }
-    applied
+    marker_revisions
 }
 
 /// Returns the marker of a client's transaction.
@@ -71,11 +71,16 @@ fn marker(txn: &Txn) -> Option<Marker> {
 }
 
 /// Checks that every revision is either the complete effect of one client transaction or a change by the store itself.
-fn check_log(history: &History, log: &Log, applied: &BTreeMap<Marker, Revision>, violations: &mut Vec<String>) {
+fn check_log(
+    history: &History,
+    log: &Log,
+    marker_revisions: &BTreeMap<Marker, Revision>,
+    violations: &mut Vec<String>,
+) {
     let mut call_times: BTreeMap<Revision, Duration> = BTreeMap::new();
     for operation in &history.operations {
         let Request::Write(txn) = &operation.request else { continue };
-        let Some(revision) = marker(txn).and_then(|marker| applied.get(&marker)) else { continue };
+        let Some(revision) = marker(txn).and_then(|marker| marker_revisions.get(&marker)) else { continue };
         call_times.insert(*revision, operation.called_at.at);
         let before = log.keys_at(revision - 1);
         if before.and_then(|keys| apply(keys, txn, *revision).ok()).as_ref() != log.keys_at(*revision) {
@@ -118,17 +123,17 @@ fn check_response(
     }
 }
 
-/// Checks the response to a write. `applied` is the revision at which the write was applied, if any.
+/// Checks the response to a write. `applied_at` is the revision at which the write was applied, if any.
 fn check_write(
     txn: &Txn,
     response: &Result<TxnOutcome, Error>,
-    applied: Option<Revision>,
+    applied_at: Option<Revision>,
     log: &Log,
 ) -> Result<Option<Position>, String> {
     match response {
         Ok(TxnOutcome::Applied { revision, changed, previous }) => {
-            if applied != Some(*revision) {
-                return Err(format!("durability: an acknowledged write is lost; the log has it at {applied:?}"));
+            if applied_at != Some(*revision) {
+                return Err(format!("durability: an acknowledged write is lost; the log has it at {applied_at:?}"));
             }
             let key_states = |keys: Option<&Keys>| -> Vec<Option<KeyValue>> {
                 txn.ops.iter().map(|op| keys.and_then(|keys| keys.get(op_key(op))).cloned()).collect()
@@ -141,17 +146,17 @@ fn check_write(
         Ok(TxnOutcome::GuardFailed { index, current, revision }) => {
             let keys = log.keys_at(*revision).ok_or("consecutive revisions: the revision does not exist")?;
             let guard = txn.guards.get(*index).ok_or("linearizability: there is no such guard")?;
-            if applied.is_some() {
-                return Err(format!("atomicity: a refused write was applied at {applied:?}"));
+            if applied_at.is_some() {
+                return Err(format!("atomicity: a refused write was applied at {applied_at:?}"));
             }
             if apply(keys, txn, revision + 1).err() != Some(*index) || current.as_ref() != keys.get(guard.key()) {
                 return Err("linearizability: a guard that holds was reported as failed".to_owned());
             }
             Ok(Some(Position::Read(*revision)))
         }
-        Err(Error::Unknown(_)) => Ok(applied.map(Position::Write)),
-        Err(_) if applied.is_some() => {
-            Err(format!("atomicity: a write that definitely failed was applied at {applied:?}"))
+        Err(Error::Unknown(_)) => Ok(applied_at.map(Position::Write)),
+        Err(_) if applied_at.is_some() => {
+            Err(format!("atomicity: a write that definitely failed was applied at {applied_at:?}"))
         }
         Err(_) => Ok(None),
     }
@@ -194,12 +199,12 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
 fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String>) {
     let mut by_call_time: Vec<_> = positions.iter().collect();
     by_call_time.sort_by_key(|(operation, _)| operation.called_at);
-    let mut ended: Vec<_> = positions.iter().filter(|(operation, _)| has_ended(operation)).collect();
-    ended.sort_by_key(|(operation, _)| operation.returned_at);
-    let mut ended = ended.into_iter().peekable();
+    let mut ended_operations: Vec<_> = positions.iter().filter(|(operation, _)| has_ended(operation)).collect();
+    ended_operations.sort_by_key(|(operation, _)| operation.returned_at);
+    let mut ended_operations = ended_operations.into_iter().peekable();
     let mut latest: Option<&(&Operation, Position)> = None;
     for (operation, position) in by_call_time {
-        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned_at < operation.called_at) {
+        while let Some(earlier) = ended_operations.next_if(|(earlier, _)| earlier.returned_at < operation.called_at) {
             if latest.is_none_or(|(_, latest)| latest.rank() < earlier.1.rank()) {
                 latest = Some(earlier);
             }

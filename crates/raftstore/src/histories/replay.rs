@@ -72,8 +72,8 @@ impl Log {
                 Some(kv) => {
                     let create_revision = before.map_or(revision, |kv| kv.create_revision);
                     let version = before.map_or(1, |kv| kv.version + 1);
-                    let found = (&kv.key, kv.mod_revision, kv.create_revision, kv.version);
-                    if found != (&event.key, revision, create_revision, version) {
+                    let metadata = (&kv.key, kv.mod_revision, kv.create_revision, kv.version);
+                    if metadata != (&event.key, revision, create_revision, version) {
                         violations.push(format!("key metadata: revision {revision} has wrong metadata: {event:?}"));
                     }
                     keys.insert(event.key.clone(), kv.clone());

@@ -52,14 +52,14 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
                 // If this member is unavailable, use another one. Spread the watches over different members as far as
                 // possible, because a member that installs a snapshot never delivers the events that the snapshot
                 // skips.
-                let find = move || {
+                let find_member = move || {
                     let members = find_members();
                     let other = members.get(id as usize % members.len().max(1));
                     members.iter().find(|member| member.member() == id).or(other).cloned()
                 };
                 let pause_random = is_slow.then(|| Random::new(random.number()));
                 watches.spawn(watch_continuously(
-                    find,
+                    find_member,
                     prefix,
                     pause_random,
                     recorder.clone(),

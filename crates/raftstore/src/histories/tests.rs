@@ -88,9 +88,10 @@ fn correct_history() -> History {
     builder.write(vec![Guard::Revision("k/a".into(), 2)], vec![put("k/a", "2", None), put("k/b", "1", Some(1))]);
     builder.read();
     builder.write(vec![Guard::Absent("k/a".into())], vec![put("k/a", "3", None)]);
-    let (_, expired) = apply(&mut builder.state, &Txn { ops: vec![Op::Delete("k/b".into())], ..Txn::default() }, 1);
-    let (moment, expired) = (builder.next_moment(), expired.expect("k/b exists"));
-    builder.events.push((moment, WatchItem::Events(expired.revision, expired.events)));
+    let (_, expiry_commit) =
+        apply(&mut builder.state, &Txn { ops: vec![Op::Delete("k/b".into())], ..Txn::default() }, 1);
+    let (moment, expiry_commit) = (builder.next_moment(), expiry_commit.expect("k/b exists"));
+    builder.events.push((moment, WatchItem::Events(expiry_commit.revision, expiry_commit.events)));
     builder.write(Vec::new(), vec![Op::Delete("k/a".into())]);
     builder.read();
     builder.write(Vec::new(), Vec::new());
@@ -128,7 +129,7 @@ fn every_kind_of_violation_is_found() {
             h.operations.push(Operation { called_at, returned_at, request, ..h.operations[2].clone() });
         }),
         ("key metadata", "a version is wrong", |h| {
-            edit_events(h, 0, 1, |e| e[0].current.as_mut().unwrap().version = 7)
+            edit_events(h, 0, 1, |events| events[0].current.as_mut().unwrap().version = 7)
         }),
         ("consistent lists", "a key is missing from a list", |h| {
             let Some(Response::Keys(Ok(listing))) = &mut h.operations[2].response else { panic!("no list") };
@@ -140,19 +141,19 @@ fn every_kind_of_violation_is_found() {
         ("expiry", "a key expires too early", |h| h.watches[0].items[2].0.at = Duration::ZERO),
         ("identical members", "two members have different events", |h| {
             h.watches.push(h.watches[0].clone());
-            edit_events(h, 2, 0, |e| drop(e.pop()));
+            edit_events(h, 2, 0, |events| drop(events.pop()));
         }),
         ("atomicity", "a failed write was applied", |h| {
             h.operations[0].response = Some(Response::Written(Err(Error::NoLeader(String::new()))));
         }),
-        ("atomicity", "half of a write was applied", |h| edit_events(h, 0, 1, |e| drop(e.remove(0)))),
+        ("atomicity", "half of a write was applied", |h| edit_events(h, 0, 1, |events| drop(events.remove(0)))),
         ("atomicity", "a revision belongs to no write", |h| drop(h.operations.remove(0))),
         ("watch order", "an event arrives twice", |h| {
             let first = h.watches[1].items[0].clone();
             h.watches[1].items.push(first);
         }),
         ("watch completeness", "an event is missing", |h| drop(h.watches[1].items.remove(1))),
-        ("watch contents", "a revision is split", |h| edit_events(h, 1, 1, |e| e.truncate(1))),
+        ("watch contents", "a revision is split", |h| edit_events(h, 1, 1, |events| events.truncate(1))),
         ("watch completeness", "progress comes before its events", |h| {
             let moment = h.watches[1].items[0].0;
             h.watches[1].items.insert(0, (moment, WatchItem::Progress(3)));

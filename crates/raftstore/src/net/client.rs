@@ -142,7 +142,7 @@ impl PeerLink {
         let call = self
             .single_requests
             .send(request, |requests| async { self.connect(self.channel_kind).await?.replicate(requests).await });
-        self.handle_append_response(call.await.map_err(|s| self.handle_failure(self.channel_kind, &s))?)
+        self.handle_append_response(call.await.map_err(|status| self.handle_failure(self.channel_kind, &status))?)
     }
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
@@ -179,7 +179,7 @@ impl PeerLink {
         let response = client
             .vote(vote_request_to_wire(&request, is_pre_vote))
             .await
-            .map_err(|s| self.handle_failure(ChannelKind::Control, &s))?;
+            .map_err(|status| self.handle_failure(ChannelKind::Control, &status))?;
         vote_response_from_wire(&response.into_inner()).map_err(|e| network_error(&e))
     }
 
@@ -199,7 +199,8 @@ impl PeerLink {
             async { wire::SnapshotChunk { last: true, checksum: checksum(state).await, ..Default::default() } };
         let chunks =
             futures::stream::iter(std::iter::once(first_chunk).chain(rows)).chain(futures::stream::once(last_chunk));
-        let response = client.snapshot(chunks).await.map_err(|s| self.handle_failure(ChannelKind::Bulk, &s))?;
+        let response =
+            client.snapshot(chunks).await.map_err(|status| self.handle_failure(ChannelKind::Bulk, &status))?;
         let vote = vote_from_wire(response.into_inner().vote).map_err(|e| network_error(&e))?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -294,7 +295,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         let response = client
             .transfer_leader(message)
             .await
-            .map_err(|s| self.handle_failure(ChannelKind::Control, &s))?
+            .map_err(|status| self.handle_failure(ChannelKind::Control, &status))?
             .into_inner();
         if response.refused.is_empty() {
             return Ok(Ok(()));

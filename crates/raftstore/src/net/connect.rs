@@ -34,11 +34,11 @@ impl TlsConnections {
 #[async_trait::async_trait]
 impl Connector for TlsConnections {
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>> {
-        let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "not a host and port");
-        let host = address.host().ok_or_else(invalid)?;
-        let port = address.port_u16().ok_or_else(invalid)?;
+        let invalid_address = || io::Error::new(io::ErrorKind::InvalidInput, "not a host and port");
+        let host = address.host().ok_or_else(invalid_address)?;
+        let port = address.port_u16().ok_or_else(invalid_address)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| invalid_address())?;
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(self.0.connect(name, stream).await?))

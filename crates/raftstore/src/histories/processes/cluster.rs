@@ -54,7 +54,7 @@ pub(super) struct Cluster {
     members: BTreeMap<MemberId, Member>,
     ready: ReadyMembers,
     /// Directories on which a file system is mounted.
-    mounted: Vec<PathBuf>,
+    mount_points: Vec<PathBuf>,
 }
 
 impl Cluster {
@@ -66,7 +66,7 @@ impl Cluster {
             certificates: Certificates::new((1..=MAX_MEMBER_ID).map(address).collect()),
             members: BTreeMap::new(),
             ready: ReadyMembers::default(),
-            mounted: Vec::new(),
+            mount_points: Vec::new(),
         }
     }
 
@@ -123,7 +123,7 @@ impl Cluster {
         let (image, directory_text) = (image.to_string_lossy(), directory.to_string_lossy());
         run("mkfs.ext4", &["-q", "-F", &image]);
         run("mount", &["-o", "loop", &image, &directory_text]);
-        self.mounted.push(directory.to_owned());
+        self.mount_points.push(directory.to_owned());
     }
 
     /// Starts a member's process. It joins the cluster in the background.
@@ -198,8 +198,9 @@ impl Cluster {
         let mut lost_bytes = 0;
         for id in ids {
             self.kill(*id);
-            let data = self.path(*id, "disk").join("store");
-            lost_bytes += sync::lose_unsynced(&data, &self.path(*id, "syncs"), &mut self.random).expect("the files");
+            let data_dir = self.path(*id, "disk").join("store");
+            lost_bytes +=
+                sync::lose_unsynced(&data_dir, &self.path(*id, "syncs"), &mut self.random).expect("the files");
         }
         lost_bytes
     }
@@ -251,8 +252,8 @@ impl Cluster {
         None
     }
 
-    /// Waits until all members have applied revision `last` and hold the same data.
-    pub(super) async fn compare(&self, last: Revision) -> Result<(), String> {
+    /// Waits until all members have applied revision `last_revision` and hold the same data.
+    pub(super) async fn compare(&self, last_revision: Revision) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut states = BTreeMap::new();
@@ -261,7 +262,7 @@ impl Cluster {
                 states.insert(member.id, (status.revision, status.checksum));
             }
             let first = states.values().next().copied();
-            let are_equal = states.values().all(|state| Some(*state) == first && state.0 >= last);
+            let are_equal = states.values().all(|state| Some(*state) == first && state.0 >= last_revision);
             if are_equal && states.len() == self.members.len() {
                 return Ok(());
             }
@@ -276,7 +277,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.ids().into_iter().for_each(|id| self.kill(id));
-        for directory in &self.mounted {
+        for directory in &self.mount_points {
             let _ = std::process::Command::new("umount").arg(directory).status();
         }
     }

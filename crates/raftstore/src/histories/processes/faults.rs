@@ -155,8 +155,8 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
             return Ok(partition(cluster, victim, &others, (blocks_incoming, !blocks_incoming), 4_000).await);
         }
         Fault::SlowSync => {
-            let delay = 50 + cluster.random.below(400) as u64;
-            let slow_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay)).await;
+            let delay_millis = 50 + cluster.random.below(400) as u64;
+            let slow_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(delay_millis)).await;
             sleep_up_to(cluster, 4_000).await;
             let reset_response: Option<()> = cluster.remote(victim).send(&Command::SlowSyncs(0)).await;
             return Ok(slow_response.and(reset_response).is_some());

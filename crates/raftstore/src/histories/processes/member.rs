@@ -145,8 +145,8 @@ async fn handle(store: &RaftStore, command: Command) -> Vec<u8> {
             let metrics = store.context.raft.metrics().borrow_watched().clone();
             encode(&(metrics.purged.map(|id| id.index), metrics.last_log_index))
         }
-        Command::SlowSyncs(delay) => {
-            sync::DELAY_MILLIS.store(delay, Ordering::Relaxed);
+        Command::SlowSyncs(delay_millis) => {
+            sync::DELAY_MILLIS.store(delay_millis, Ordering::Relaxed);
             encode(&())
         }
         Command::FailSyncs => {

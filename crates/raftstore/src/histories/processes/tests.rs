@@ -13,7 +13,7 @@ const MAX_HISTORIES: usize = 100;
 
 /// One row of the result table: the totals over all histories with the same fault.
 #[derive(Default)]
-struct Row {
+struct FaultTotals {
     histories: usize,
     injected_faults: usize,
     inconclusive: usize,
@@ -22,10 +22,13 @@ struct Row {
 }
 
 /// Runs histories, cycling through the faults, until the results satisfy `is_enough`. Prints a table of the results.
-async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -> bool) -> BTreeMap<String, Row> {
+async fn run_many(
+    faults: &[Fault],
+    is_enough: impl Fn(&BTreeMap<String, FaultTotals>) -> bool,
+) -> BTreeMap<String, FaultTotals> {
     let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first_seed = env_number("KYBERN_SOAK_SEED").unwrap_or(1);
-    let mut table: BTreeMap<String, Row> = BTreeMap::new();
+    let mut table: BTreeMap<String, FaultTotals> = BTreeMap::new();
     for (seed, fault) in (first_seed..).zip(faults.iter().cycle()) {
         if is_enough(&table) {
             break;
@@ -38,13 +41,13 @@ async fn run_many(faults: &[Fault], is_enough: impl Fn(&BTreeMap<String, Row>) -
         record_outcome(table.entry(format!("{fault:?}")).or_default(), *fault, seed, outcome);
     }
     println!("fault                  histories  faults  inconclusive  violated   writes");
-    for (fault, Row { histories, injected_faults, inconclusive, violated, writes }) in &table {
+    for (fault, FaultTotals { histories, injected_faults, inconclusive, violated, writes }) in &table {
         println!("{fault:<22} {histories:>9} {injected_faults:>7} {inconclusive:>13} {violated:>9} {writes:>8}");
     }
     table
 }
 
-fn record_outcome(row: &mut Row, fault: Fault, seed: u64, outcome: Outcome) {
+fn record_outcome(row: &mut FaultTotals, fault: Fault, seed: u64, outcome: Outcome) {
     row.histories += 1;
     row.injected_faults += outcome.injected_faults;
     match outcome.result {
@@ -62,7 +65,7 @@ fn record_outcome(row: &mut Row, fault: Fault, seed: u64, outcome: Outcome) {
     }
 }
 
-fn violated_count(table: &BTreeMap<String, Row>) -> usize {
+fn violated_count(table: &BTreeMap<String, FaultTotals>) -> usize {
     table.values().map(|row| row.violated).sum()
 }
 
@@ -106,9 +109,11 @@ async fn many_histories() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes about ten minutes"]
 async fn power_losses() {
-    let sum = |table: &BTreeMap<String, Row>, column: fn(&Row) -> usize| table.values().map(column).sum::<usize>();
-    let conclusive_count = |table: &BTreeMap<String, Row>| sum(table, |row| row.histories - row.inconclusive);
-    let is_enough = |table: &BTreeMap<String, Row>| {
+    let sum = |table: &BTreeMap<String, FaultTotals>, column: fn(&FaultTotals) -> usize| {
+        table.values().map(column).sum::<usize>()
+    };
+    let conclusive_count = |table: &BTreeMap<String, FaultTotals>| sum(table, |row| row.histories - row.inconclusive);
+    let is_enough = |table: &BTreeMap<String, FaultTotals>| {
         conclusive_count(table) >= MIN_CONCLUSIVE_HISTORIES
             || sum(table, |row| row.histories) >= MAX_HISTORIES
             || violated_count(table) > 0
