@@ -84,7 +84,7 @@ impl Log {
         self.state.lock().purged.map(|id| id.index)
     }
 
-    /// Reads a range of entries, up to about `max_bytes` bytes.
+    /// Reads a range of entries, up to about `max_bytes`.
     fn read(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
         let (mut start, end) = range;
         // Entries leave the cache only after they are written, so any entry missing from `cached` is on disk.
@@ -115,7 +115,7 @@ impl Log {
         Ok(entries)
     }
 
-    /// Reads entries from disk. The second value is false if the limit cut the result short.
+    /// Reads entries from disk. The second value is false if `max_bytes` cut the result short.
     fn read_disk(&self, (start, end): (u64, u64), max_bytes: usize) -> io::Result<(Vec<Entry>, bool)> {
         let family = self.disk.family(Family::Log)?;
         let from = start.to_be_bytes();

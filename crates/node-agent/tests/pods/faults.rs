@@ -142,7 +142,7 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
         greedy["containers"][0]["resources"] = json!({ "requests": { "cpu": "99" } });
         let rejected_cases = [
             ("somaxconn", sysctl("net.core.somaxconn"), "SysctlForbidden"),
-            ("shared", sysctl("net.ipv4.tcp_syncookies"), "SysctlForbidden"),
+            ("syncookies", sysctl("net.ipv4.tcp_syncookies"), "SysctlForbidden"),
             ("greedy", greedy, "OutOfcpu"),
         ];
         for (name, spec, _) in &rejected_cases {
@@ -159,7 +159,7 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
             assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!(reason)), "{name}");
             assert_eq!(status["containerStatuses"], Value::Null, "{name}");
         }
-        delete_pods(&api, &["somaxconn", "shared", "greedy", "later"]).await;
+        delete_pods(&api, &["somaxconn", "syncookies", "greedy", "later"]).await;
         node.stop().await;
     });
 }

@@ -12,7 +12,7 @@ fn termination_messages_stay_in_the_status() {
         let from_log = json!({ "terminationMessagePolicy": "FallbackToLogsOnError" });
         let pods = [
             ("file", "echo done > /dev/termination-log", json!({}), "done\n"),
-            ("own", "/bin/busybox printf DONE > /tmp/last", custom_path, "DONE"),
+            ("custom-path", "/bin/busybox printf DONE > /tmp/last", custom_path, "DONE"),
             ("log", "/bin/busybox printf DONE; exit 1", from_log.clone(), "DONE"),
             ("lines", "echo one; echo two; exit 1", from_log.clone(), "one\ntwo\n"),
             ("success", "echo unread", from_log, ""),

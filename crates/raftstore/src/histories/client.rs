@@ -221,8 +221,8 @@ impl Client {
 }
 
 /// Watches a prefix on the member that `find_member` returns, starting at the first revision, and resumes whenever the
-/// watch ends. Returns when it reaches the revision in `final_revision`. If `pause_random` is set, the watcher is slow: it uses
-/// that random number generator to decide when to pause.
+/// watch ends. Returns when it reaches `final_revision`. If `pause_random` is set, the watcher is slow: it uses that
+/// random number generator to decide when to pause.
 pub(crate) async fn watch_continuously<E: Endpoint>(
     find_member: impl Fn() -> Option<E> + Send,
     prefix: &'static str,
@@ -281,7 +281,7 @@ impl<E: Endpoint, F: Fn() -> Option<E> + Send> Watcher<F> {
         (last, error)
     }
 
-    /// Reads items until the watch ends, reaches the revision in `final_revision`, or has been open for `WATCH_DURATION`.
+    /// Reads items until the watch ends, reaches `final_revision`, or has been open for `WATCH_DURATION`.
     async fn read(&mut self, mut watch: Box<dyn Watch>, max_items: usize, record: &mut WatchRecord) {
         let deadline = Instant::now() + WATCH_DURATION;
         let mut last_revision = record.from - 1;

@@ -57,7 +57,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the revisions `(after, upto]` have no events under the watch's prefix.
+/// Checks that the revisions `(after, last]` have no events under the watch's prefix.
 fn check_nothing_skipped(watch: &WatchRecord, log: &Log, (after, last): (Revision, Revision)) -> Result<(), String> {
     let mut skipped = log.after(after).take_while(|(revision, _)| *revision <= last);
     match skipped.find(|(_, commit)| !events_under_prefix(commit, &watch.prefix).is_empty()) {

@@ -252,7 +252,7 @@ impl Cluster {
         None
     }
 
-    /// Waits until all members have applied revision `last_revision` and hold the same data.
+    /// Waits until all members have applied `last_revision` and hold the same data.
     pub(super) async fn compare(&self, last_revision: Revision) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
