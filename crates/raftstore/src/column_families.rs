@@ -302,6 +302,7 @@ pub(crate) fn decode_events(row: &[u8]) -> Result<Vec<KeyChange>, CorruptRow> {
         .collect()
 }
 
+// The byte after the term in a log row, which gives the kind of payload.
 const BLANK_ENTRY: u8 = 0;
 const BATCH_ENTRY: u8 = 1;
 const MEMBERSHIP_ENTRY: u8 = 2;

@@ -65,7 +65,7 @@ pub(crate) struct MemberContext {
     /// True if the cluster permanently refuses this member, for example because it has been removed.
     pub(crate) is_removed: AtomicBool,
     /// Serialises membership changes on the leader.
-    pub(crate) membership: tokio::sync::Mutex<()>,
+    pub(crate) membership_lock: tokio::sync::Mutex<()>,
 }
 
 impl MemberContext {

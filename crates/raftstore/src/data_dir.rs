@@ -65,6 +65,7 @@ impl MemberData {
 }
 
 fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
+    // Every RocksDB database has a file called `CURRENT`, which names its manifest.
     if !data_dir.join("CURRENT").exists() {
         return Ok(None);
     }

@@ -29,6 +29,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 /// Number of deadlines below which it is not worth pruning stale ones, whose keys were overwritten or deleted.
 const MIN_PRUNE_SIZE: usize = 1_024;
 
+/// The expiry time, the key and the key's `mod_revision`. `Reverse` puts the earliest deadline at the top of the heap.
 type Deadline = Reverse<(Instant, Bytes, Revision)>;
 
 /// The expiry times of all keys with a time to live, according to this member's clock.

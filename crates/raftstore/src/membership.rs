@@ -119,7 +119,7 @@ async fn request_run_id(context: &MemberContext, id: MemberId, address: &str) ->
 /// Adds a member to the cluster; runs on the leader. The member starts as a learner and becomes a voter when it has
 /// caught up. If it is already a member, its addresses are updated.
 pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Member) -> Result<(), JoinError> {
-    let _membership_lock = context.membership.lock().await;
+    let _membership_lock = context.membership_lock.lock().await;
     let all_members = members(context);
     let (existing_records, others): (Vec<_>, Vec<_>) = all_members.into_iter().partition(|m| m.id == id);
     let (is_voter, is_recorded) =
@@ -199,7 +199,7 @@ fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index:
 
 /// Removes a member from the cluster; runs on the leader. The ID is never reused.
 pub(crate) async fn remove_member(context: &MemberContext, id: MemberId) -> Result<(), String> {
-    let _membership_lock = context.membership.lock().await;
+    let _membership_lock = context.membership_lock.lock().await;
     match members(context).into_iter().find(|m| m.id == id) {
         Some(member) => remove_known_member(context, &member).await,
         None => Ok(()),
@@ -252,8 +252,9 @@ async fn change_members(
     changes: impl Fn() -> ChangeMembers<MemberId, Member>,
 ) -> Result<u64, String> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let keeps_removed_voters_as_learners = false;
     loop {
-        match context.raft.change_membership(changes(), false).await {
+        match context.raft.change_membership(changes(), keeps_removed_voters_as_learners).await {
             Ok(response) => return Ok(response.log_id.index),
             Err(error) if !is_change_in_progress(&error) || Instant::now() >= deadline => return Err(error.to_string()),
             Err(_) => context.wait_for_leadership_change().await,
@@ -288,13 +289,14 @@ pub(crate) async fn complete_interrupted_changes(context: Arc<MemberContext>) {
 
 async fn complete_change(context: &MemberContext) -> Result<(), String> {
     // A task that holds this lock completes its own change, so wait for it.
-    let _membership_lock = context.membership.lock().await;
+    let _membership_lock = context.membership_lock.lock().await;
     let Some(voters) = new_voters(context) else { return Ok(()) };
     if !voters.contains(&context.id) {
         // If the leader removed itself, all writes would wait for an election.
         transfer_leadership(context, |id| voters.contains(&id)).await;
     }
     if context.leads() {
+        // A change that adds no voters makes openraft take the second step.
         change_members(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
         tracing::info!(?voters, "completed an interrupted voter change");
     }

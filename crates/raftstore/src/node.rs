@@ -97,6 +97,7 @@ impl RaftStore {
     /// # Errors
     /// If the directory holds data that cannot be read.
     pub fn identity(data_dir: &Path) -> Result<Option<(String, MemberId)>, StartError> {
+        // Every RocksDB database has a file called `CURRENT`, which names its manifest.
         if !data_dir.join("CURRENT").exists() {
             return if has_data(data_dir) { Err(damaged_error(data_dir, "CURRENT is missing")) } else { Ok(None) };
         }
@@ -578,6 +579,6 @@ async fn start_raft(
         is_witness,
         message_handler: OnceLock::new(),
         is_removed: AtomicBool::new(false),
-        membership: tokio::sync::Mutex::new(()),
+        membership_lock: tokio::sync::Mutex::new(()),
     })
 }

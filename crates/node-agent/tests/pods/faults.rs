@@ -169,9 +169,10 @@ fn a_pull_error_stays_in_the_status_during_retries() {
     on_a_node("pull", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
-        let missing_image_container = json!({ "name": "main", "image": "test.local/none:1" });
-        api.put("pods", pod("p", json!({ "containers": [missing_image_container] })));
-        let with_init = json!({ "initContainers": [missing_image_container], "containers": [container("main", LOOP_SCRIPT, json!({}))] });
+        let unpullable_container = json!({ "name": "main", "image": "test.local/none:1" });
+        api.put("pods", pod("p", json!({ "containers": [unpullable_container] })));
+        let main = container("main", LOOP_SCRIPT, json!({}));
+        let with_init = json!({ "initContainers": [unpullable_container], "containers": [main] });
         api.put("pods", pod("init", with_init));
         let pulls = || fake.state.lock().calls.iter().filter(|c| c.starts_with("PullImage")).count();
         wait_until("each pod has attempted two pulls", || pulls() >= 4).await;

@@ -23,12 +23,12 @@ fn termination_messages_stay_in_the_status() {
             let spec = json!({ "restartPolicy": "Never", "initContainers": [init], "containers": [main] });
             api.put("pods", pod(name, spec));
         }
-        let restarting = "echo $$ > /dev/termination-log; test -f /work/again || { touch /work/again; exit 3; }";
-        let restarting = restarting.replace("$$", "again").replace("touch", "/bin/busybox touch");
+        let fail_once_script =
+            "echo again > /dev/termination-log; test -f /work/again || { /bin/busybox touch /work/again; exit 3; }";
         let work_mount = json!({ "volumeMounts": [{ "name": "work", "mountPath": "/work" }] });
-        let restarting = json!({ "restartPolicy": "OnFailure", "volumes": [{ "name": "work", "emptyDir": {} }],
-            "containers": [container("main", &restarting, work_mount)] });
-        api.put("pods", pod("again", restarting));
+        let restarting_spec = json!({ "restartPolicy": "OnFailure", "volumes": [{ "name": "work", "emptyDir": {} }],
+            "containers": [container("main", fail_once_script, work_mount)] });
+        api.put("pods", pod("again", restarting_spec));
 
         let is_terminal = |p: &Value| matches!(p["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
         let message = |state: &Value| state["terminated"]["message"].as_str().unwrap_or_default().to_owned();
@@ -38,10 +38,10 @@ fn termination_messages_stay_in_the_status() {
                 assert_eq!(message(&status["containerStatuses"][0]["state"]), *expected, "{name}");
                 assert_eq!(message(&status["initContainerStatuses"][0]["state"]), "ready\n", "{name}");
             }
-            let restarting =
+            let container_status =
                 api.wait_until("pods", "default", "again", is_terminal).await["status"]["containerStatuses"][0].clone();
             assert_eq!(
-                (message(&restarting["state"]), message(&restarting["lastState"])),
+                (message(&container_status["state"]), message(&container_status["lastState"])),
                 ("again\n".into(), "again\n".into())
             );
         };

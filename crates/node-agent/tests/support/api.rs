@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// An object's resource (its plural name), namespace and name.
 type Key = (String, String, String);
 
 #[derive(Default)]

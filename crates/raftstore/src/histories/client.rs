@@ -231,6 +231,7 @@ pub(crate) async fn watch_continuously<E: Endpoint>(
     final_revision: watch::Receiver<Revision>,
 ) {
     let mut watcher = Watcher { find_member, prefix, pause_random, recorder, final_revision };
+    // An empty store is at revision 1, so the first event has revision 2.
     let mut next_revision = 2;
     while next_revision <= *watcher.final_revision.borrow() {
         match watcher.watch(next_revision, usize::MAX).await {

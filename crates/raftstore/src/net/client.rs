@@ -159,7 +159,7 @@ impl PeerLink {
         let mut client = self.client(self.channel_kind).await?;
         let open_stream = client.replicate(input.map(append_to_wire));
         let responses = match tokio::time::timeout(OPEN_STREAM_TIMEOUT, open_stream).await {
-            Ok(result) => result.map_err(|s| self.handle_failure(self.channel_kind, &s))?.into_inner(),
+            Ok(result) => result.map_err(|status| self.handle_failure(self.channel_kind, &status))?.into_inner(),
             Err(elapsed) => return Err(network_error(&elapsed)),
         };
         Ok(responses

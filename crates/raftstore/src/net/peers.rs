@@ -83,7 +83,7 @@ pub(crate) struct Peers {
     caller: AsciiMetadataValue,
     channels: Mutex<HashMap<(String, ChannelKind), Channel>>,
     /// The members' current addresses.
-    members: Mutex<HashMap<MemberId, String>>,
+    addresses: Mutex<HashMap<MemberId, String>>,
 }
 
 impl Peers {
@@ -91,17 +91,17 @@ impl Peers {
     pub(crate) fn new(connector: Arc<dyn Connector>, cluster: &str, id: MemberId) -> Result<Self, String> {
         let cluster = cluster.parse().map_err(|_| format!("{cluster:?} is not a cluster id"))?;
         let caller = MetadataValue::from(id);
-        Ok(Self { connector, cluster, caller, channels: Mutex::default(), members: Mutex::default() })
+        Ok(Self { connector, cluster, caller, channels: Mutex::default(), addresses: Mutex::default() })
     }
 
     /// Stores the members' current addresses.
     pub(crate) fn set_members(&self, members: &[MemberInfo]) {
-        *self.members.lock() = members.iter().map(|m| (m.id, m.member.peer.clone())).collect();
+        *self.addresses.lock() = members.iter().map(|m| (m.id, m.member.peer.clone())).collect();
     }
 
     /// Stores the address that an existing member has reported. It is used until the list of members changes.
     pub(crate) fn set_address(&self, id: MemberId, address: &str) {
-        if let Some(stored_address) = self.members.lock().get_mut(&id) {
+        if let Some(stored_address) = self.addresses.lock().get_mut(&id) {
             address.clone_into(stored_address);
         }
     }
@@ -109,7 +109,7 @@ impl Peers {
     /// Returns a member's current address, if it is known. This is needed because openraft passes the address only
     /// once, when it creates a client for the member.
     pub(crate) fn address_of(&self, id: MemberId) -> Option<String> {
-        self.members.lock().get(&id).cloned()
+        self.addresses.lock().get(&id).cloned()
     }
 
     /// Returns a client for the member at `address`. If `target` is set, only the member with that ID accepts the

@@ -37,7 +37,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after roughly the sum of
 /// the two.
-const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(20));
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long the target of a leadership transfer waits for the leader's last entries. It must be less than the minimum
 /// election timeout, after which the leader stops waiting for the response.
@@ -63,8 +64,8 @@ pub(crate) async fn serve<C: Connection + Connected + 'static>(
         .initial_connection_window_size(4 << 20)
         // Log entries arrive in large messages. A large frame size reduces the number of frames.
         .max_frame_size(1 << 20)
-        .http2_keepalive_interval(Some(KEEP_ALIVE.0))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE.1))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .add_service(service)
         .serve_with_incoming(connections);
     tokio::select! {
