@@ -28,7 +28,7 @@ pub(crate) struct Pending {
 
 #[derive(Default)]
 struct Inner {
-    next_number: u64,
+    next_sequence_number: u64,
     waiting: HashMap<u64, PendingProposal>,
     /// The term of the last applied entry. All proposals from earlier terms have been resolved.
     term: u64,
@@ -56,8 +56,8 @@ impl Pending {
     pub(crate) fn register(&self) -> (ProposalId, oneshot::Receiver<TxnResult>) {
         let (sender, receiver) = oneshot::channel();
         let mut inner = self.inner.lock();
-        let number = inner.next_number;
-        inner.next_number += 1;
+        let number = inner.next_sequence_number;
+        inner.next_sequence_number += 1;
         inner.waiting.insert(number, PendingProposal { sender, term: None });
         (ProposalId { run: self.run, number }, receiver)
     }
@@ -76,15 +76,15 @@ impl Pending {
         if term < inner.term {
             return inner.waiting.contains_key(&number);
         }
-        inner.waiting.get_mut(&number).map(|waiting| waiting.term = Some(term)).is_some()
+        inner.waiting.get_mut(&number).map(|proposal| proposal.term = Some(term)).is_some()
     }
 
     /// Marks transactions as definitely not proposed.
     pub(crate) fn mark_unproposed(&self, numbers: impl Iterator<Item = u64>) {
         let mut inner = self.inner.lock();
         for number in numbers {
-            if let Some(waiting) = inner.waiting.get_mut(&number) {
-                waiting.term = None;
+            if let Some(proposal) = inner.waiting.get_mut(&number) {
+                proposal.term = None;
             }
         }
     }
@@ -96,8 +96,8 @@ impl Pending {
 
     /// Sends a result to a caller. Has no effect if the caller already has a result or has given up.
     pub(crate) fn resolve(&self, id: ProposalId, result: TxnResult) {
-        if let Some(waiting) = self.inner.lock().waiting.remove(&id.number) {
-            let _ = waiting.sender.send(result);
+        if let Some(proposal) = self.inner.lock().waiting.remove(&id.number) {
+            let _ = proposal.sender.send(result);
         }
     }
 
@@ -109,11 +109,11 @@ impl Pending {
             return;
         }
         inner.term = term;
-        let lost =
-            inner.waiting.extract_if(|_, waiting| waiting.term.is_some_and(|proposed_term| proposed_term < term));
-        for (_, waiting) in lost {
+        let lost_proposals =
+            inner.waiting.extract_if(|_, proposal| proposal.term.is_some_and(|proposed_term| proposed_term < term));
+        for (_, proposal) in lost_proposals {
             let _ =
-                waiting.sender.send(Err(Error::NoLeader("the leader was lost before it committed the write".into())));
+                proposal.sender.send(Err(Error::NoLeader("the leader was lost before it committed the write".into())));
         }
     }
 
@@ -121,21 +121,21 @@ impl Pending {
     /// state may or may not include their changes.
     pub(crate) fn fail_proposed(&self) {
         let mut inner = self.inner.lock();
-        for (_, waiting) in inner.waiting.extract_if(|_, waiting| waiting.term.is_some()) {
-            let _ = waiting.sender.send(Err(Error::Unknown("the state was replaced by a snapshot".into())));
+        for (_, proposal) in inner.waiting.extract_if(|_, proposal| proposal.term.is_some()) {
+            let _ = proposal.sender.send(Err(Error::Unknown("the state was replaced by a snapshot".into())));
         }
     }
 
     /// Removes a caller that has given up. Returns true if its transaction may have been proposed.
     pub(crate) fn cancel(&self, id: ProposalId) -> bool {
-        self.inner.lock().waiting.remove(&id.number).is_none_or(|waiting| waiting.term.is_some())
+        self.inner.lock().waiting.remove(&id.number).is_none_or(|proposal| proposal.term.is_some())
     }
 
     /// Fails all pending transactions because the member is stopping.
     pub(crate) fn stop(&self) {
-        for (_, waiting) in self.inner.lock().waiting.drain() {
-            let error = if waiting.term.is_some() { Error::Unknown("stopped".into()) } else { Error::Stopped };
-            let _ = waiting.sender.send(Err(error));
+        for (_, proposal) in self.inner.lock().waiting.drain() {
+            let error = if proposal.term.is_some() { Error::Unknown("stopped".into()) } else { Error::Stopped };
+            let _ = proposal.sender.send(Err(error));
         }
     }
 }

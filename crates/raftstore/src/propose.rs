@@ -296,10 +296,10 @@ async fn propose_group(
             }
             Err(error) => return current_group.fail(&context.pending, &error),
         }
-        if let Some(refused) = &group {
-            if Instant::now() >= refused.deadline() {
+        if let Some(unproposed_group) = &group {
+            if Instant::now() >= unproposed_group.deadline() {
                 let error = Error::NoLeader("the leader has lost its quorum".into());
-                return group.into_iter().for_each(|g| g.fail(&context.pending, &error));
+                return group.into_iter().for_each(|group| group.fail(&context.pending, &error));
             }
             context.wait_for_leadership_change().await;
         }
@@ -341,12 +341,12 @@ mod tests {
     #[test]
     fn abandoned_proposals_are_not_retried() {
         let pending = Pending::new(1);
-        let ((waiting, _receiver), (cancelled, _)) = (pending.register(), pending.register());
-        pending.cancel(cancelled);
-        let items = [waiting, cancelled].map(|id| proposal(Origin::Caller(id.number))).into();
+        let ((waiting_id, _receiver), (cancelled_id, _)) = (pending.register(), pending.register());
+        pending.cancel(cancelled_id);
+        let items = [waiting_id, cancelled_id].map(|id| proposal(Origin::Caller(id.number))).into();
         let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one caller is still waiting");
-        assert_eq!(remaining.sequence_numbers().collect::<Vec<_>>(), [waiting.number]);
-        assert!(!pending.cancel(waiting), "it was definitely not proposed");
+        assert_eq!(remaining.sequence_numbers().collect::<Vec<_>>(), [waiting_id.number]);
+        assert!(!pending.cancel(waiting_id), "it was definitely not proposed");
         assert!(remaining.retain_waiting(&pending, 1).is_none());
     }
 

@@ -45,12 +45,12 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
 
 async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     let (disk, limit) = (log.disk(), log.limit());
-    let replicated = context.reports.replicated_index().filter(|_| context.is_witness);
-    let purgeable = run_blocking(move || last_purgeable_index(&disk, limit, replicated)).await??;
-    let upto = purgeable.filter(|upto| Some(*upto) > log.purged());
+    let replicated_index = context.reports.replicated_index().filter(|_| context.is_witness);
+    let purgeable_index = run_blocking(move || last_purgeable_index(&disk, limit, replicated_index)).await??;
+    let upto = purgeable_index.filter(|upto| Some(*upto) > log.purged());
     if context.is_witness {
-        let (disk, purged) = (log.disk(), upto.max(log.purged()));
-        let log_bytes = run_blocking(move || kept_bytes(&disk, purged)).await??;
+        let (disk, purged_index) = (log.disk(), upto.max(log.purged()));
+        let log_bytes = run_blocking(move || kept_bytes(&disk, purged_index)).await??;
         context.reports.set_own_log(log_bytes, limit);
     }
     let Some(upto) = upto else { return Ok(()) };
@@ -64,28 +64,32 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
 }
 
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
-/// of the state, if that is larger), and at least up to `replicated`, the index of the last entry that every server
+/// of the state, if that is larger), and at least up to `replicated_index`, the index of the last entry that every server
 /// has. However, entries that this member would need after a crash are never included.
-pub(crate) fn last_purgeable_index(disk: &Database, limit: u64, replicated: Option<u64>) -> io::Result<Option<u64>> {
+pub(crate) fn last_purgeable_index(
+    disk: &Database,
+    limit: u64,
+    replicated_index: Option<u64>,
+) -> io::Result<Option<u64>> {
     disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;
     let tables_of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
     // RocksDB's level 0 is not counted, because most of its rows are duplicates of those in the other levels.
     let state_bytes = tables_of(Family::State).filter(|table| table.level > 0).map(|table| table.size as u64).sum();
     let first_kept = first_kept_index(tables_of(Family::Log), limit.max(state_bytes))?;
-    let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated) else { return Ok(None) };
+    let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated_index) else { return Ok(None) };
     // State changes since the last flush would be lost in a crash, so their log entries must stay.
     let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
     let applied = decode::<Applied>(&row, "meta")?.last.index();
     Ok(Some(upto).min(applied))
 }
 
-/// Returns the total size of the SST files that hold log entries after index `purged`.
-fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
+/// Returns the total size of the SST files that hold log entries after index `purged_index`.
+fn kept_bytes(disk: &Database, purged_index: Option<u64>) -> io::Result<u64> {
     let mut bytes = 0;
     for table in disk.db().live_files().map_err(io::Error::other)? {
         if table.column_family_name == Family::Log.name()
-            && table.end_key.as_deref().map(parse_index).transpose()? > purged
+            && table.end_key.as_deref().map(parse_index).transpose()? > purged_index
         {
             bytes += table.size as u64;
         }
@@ -98,8 +102,8 @@ fn kept_bytes(disk: &Database, purged: Option<u64>) -> io::Result<u64> {
 fn first_kept_index<'a>(log_tables: impl Iterator<Item = &'a LiveFile>, limit: u64) -> io::Result<Option<u64>> {
     let mut tables = Vec::new();
     for table in log_tables {
-        let first = table.start_key.as_deref().map(parse_index).transpose()?;
-        tables.extend(first.map(|first| (first, table.size as u64)));
+        let first_index = table.start_key.as_deref().map(parse_index).transpose()?;
+        tables.extend(first_index.map(|first_index| (first_index, table.size as u64)));
     }
     tables.sort_unstable();
     let mut total_bytes = 0;
@@ -107,5 +111,5 @@ fn first_kept_index<'a>(log_tables: impl Iterator<Item = &'a LiveFile>, limit: u
         total_bytes += size;
         total_bytes >= limit
     };
-    Ok(tables.into_iter().rev().find(|(_, size)| reaches_limit(*size)).map(|(first, _)| first))
+    Ok(tables.into_iter().rev().find(|(_, size)| reaches_limit(*size)).map(|(first_index, _)| first_index))
 }

@@ -36,7 +36,7 @@ pub struct StoppedMember {
     path: PathBuf,
     cluster: String,
     id: MemberId,
-    last: LogId,
+    last_log_id: LogId,
     membership: Membership,
     state: State,
     /// The number that prefixes the current state's rows on disk. A new state is written under the next number.
@@ -61,13 +61,13 @@ impl StoppedMember {
         let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged_error(data_dir, error))?;
         let generation = applied.generation;
         let replay_result = apply_log(disk.db(), state, applied).map_err(|error| damaged_error(data_dir, error))?;
-        let (state, membership, last) = replay_result;
-        let last = last.ok_or_else(uninitialized)?;
+        let (state, membership, last_log_id) = replay_result;
+        let last_log_id = last_log_id.ok_or_else(uninitialized)?;
         Ok(Self {
             path: data_dir.to_owned(),
             cluster: identity.cluster,
             id: identity.member,
-            last,
+            last_log_id,
             membership,
             state,
             generation,
@@ -87,7 +87,7 @@ impl StoppedMember {
 
     /// Returns the position of the last entry in the member's log.
     pub fn last_entry(&self) -> LogPosition {
-        LogPosition { term: self.last.leader_id.term, index: self.last.index }
+        LogPosition { term: self.last_log_id.leader_id.term, index: self.last_log_id.index }
     }
 
     /// If the member refused all requests because its data differed from the other members' data, returns the reason.

@@ -45,7 +45,7 @@ const MAX_CACHED_STATES: usize = 48;
 
 struct WindowEntry {
     commit: Commit,
-    at: Instant,
+    added_at: Instant,
     bytes: usize,
 }
 
@@ -74,14 +74,14 @@ impl History {
 
     /// Appends the commits that led from the current state to `state`.
     pub(crate) fn push(&mut self, state: Arc<State>, commits: &[Commit]) {
-        let at = Instant::now();
+        let added_at = Instant::now();
         for commit in commits {
             let bytes = commit.events.iter().map(event_size).sum();
             self.bytes += bytes;
-            self.window.push_back(WindowEntry { commit: commit.clone(), at, bytes });
+            self.window.push_back(WindowEntry { commit: commit.clone(), added_at, bytes });
         }
-        let last_cached = self.states.keys().next_back().copied().unwrap_or(0);
-        if state.revision >= last_cached + STATE_CACHE_INTERVAL {
+        let last_cached_revision = self.states.keys().next_back().copied().unwrap_or(0);
+        if state.revision >= last_cached_revision + STATE_CACHE_INTERVAL {
             self.cache_state(state.clone());
         }
         self.current = state;
@@ -119,9 +119,9 @@ impl History {
             return Err(Error::Future(self.current.revision));
         }
         let is_deletion = |entry: &WindowEntry| entry.commit.events.iter().any(|event| event.current.is_none());
-        let is_dropped =
+        let skips_first_commit =
             is_on(KnownBug::CompactionDropsDeletion) && from == oldest && self.window.front().is_some_and(is_deletion);
-        Ok(self.window.range((from - oldest) as usize + usize::from(is_dropped)..).map(|entry| &entry.commit))
+        Ok(self.window.range((from - oldest) as usize + usize::from(skips_first_commit)..).map(|entry| &entry.commit))
     }
 
     /// Returns the state at a revision by taking the nearest later cached state and undoing the events in between.
@@ -166,7 +166,10 @@ impl History {
         let now = Instant::now();
         let is_over_limit = |history: &Self| {
             history.bytes > history.retention.bytes
-                || history.window.front().is_some_and(|entry| now.duration_since(entry.at) > history.retention.age)
+                || history
+                    .window
+                    .front()
+                    .is_some_and(|entry| now.duration_since(entry.added_at) > history.retention.age)
         };
         let mut evicted = false;
         while is_over_limit(self) {
@@ -175,8 +178,9 @@ impl History {
             evicted = true;
         }
         if evicted {
-            let first = self.window.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
-            self.states = self.states.split_off(&first);
+            let oldest_rebuildable_revision =
+                self.window.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
+            self.states = self.states.split_off(&oldest_rebuildable_revision);
         }
     }
 }

@@ -41,8 +41,8 @@ impl Replica {
         let state = Arc::new(state);
         let revision = state.revision;
         self.view.store(state.clone());
-        let written = commits.iter().flat_map(|c| c.events.iter()).filter_map(|e| e.current.as_ref());
-        self.deadlines.add_all(written, &*state);
+        let written_keys = commits.iter().flat_map(|c| c.events.iter()).filter_map(|e| e.current.as_ref());
+        self.deadlines.add_all(written_keys, &*state);
         self.hub.publish(state, commits);
         self.revision.send_if_modified(|current| std::mem::replace(current, revision) != revision);
     }

@@ -103,9 +103,9 @@ impl Reports {
 
     /// Returns the status of this witness's log, given the index of its last purged entry. Returns `None` if this
     /// member is not a witness.
-    pub(crate) fn own_log(&self, purged: Option<u64>) -> Option<WitnessLog> {
+    pub(crate) fn own_log(&self, purged_index: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.own_log.lock())?;
-        let is_incomplete = self.replicated_index().is_some_and(|replicated| purged > Some(replicated));
+        let is_incomplete = self.replicated_index().is_some_and(|replicated| purged_index > Some(replicated));
         Some(WitnessLog { bytes, limit, is_incomplete })
     }
 }

@@ -195,14 +195,14 @@ async fn purging_the_log_does_not_wait_for_the_disk() {
     let disk = Arc::new(disk);
     let mut log = Log::open(disk.clone(), LogLimits::default()).unwrap();
     log.blocking_append((0..10).map(|index| blank_entry(1, index))).await.unwrap();
-    let (release, blocker) = std::sync::mpsc::channel::<()>();
+    let (release_disk, release_signal) = std::sync::mpsc::channel::<()>();
     disk.write_synced(Vec::new(), move || {
-        blocker.recv().ok();
+        release_signal.recv().ok();
     });
     tokio::time::timeout(Duration::from_secs(5), log.purge(log_id(1, 6))).await.unwrap().unwrap();
     let remaining: Vec<u64> = log.try_get_log_entries(..).await.unwrap().iter().map(|e| e.log_id.index).collect();
     assert_eq!(remaining, [7, 8, 9], "purged entries are not returned, even while they are on disk");
-    drop(release);
+    drop(release_disk);
 }
 
 #[tokio::test]
@@ -314,11 +314,11 @@ async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
         disk.flush().unwrap();
         disk.verify(|| false).unwrap();
         let mut calls = 0;
-        let stop = || {
+        let is_stopped = || {
             calls += 1;
             calls == 3
         };
-        disk.verify(stop).unwrap();
+        disk.verify(is_stopped).unwrap();
         assert_eq!(calls, 3, "verification ends when the member stops");
     }
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());

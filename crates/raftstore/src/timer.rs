@@ -39,13 +39,13 @@ impl Drop for StartTimerOnDrop<'_> {
 pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
     let raft = &context.raft;
     let _timer_guard = StartTimerOnDrop(raft);
-    let mut roles = raft.server_metrics();
+    let mut server_metrics = raft.server_metrics();
     loop {
         let (is_leader, has_leader, member_count, voter_count) = {
-            let roles = roles.borrow_and_update();
-            let members = &roles.membership_config;
-            let has_leader = roles.current_leader.is_some_and(|leader| leader != roles.id);
-            (roles.state.is_leader(), has_leader, members.nodes().count(), members.voter_ids().count())
+            let server_metrics = server_metrics.borrow_and_update();
+            let members = &server_metrics.membership_config;
+            let has_leader = server_metrics.current_leader.is_some_and(|leader| leader != server_metrics.id);
+            (server_metrics.state.is_leader(), has_leader, members.nodes().count(), members.voter_ids().count())
         };
         let situation = if is_leader {
             if member_count == 1 { Situation::Alone } else { Situation::Leading }
@@ -65,7 +65,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
             Situation::Following { remaining_lease } => remaining_lease,
             Situation::Leading | Situation::Leaderless => timing.heartbeat,
         };
-        if let Ok(Err(_)) = tokio::time::timeout(next_check, roles.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(next_check, server_metrics.changed()).await {
             return;
         }
     }

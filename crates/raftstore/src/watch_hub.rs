@@ -102,8 +102,8 @@ impl WatchHub {
 
     /// Wakes idle watchers so that they report the current revision.
     pub(crate) fn notify_progress(&self) {
-        let published = self.published.load(Ordering::Acquire);
-        if self.notified_revision.fetch_max(published, Ordering::AcqRel) < published {
+        let published_revision = self.published.load(Ordering::Acquire);
+        if self.notified_revision.fetch_max(published_revision, Ordering::AcqRel) < published_revision {
             for queue in self.inner.lock().watchers.values().flatten() {
                 queue.wake.notify_one();
             }
@@ -149,9 +149,9 @@ impl WatchHub {
         if inner.stopped {
             return Err(Error::Stopped);
         }
-        let published = self.published.load(Ordering::Acquire);
-        let is_early = is_on(KnownBug::FutureWatchBeginsEarly) && from > published;
-        let from = if from == 0 || is_early { published + 1 } else { from };
+        let published_revision = self.published.load(Ordering::Acquire);
+        let starts_too_early = is_on(KnownBug::FutureWatchBeginsEarly) && from > published_revision;
+        let from = if from == 0 || starts_too_early { published_revision + 1 } else { from };
         let mut items = VecDeque::new();
         for commit in inner.history.since(from)? {
             items.extend(events_under_prefix(commit, &prefix).map(|events| (commit.revision, events)));
@@ -165,9 +165,9 @@ impl WatchHub {
 
     fn unsubscribe(&self, prefix: &Bytes, queue: &Arc<Queue>) {
         let mut inner = self.inner.lock();
-        let Some(group) = inner.watchers.get_mut(prefix) else { return };
-        group.retain(|other| !Arc::ptr_eq(other, queue));
-        if group.is_empty() {
+        let Some(queues) = inner.watchers.get_mut(prefix) else { return };
+        queues.retain(|other| !Arc::ptr_eq(other, queue));
+        if queues.is_empty() {
             inner.watchers.remove(prefix);
         }
     }
@@ -298,18 +298,18 @@ pub(crate) struct Subscription {
 impl Watch for Subscription {
     async fn next(&mut self) -> Result<WatchItem, Error> {
         loop {
-            let published = self.hub.published.load(Ordering::Acquire);
-            if is_on(KnownBug::ProgressBeforeEvents) && published > self.delivered_revision {
-                self.delivered_revision = published;
-                return Ok(WatchItem::Progress(published));
+            let published_revision = self.hub.published.load(Ordering::Acquire);
+            if is_on(KnownBug::ProgressBeforeEvents) && published_revision > self.delivered_revision {
+                self.delivered_revision = published_revision;
+                return Ok(WatchItem::Progress(published_revision));
             }
             if let Some((revision, events)) = self.queue.pop()? {
                 self.delivered_revision = revision;
                 return Ok(WatchItem::Events(revision, events));
             }
-            if published > self.delivered_revision {
-                self.delivered_revision = published;
-                return Ok(WatchItem::Progress(published));
+            if published_revision > self.delivered_revision {
+                self.delivered_revision = published_revision;
+                return Ok(WatchItem::Progress(published_revision));
             }
             self.queue.wake.notified().await;
         }

@@ -76,36 +76,36 @@ fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
     if !config.nodes().any(|(_, member)| member.is_witness()) {
         return None;
     }
-    let (voters, matched) = (config.voter_ids().collect::<BTreeSet<_>>(), metrics.replication.as_ref()?);
+    let (voters, replicated_log_ids) = (config.voter_ids().collect::<BTreeSet<_>>(), metrics.replication.as_ref()?);
     let servers = config.nodes().filter(|(_, member)| !member.is_witness());
-    let replicated = servers.filter_map(|(id, _)| {
-        let log = matched.get(id).copied().flatten();
+    let replicated_indexes = servers.filter_map(|(id, _)| {
+        let last_log_id = replicated_log_ids.get(id).copied().flatten();
         // Skip a learner that has no log yet: it will get a snapshot from a server, so it needs no entries.
-        (log.is_some() || voters.contains(id)).then_some(log.index())
+        (last_log_id.is_some() || voters.contains(id)).then_some(last_log_id.index())
     });
-    replicated.min().flatten().min(metrics.cluster_committed.index())
+    replicated_indexes.min().flatten().min(metrics.cluster_committed.index())
 }
 
 /// Hands leadership over whenever this witness is the leader and a server has every entry. Runs until the member stops.
 pub(crate) async fn hand_over_leadership(context: Arc<MemberContext>) {
-    let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.metrics());
+    let (mut server_metrics, mut raft_metrics) = (context.raft.server_metrics(), context.raft.metrics());
     let mut leader_since: Option<Instant> = None;
     loop {
-        let is_leader = roles.borrow_and_update().state.is_leader();
+        let is_leader = server_metrics.borrow_and_update().state.is_leader();
         if !is_leader {
             leader_since = None;
-            if roles.changed().await.is_err() {
+            if server_metrics.changed().await.is_err() {
                 return;
             }
             continue;
         }
         let since = *leader_since.get_or_insert_with(Instant::now);
-        let successor = find_caught_up_server(&progress.borrow_and_update());
+        let successor = find_caught_up_server(&raft_metrics.borrow_and_update());
         let is_stopped = match successor {
             Some(id) => {
                 tracing::info!(to = id, "the witness hands leadership over");
                 let transferred = context.raft.trigger().transfer_leader(id).await.is_ok();
-                let _ = tokio::time::timeout(TRANSFER_RETRY_DELAY, roles.changed()).await;
+                let _ = tokio::time::timeout(TRANSFER_RETRY_DELAY, server_metrics.changed()).await;
                 !transferred
             }
             None => {
@@ -113,7 +113,7 @@ pub(crate) async fn hand_over_leadership(context: Arc<MemberContext>) {
                     tracing::warn!("no server has received all entries yet; if this persists, start the other servers");
                     leader_since = Some(Instant::now());
                 }
-                progress.changed().await.is_err()
+                raft_metrics.changed().await.is_err()
             }
         };
         if is_stopped {
@@ -124,9 +124,9 @@ pub(crate) async fn hand_over_leadership(context: Arc<MemberContext>) {
 
 /// Returns a voting server that has every entry in this leader's log.
 fn find_caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
-    let (config, matched) = (&metrics.membership_config, metrics.replication.as_ref()?);
+    let (config, replicated_log_ids) = (&metrics.membership_config, metrics.replication.as_ref()?);
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
-    let is_caught_up = |id: &MemberId| matched.get(id).copied().flatten().index() == metrics.last_log_index;
+    let is_caught_up = |id: &MemberId| replicated_log_ids.get(id).copied().flatten().index() == metrics.last_log_index;
     config.voter_ids().find(|id| is_server(id) && is_caught_up(id))
 }
 
@@ -170,16 +170,16 @@ mod tests {
         );
     }
 
-    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner. `matched`
+    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner. `last_indexes`
     /// holds the index of the last entry that each of them has.
-    fn metrics(matched: [Option<u64>; 4]) -> RaftMetrics<Types> {
+    fn metrics(last_indexes: [Option<u64>; 4]) -> RaftMetrics<Types> {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());
         let membership = openraft::Membership::new(vec![[1, 2, 3].into()], nodes).unwrap();
         let entry_id = |index| log_id(1, index);
         RaftMetrics {
             membership_config: Arc::new(Membership::new(Some(entry_id(1)), membership)),
-            replication: Some((1..).zip(matched.map(|index| index.map(entry_id))).collect()),
+            replication: Some((1..).zip(last_indexes.map(|index| index.map(entry_id))).collect()),
             cluster_committed: Some(entry_id(8)),
             last_log_index: Some(9),
             ..RaftMetrics::new_initial(1)
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_witness_may_drop_committed_entries_that_every_server_has() {
-        let replicated = |matched| replicated_to_servers(&metrics(matched));
+        let replicated = |last_indexes| replicated_to_servers(&metrics(last_indexes));
         assert_eq!(replicated([Some(9), Some(5), Some(2), Some(6)]), Some(5), "the witness itself does not count");
         assert_eq!(replicated([Some(9), Some(9), Some(9), Some(9)]), Some(8), "entry 9 is not committed");
         assert_eq!(replicated([Some(9), Some(7), None, None]), Some(7), "a new member gets a snapshot");

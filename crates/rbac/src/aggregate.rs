@@ -49,15 +49,15 @@ impl Expression {
 pub fn aggregate(role: &Value, role_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?;
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;
-    let mut matching: Vec<&(&ObjectMeta, Value)> = others
+    let mut matching_roles: Vec<&(&ObjectMeta, Value)> = others
         .iter()
         .filter(|(metadata, _)| {
             metadata.name != role_name && selectors.iter().any(|selector| selector.matches(metadata))
         })
         .collect();
-    matching.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+    matching_roles.sort_by(|a, b| a.0.name.cmp(&b.0.name));
     let mut rules: Vec<Rule> = Vec::new();
-    for rule in matching.into_iter().flat_map(|(_, role)| rules_of(role)) {
+    for rule in matching_roles.into_iter().flat_map(|(_, role)| rules_of(role)) {
         if !rules.contains(&rule) {
             rules.push(rule);
         }

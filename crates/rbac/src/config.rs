@@ -155,8 +155,8 @@ impl AuthorizerEntry {
         match (self.r#type.as_str(), self.webhook) {
             ("Node", None) => Ok(AuthorizerKind::Node),
             ("RBAC", None) => Ok(AuthorizerKind::Rbac),
-            ("Webhook", Some(hook)) => {
-                hook.into_settings(self.name, &format!("{field_path}.webhook")).map(AuthorizerKind::Webhook)
+            ("Webhook", Some(webhook)) => {
+                webhook.into_settings(self.name, &format!("{field_path}.webhook")).map(AuthorizerKind::Webhook)
             }
             ("Webhook", None) => Err(format!("{field_path}.webhook: is required")),
             ("Node" | "RBAC", Some(_)) => Err(format!("{field_path}.webhook: may only be specified when type=Webhook")),
@@ -192,8 +192,8 @@ impl WebhookEntry {
             _ => return Err(format!("{field_path}.failurePolicy: must be Deny or NoOpinion")),
         };
         let require_positive = |field: &str, duration: SignedDuration| {
-            let found = Duration::try_from(duration).ok().filter(|d| !d.is_zero());
-            found.ok_or_else(|| format!("{field_path}.{field}: must be greater than 0"))
+            let positive_duration = Duration::try_from(duration).ok().filter(|d| !d.is_zero());
+            positive_duration.ok_or_else(|| format!("{field_path}.{field}: must be greater than 0"))
         };
         let timeout = require_positive("timeout", self.timeout)?;
         if timeout > MAX_TIMEOUT {

@@ -108,8 +108,11 @@ impl EscalationCheck<'_> {
     }
 
     fn require_held(&self, granted: &[Rule]) -> Result<(), String> {
-        self.missing_rules(granted).map_or(Ok(()), |list| {
-            Err(format!("{}is attempting to grant RBAC permissions not currently held:\n{list}", self.describe_user()))
+        self.missing_rules(granted).map_or(Ok(()), |missing_list| {
+            Err(format!(
+                "{}is attempting to grant RBAC permissions not currently held:\n{missing_list}",
+                self.describe_user()
+            ))
         })
     }
 
@@ -138,7 +141,7 @@ pub(crate) fn wildcard_rules() -> [Rule; 2] {
 /// include a role's rules.
 fn granting_fields(object: &Value) -> [Option<&Value>; 6] {
     ["/rules", "/aggregationRule", "/roleRef", "/subjects", "/metadata/labels", "/metadata/annotations"]
-        .map(|part| object.pointer(part).filter(|value| !is_empty(value)))
+        .map(|pointer| object.pointer(pointer).filter(|value| !is_empty(value)))
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -161,15 +164,15 @@ fn referenced_role(binding: &Value) -> (&'static str, String) {
 
 /// Formats a rule as in Kubernetes' error messages.
 fn format_rule(rule: &Rule) -> String {
-    let list = |name: &str, values: &[String]| {
+    let format_list = |name: &str, values: &[String]| {
         if values.is_empty() { None } else { Some(format!("{name}:{values:?}")) }
     };
     let parts = [
-        list("APIGroups", &rule.api_groups),
-        list("Resources", &rule.resources),
-        list("ResourceNames", &rule.resource_names),
-        list("NonResourceURLs", &rule.non_resource_urls),
-        list("Verbs", &rule.verbs),
+        format_list("APIGroups", &rule.api_groups),
+        format_list("Resources", &rule.resources),
+        format_list("ResourceNames", &rule.resource_names),
+        format_list("NonResourceURLs", &rule.non_resource_urls),
+        format_list("Verbs", &rule.verbs),
     ];
     format!("{{{}}}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
@@ -224,12 +227,12 @@ fn contains(rule: &Rule, permission: &Rule) -> bool {
     if let Some(url) = permission.non_resource_urls.first() {
         return rule.non_resource_urls.iter().any(|held| held == url || covers_path(held, url));
     }
-    let resource_held = |permission: &String| {
+    let is_resource_held = |permission: &String| {
         let (resource, subresource) = permission.split_once('/').unwrap_or((permission, ""));
         rule.resources.iter().any(|held| held == permission || covers_resource(held, resource, subresource))
     };
     permission.api_groups.iter().all(|group| covers_value(&rule.api_groups, group))
-        && permission.resources.iter().all(resource_held)
+        && permission.resources.iter().all(is_resource_held)
         && (rule.resource_names.is_empty()
             || (!permission.resource_names.is_empty()
                 && permission.resource_names.iter().all(|name| rule.resource_names.contains(name))))

@@ -78,20 +78,20 @@ impl Index {
 
     fn snapshot(&self, objects: &dyn Lister) -> Arc<Snapshot> {
         let snapshot_if_current = |revisions: &[u64; 4]| self.current.load_full().filter(|s| s.revisions == *revisions);
-        if let Some(found) = snapshot_if_current(&revisions(objects)) {
-            return found;
+        if let Some(current_snapshot) = snapshot_if_current(&revisions(objects)) {
+            return current_snapshot;
         }
-        let mut parsed = self.parsed.lock();
+        let mut parsed_objects = self.parsed.lock();
         // The revisions are read before the objects, so a concurrent change is never missed: at worst, it causes
         // another rebuild.
         let revisions = revisions(objects);
-        if let Some(found) = snapshot_if_current(&revisions) {
-            return found;
+        if let Some(current_snapshot) = snapshot_if_current(&revisions) {
+            return current_snapshot;
         }
         let previous = self.current.load_full();
-        let built = Arc::new(parsed.build(revisions, previous.as_deref(), objects));
-        self.current.store(Some(built.clone()));
-        built
+        let new_snapshot = Arc::new(parsed_objects.build(revisions, previous.as_deref(), objects));
+        self.current.store(Some(new_snapshot.clone()));
+        new_snapshot
     }
 }
 
@@ -146,29 +146,32 @@ impl ParsedObjects {
         let changed_cluster_bindings = refresh(&mut self.cluster_bindings, list_if_changed(1), Binding::parse);
         let mut changed_namespaces = refresh(&mut self.roles, list_if_changed(2), Role::parse);
         changed_namespaces.append(&mut refresh(&mut self.bindings, list_if_changed(3), Binding::parse));
-        let mut next = Snapshot { revisions, ..Snapshot::default() };
+        let mut snapshot = Snapshot { revisions, ..Snapshot::default() };
         // Any binding may refer to a ClusterRole, so if a ClusterRole has changed, all grants are rebuilt.
         match previous.filter(|_| changed_cluster_roles.is_empty()) {
             Some(previous) => {
-                next.cluster = previous.cluster.clone();
-                next.namespaces = previous.namespaces.clone();
+                snapshot.cluster = previous.cluster.clone();
+                snapshot.namespaces = previous.namespaces.clone();
             }
             None => changed_namespaces.extend(self.bindings.keys().map(|(namespace, _)| namespace.clone())),
         }
         if !changed_cluster_roles.is_empty() || !changed_cluster_bindings.is_empty() {
-            next.cluster = Arc::new(self.grants(self.cluster_bindings.values()));
+            snapshot.cluster = Arc::new(self.grants(self.cluster_bindings.values()));
         }
         for namespace in changed_namespaces {
             let first_key = (namespace.clone(), SmolStr::default());
-            let in_namespace = self.bindings.range(first_key..).take_while(|((n, _), _)| *n == namespace);
+            let in_namespace = self
+                .bindings
+                .range(first_key..)
+                .take_while(|((binding_namespace, _), _)| *binding_namespace == namespace);
             let grants = self.grants(in_namespace.map(|(_, binding)| binding));
             if grants.is_empty() {
-                next.namespaces.remove(&namespace);
+                snapshot.namespaces.remove(&namespace);
             } else {
-                next.namespaces.insert(namespace, Arc::new(grants));
+                snapshot.namespaces.insert(namespace, Arc::new(grants));
             }
         }
-        next
+        snapshot
     }
 
     fn grants<'a>(&self, bindings: impl Iterator<Item = &'a (u64, Arc<Binding>)>) -> Grants {
@@ -194,22 +197,22 @@ impl ParsedObjects {
 /// Updates a cache from the listed objects, or does nothing if `objects` is `None`. Only new and changed objects are
 /// parsed. Returns the namespaces with new, changed or deleted objects; the empty string stands for cluster scope.
 fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, parse: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
-    let mut changed = BTreeSet::new();
-    let Some(objects) = objects else { return changed };
-    let mut old = std::mem::take(cache);
+    let mut changed_namespaces = BTreeSet::new();
+    let Some(objects) = objects else { return changed_namespaces };
+    let mut old_cache = std::mem::take(cache);
     for object in objects {
         let key = (object.metadata.namespace.clone(), object.metadata.name.clone());
-        let entry = match old.remove(&key) {
-            Some(found) if found.0 == object.revision => found,
+        let entry = match old_cache.remove(&key) {
+            Some(cached_entry) if cached_entry.0 == object.revision => cached_entry,
             _ => {
-                changed.insert(key.0.clone());
+                changed_namespaces.insert(key.0.clone());
                 (object.revision, Arc::new(parse(&object)))
             }
         };
         cache.insert(key, entry);
     }
-    changed.extend(old.into_keys().map(|(namespace, _)| namespace));
-    changed
+    changed_namespaces.extend(old_cache.into_keys().map(|(namespace, _)| namespace));
+    changed_namespaces
 }
 
 #[derive(Debug)]

@@ -177,10 +177,10 @@ mod tests {
     #[test]
     fn one_false_condition_wins_over_errors() {
         let attributes = list_request();
-        let broken = "request.nonResourceAttributes.path == '/'";
-        let reason = matches(&[broken, "true"], &attributes).expect_err("no such attribute");
+        let failing_condition = "request.nonResourceAttributes.path == '/'";
+        let reason = matches(&[failing_condition, "true"], &attributes).expect_err("no such attribute");
         assert!(reason.ends_with("resulted in error: no such key: nonResourceAttributes"), "{reason}");
-        assert_eq!(matches(&[broken, "false"], &attributes), Ok(false));
+        assert_eq!(matches(&[failing_condition, "false"], &attributes), Ok(false));
         assert_eq!(matches(&[], &attributes), Ok(true));
     }
 

@@ -153,10 +153,10 @@ impl Cluster {
         self.disks.insert(id, disk);
         self.checked_revisions.remove(&id);
         self.runs.lock().insert(id, run.clone());
-        let others = (id != RaftStore::FIRST_MEMBER || self.database_count > 1).then(|| self.addresses());
+        let join_addresses = (id != RaftStore::FIRST_MEMBER || self.database_count > 1).then(|| self.addresses());
         tokio::spawn(async move {
             let join = async {
-                while run.store.ensure_member(others.as_deref()).await.is_err() && !run.store.is_removed() {
+                while run.store.ensure_member(join_addresses.as_deref()).await.is_err() && !run.store.is_removed() {
                     tokio::time::sleep(JOIN_RETRY_DELAY).await;
                 }
                 run.is_ready.store(!run.store.is_removed(), Ordering::Relaxed);
@@ -201,9 +201,9 @@ impl Cluster {
 
     /// Returns the leader, or a random running member if there is no leader.
     pub(super) fn leader(&mut self) -> Option<Run> {
-        let running = self.running();
-        let leader = running.iter().find(|run| run.leads()).cloned();
-        leader.or_else(|| running.get(self.random.below(running.len())).cloned())
+        let running_members = self.running();
+        let leader = running_members.iter().find(|run| run.leads()).cloned();
+        leader.or_else(|| running_members.get(self.random.below(running_members.len())).cloned())
     }
 
     /// Awaits a future, checking the invariants periodically in the meantime.

@@ -138,19 +138,19 @@ impl Disk {
         database.on_flush = Some(Box::new(move || flush_observer.record_flush()));
         let model = disk.clone();
         tokio::spawn(async move {
-            while let Some(first) = jobs.recv().await {
-                let micros =
+            while let Some(first_job) = jobs.recv().await {
+                let delay_micros =
                     200 + random.below(3_000) as u64 + 1_000 * model.write_delay_millis.load(Ordering::Relaxed);
-                tokio::time::sleep(Duration::from_micros(micros)).await;
-                let mut group = VecDeque::from([first]);
+                tokio::time::sleep(Duration::from_micros(delay_micros)).await;
+                let mut group = VecDeque::from([first_job]);
                 while !random.one_in(3)
                     && let Ok(job) = jobs.try_recv()
                 {
                     group.push_back(job);
                 }
                 model.write(&group);
-                if let Some(first) = group.pop_front() {
-                    writer.write(first, || group.pop_front());
+                if let Some(first_job) = group.pop_front() {
+                    writer.write(first_job, || group.pop_front());
                 }
                 // Only the model is flushed, because the files of this database are never opened again.
                 if random.one_in(GROUPS_PER_FLUSH) {
@@ -167,18 +167,19 @@ impl Disk {
             return;
         }
         let mut state = self.state.lock();
-        let (applied, logged): (Vec<_>, Vec<_>) = group.iter().partition(|job| job.durability == Durability::Applied);
-        for change in logged.iter().flat_map(|job| &job.rows) {
+        let (state_jobs, write_ahead_log_jobs): (Vec<_>, Vec<_>) =
+            group.iter().partition(|job| job.durability == Durability::Applied);
+        for change in write_ahead_log_jobs.iter().flat_map(|job| &job.rows) {
             self.invariants.lock().check_write(self.member, &state.written, change);
             state.written.apply(change);
             state.unsynced.push(change.clone());
         }
-        if logged.iter().any(|job| job.durability == Durability::Synced) {
+        if write_ahead_log_jobs.iter().any(|job| job.durability == Durability::Synced) {
             for change in std::mem::take(&mut state.unsynced) {
                 state.durable.apply(&change);
             }
         }
-        applied.iter().flat_map(|job| &job.rows).for_each(|change| state.written.apply(change));
+        state_jobs.iter().flat_map(|job| &job.rows).for_each(|change| state.written.apply(change));
     }
 
     fn record_flush(&self) {

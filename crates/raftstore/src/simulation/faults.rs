@@ -111,8 +111,8 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
             continue;
         }
         heal(&mut cluster).await;
-        let pause = cluster.random.below(2_000) as u64;
-        cluster.wait(Duration::from_millis(pause)).await;
+        let pause_millis = cluster.random.below(2_000) as u64;
+        cluster.wait(Duration::from_millis(pause_millis)).await;
     }
     heal(&mut cluster).await;
     wait_for_recovery(&mut cluster).await?;
@@ -127,10 +127,10 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
 }
 
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
-    let running = cluster.running();
-    let ids: Vec<MemberId> = running.iter().map(|run| run.id).collect();
-    let victim_index = cluster.random.below(2 * running.len());
-    let Some(victim) = running.get(victim_index).cloned().or_else(|| cluster.leader()) else { return Ok(()) };
+    let running_members = cluster.running();
+    let ids: Vec<MemberId> = running_members.iter().map(|run| run.id).collect();
+    let victim_index = cluster.random.below(2 * running_members.len());
+    let Some(victim) = running_members.get(victim_index).cloned().or_else(|| cluster.leader()) else { return Ok(()) };
     let others = ids.iter().copied().filter(|id| *id != victim.id);
     let duration = Duration::from_millis(200 + cluster.random.below(6_000) as u64);
     match fault {
@@ -156,10 +156,13 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
         }
         Fault::OldMessages => send_old_messages(cluster).await,
         Fault::SlowDisk => {
-            let (delay, affects_all) = (50 + cluster.random.below(500) as u64, cluster.random.one_in(2));
-            running.iter().filter(|run| affects_all || run.id == victim.id).for_each(|run| run.disk.slow_down(delay));
+            let (delay_millis, affects_all) = (50 + cluster.random.below(500) as u64, cluster.random.one_in(2));
+            running_members
+                .iter()
+                .filter(|run| affects_all || run.id == victim.id)
+                .for_each(|run| run.disk.slow_down(delay_millis));
         }
-        Fault::FullDisks => running.iter().take(2).for_each(|run| run.disk.set_full(true)),
+        Fault::FullDisks => running_members.iter().take(2).for_each(|run| run.disk.set_full(true)),
         Fault::Replacement => return replace_member(cluster, victim.id).await,
     }
     cluster.wait(duration).await;
@@ -180,10 +183,10 @@ async fn force_snapshots(cluster: &mut Cluster) {
     heal(cluster).await;
     let servers = cluster.servers();
     let Some(victim) = servers.get(cluster.random.below(servers.len())) else { return };
-    let purged = |run: &Run| run.store.context.raft.metrics().borrow_watched().purged.map(|id| id.index);
+    let purged_index = |run: &Run| run.store.context.raft.metrics().borrow_watched().purged.map(|id| id.index);
     for _ in 0..=cluster.random.below(2) {
         let victim_last_index = victim.store.context.raft.metrics().borrow_watched().last_log_index;
-        let has_purged_past_victim = |run: &Run| run.id == victim.id || purged(run) > victim_last_index;
+        let has_purged_past_victim = |run: &Run| run.id == victim.id || purged_index(run) > victim_last_index;
         cluster.network.cut(cluster.running().iter().flat_map(|run| [(run.id, victim.id), (victim.id, run.id)]));
         // Without this, entries that are in flight would still arrive when the partition heals.
         disconnect(cluster, victim.id);
@@ -196,8 +199,8 @@ async fn force_snapshots(cluster: &mut Cluster) {
             cluster.wait(Duration::from_millis(millis)).await;
             return cluster.crash(victim.id);
         }
-        let newest = servers.iter().map(|run| run.store.view().revision()).max().unwrap_or_default();
-        let _ = cluster.with_checks(victim.store.wait_for(newest, RECOVERY_TIMEOUT)).await;
+        let newest_revision = servers.iter().map(|run| run.store.view().revision()).max().unwrap_or_default();
+        let _ = cluster.with_checks(victim.store.wait_for(newest_revision, RECOVERY_TIMEOUT)).await;
     }
 }
 
@@ -251,18 +254,18 @@ async fn send_old_messages(cluster: &mut Cluster) {
 async fn replace_member(cluster: &mut Cluster, old_id: MemberId) -> Result<(), String> {
     heal(cluster).await;
     wait_for_recovery(cluster).await?;
-    let Some(other) = cluster.servers().into_iter().find(|run| run.id != old_id) else { return Ok(()) };
-    let Ok(id) = cluster.with_checks(other.store.allocate_id()).await else { return Ok(()) };
+    let Some(other_server) = cluster.servers().into_iter().find(|run| run.id != old_id) else { return Ok(()) };
+    let Ok(new_id) = cluster.with_checks(other_server.store.allocate_id()).await else { return Ok(()) };
     if cluster.witnesses.contains(&old_id) {
         // A cluster has at most one witness, so the old one leaves before the new one joins.
-        if cluster.with_checks(other.store.remove_member(old_id)).await.is_err() {
+        if cluster.with_checks(other_server.store.remove_member(old_id)).await.is_err() {
             return Ok(());
         }
-        cluster.witnesses.insert(id);
+        cluster.witnesses.insert(new_id);
     }
-    cluster.start(id, Rows::default()).await;
+    cluster.start(new_id, Rows::default()).await;
     wait_for_recovery(cluster).await?;
-    if cluster.with_checks(other.store.remove_member(old_id)).await.is_err() {
+    if cluster.with_checks(other_server.store.remove_member(old_id)).await.is_err() {
         return Ok(());
     }
     cluster.crash(old_id);

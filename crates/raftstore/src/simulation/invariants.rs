@@ -66,7 +66,7 @@ impl Invariants {
             return self.add_violation(format!("member {member} writes a damaged entry"));
         };
         let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
-        let previous_term = index.checked_sub(1).and_then(|before| rows.term_at(before));
+        let previous_term = index.checked_sub(1).and_then(|previous_index| rows.term_at(previous_index));
         match self.entries.get_mut(&(term, index)) {
             Some(existing) => {
                 let differs =
@@ -84,11 +84,11 @@ impl Invariants {
     pub(super) fn check_metrics(&mut self, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (member, term) = (metrics.id, metrics.current_term);
         let Some(disk) = disks.get(&member) else { return };
-        let durable = disk.durable();
-        if metrics.vote.leader_id.term > durable.vote().map_or(0, |vote| vote.leader_id.term) {
+        let durable_rows = disk.durable();
+        if metrics.vote.leader_id.term > durable_rows.vote().map_or(0, |vote| vote.leader_id.term) {
             self.add_violation(format!("member {member} relies on a vote that is not on its disk: {}", metrics.vote));
         }
-        let (purged, applied) = (durable.purged().map(|id| id.index), durable.applied().map(|id| id.index));
+        let (purged, applied) = (durable_rows.purged().map(|id| id.index), durable_rows.applied().map(|id| id.index));
         if purged > applied {
             self.add_violation(format!(
                 "member {member} has purged entry {purged:?}, but has applied only {applied:?}"
@@ -106,8 +106,8 @@ impl Invariants {
     /// were committed in earlier terms).
     fn check_leader(&mut self, member: MemberId, term: u64, rows: &Rows) {
         match self.leaders.insert(term, member) {
-            Some(other) if other != member => {
-                self.add_violation(format!("{other} and {member} both lead in term {term}"))
+            Some(other_leader) if other_leader != member => {
+                self.add_violation(format!("{other_leader} and {member} both lead in term {term}"))
             }
             Some(_) => {}
             None => {
@@ -127,8 +127,8 @@ impl Invariants {
     fn check_commit(&mut self, committed: LogId, metrics: &RaftMetrics<Types>, disks: &Disks) {
         let (index, term) = (committed.index, committed.leader_id.term);
         match self.committed.insert(index, term) {
-            Some(other) if other != term => {
-                self.add_violation(format!("entry {index} is committed in terms {other} and {term}"))
+            Some(other_term) if other_term != term => {
+                self.add_violation(format!("entry {index} is committed in terms {other_term} and {term}"))
             }
             Some(_) => {}
             // An entry older than the current membership may have had a different quorum, so it is not checked.
@@ -161,13 +161,13 @@ impl Invariants {
         let leader = *self.leaders.get(&term)?;
         let mut entries =
             self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous_term.is_some());
-        let (&(_, first), oldest) = entries.next()?;
-        let following = self.entries.range((term, first)..(term + 1, 0)).take(max_entries);
-        let decoded = following.map(|((_, index), entry)| decode_entry(*index, &entry.row).ok());
+        let (&(_, first_index), first_entry) = entries.next()?;
+        let resent_entries = self.entries.range((term, first_index)..(term + 1, 0)).take(max_entries);
+        let decoded_entries = resent_entries.map(|((_, index), entry)| decode_entry(*index, &entry.row).ok());
         Some(AppendEntriesRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: true },
-            prev_log_id: Some(log_id(oldest.previous_term?, first.checked_sub(1)?)),
-            entries: decoded.collect::<Option<Vec<Entry>>>()?,
+            prev_log_id: Some(log_id(first_entry.previous_term?, first_index.checked_sub(1)?)),
+            entries: decoded_entries.collect::<Option<Vec<Entry>>>()?,
             leader_commit: None,
         })
     }
@@ -175,10 +175,10 @@ impl Invariants {
     /// Returns the vote request with which the leader of `term` was elected.
     pub(super) fn old_vote(&self, term: u64) -> Option<VoteRequest<Types>> {
         let leader = *self.leaders.get(&term)?;
-        let ((_, first), entry) = self.entries.range((term, 0)..(term + 1, 0)).next()?;
+        let ((_, first_index), entry) = self.entries.range((term, 0)..(term + 1, 0)).next()?;
         Some(VoteRequest {
             vote: Vote { leader_id: RaftLeaderId::new(term, leader), committed: false },
-            last_log_id: Some(log_id(entry.previous_term?, first.checked_sub(1)?)),
+            last_log_id: Some(log_id(entry.previous_term?, first_index.checked_sub(1)?)),
             leadership_transfer: false,
         })
     }

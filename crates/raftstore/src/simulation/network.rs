@@ -101,14 +101,14 @@ impl Network {
 
     /// Waits until a message would arrive. Returns false if the message is lost, which breaks the connection.
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
-        let (delay, is_lost) = {
+        let (delay_micros, is_lost) = {
             let (mut random, loss_one_in) = (self.random.lock(), *self.loss_one_in.lock());
             let max_delay_micros = if random.one_in(50) { 60_000 } else { 8_000 };
             let is_lost = loss_one_in > 0 && random.one_in(loss_one_in);
-            let delay = 300 + random.below(max_delay_micros * self.delay_factor.load(Ordering::Relaxed));
-            (Duration::from_micros(delay as u64), is_lost)
+            let delay_micros = 300 + random.below(max_delay_micros * self.delay_factor.load(Ordering::Relaxed));
+            (Duration::from_micros(delay_micros as u64), is_lost)
         };
-        tokio::time::sleep(delay).await;
+        tokio::time::sleep(delay_micros).await;
         let mut cuts = self.cuts.subscribe();
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
         !is_lost
@@ -156,7 +156,7 @@ impl Network {
         (sender, receiver): (MemberId, MemberId),
     ) {
         let mut buffer = vec![0; BUFFER_BYTES];
-        while let Ok(read @ 1..) = from.read(&mut buffer).await {
+        while let Ok(byte_count @ 1..) = from.read(&mut buffer).await {
             if !self.deliver(sender, receiver).await {
                 // Half of the time, the whole link has failed, so the other connections break too.
                 if self.random.lock().one_in(2) {
@@ -164,7 +164,7 @@ impl Network {
                 }
                 return;
             }
-            if to.write_all(&buffer[..read]).await.is_err() {
+            if to.write_all(&buffer[..byte_count]).await.is_err() {
                 return;
             }
         }

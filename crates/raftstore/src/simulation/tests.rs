@@ -69,7 +69,7 @@ fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
 
 /// The results of many seeds.
 #[derive(Debug, Default)]
-struct Runs {
+struct RunResults {
     count: usize,
     /// Runs whose history is incomplete.
     inconclusive: usize,
@@ -77,8 +77,8 @@ struct Runs {
 }
 
 /// Runs seeds on all processors until `next_seed` returns `None`.
-fn simulate_all(next_seed: impl Fn() -> Option<u64> + Sync) -> Runs {
-    let runs = Mutex::new(Runs::default());
+fn simulate_all(next_seed: impl Fn() -> Option<u64> + Sync) -> RunResults {
+    let runs = Mutex::new(RunResults::default());
     let run = || {
         while let Some(seed) = next_seed() {
             let result = simulate(seed, None);
@@ -105,8 +105,8 @@ fn on_all_processors(job: impl Fn() + Copy + Send) {
 
 #[test]
 fn no_seed_breaks_a_guarantee() {
-    let next = AtomicU64::new(1);
-    let runs = simulate_all(|| Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed <= SEED_COUNT));
+    let next_seed = AtomicU64::new(1);
+    let runs = simulate_all(|| Some(next_seed.fetch_add(1, Ordering::Relaxed)).filter(|seed| *seed <= SEED_COUNT));
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
     assert!(runs.count == SEED_COUNT as usize && runs.inconclusive <= runs.count / 4, "{runs:?}");
 }
@@ -126,13 +126,13 @@ fn find_bug(bug: KnownBug) -> Option<(u64, String)> {
 }
 
 fn assert_all_found(bugs: &[KnownBug]) {
-    let (next, missed_bugs) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let (next_bug_index, missed_bugs) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let search = || {
-        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+        while let Some(bug) = bugs.get(next_bug_index.fetch_add(1, Ordering::Relaxed)) {
             match find_bug(*bug) {
-                Some((runs, finding)) => {
+                Some((run_count, finding)) => {
                     let (name, line) = (format!("{bug:?}"), finding.lines().next().unwrap_or_default());
-                    println!("{name:<26} {runs:>4} runs   {line:.120}");
+                    println!("{name:<26} {run_count:>4} runs   {line:.120}");
                 }
                 None => missed_bugs.lock().push(bug),
             }
@@ -161,8 +161,8 @@ fn every_known_bug_is_found() {
 fn many_seeds() {
     let env_number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let end = Instant::now() + Duration::from_secs(60 * env_number(MINUTES_ENV).unwrap_or(1));
-    let next = AtomicU64::new(env_number(FIRST_SEED_ENV).unwrap_or(1));
-    let runs = simulate_all(|| (Instant::now() < end).then(|| next.fetch_add(1, Ordering::Relaxed)));
+    let next_seed = AtomicU64::new(env_number(FIRST_SEED_ENV).unwrap_or(1));
+    let runs = simulate_all(|| (Instant::now() < end).then(|| next_seed.fetch_add(1, Ordering::Relaxed)));
     println!("{} runs, {} inconclusive, {} failures", runs.count, runs.inconclusive, runs.failures.len());
     assert!(runs.failures.is_empty(), "{}", runs.failures.join("\n"));
 }

@@ -115,12 +115,14 @@ impl Applier {
 
     /// Returns true if a guard names a compacted revision. Only used for [`KnownBug::CompactionDecidesGuards`].
     fn has_compacted_guard(&self, txn: &Txn) -> bool {
-        txn.guards.iter().any(|guard| matches!(guard, Guard::Revision(_, at) if *at < self.replica.oldest()))
+        txn.guards
+            .iter()
+            .any(|guard| matches!(guard, Guard::Revision(_, revision) if *revision < self.replica.oldest()))
     }
 
     #[tracing::instrument(name = "apply", level = "debug", skip_all, fields(commits = round.commits.len()))]
     fn finish_round(&mut self, round: Round) {
-        let Some(last) = self.applied.last else { return };
+        let Some(last_log_id) = self.applied.last else { return };
         self.applied.revision = self.state.revision;
         if is_on(KnownBug::RevisionOfNewestKey) {
             self.applied.revision = self.state.map.values().map(|kv| kv.mod_revision).max().unwrap_or_default();
@@ -136,14 +138,14 @@ impl Applier {
         for (proposal_id, outcome) in round.outcomes {
             self.pending.resolve(proposal_id, outcome);
         }
-        self.pending.fail_older_terms(last.leader_id.term);
-        self.publish_index(last);
+        self.pending.fail_older_terms(last_log_id.leader_id.term);
+        self.publish_index(last_log_id);
         round.responders.into_iter().for_each(|responder| responder.send(()));
     }
 
-    fn publish_index(&self, last: LogId) {
-        self.index.send_replace(last.index);
-        self.metrics.applied.set(last.index as i64);
+    fn publish_index(&self, last_log_id: LogId) {
+        self.index.send_replace(last_log_id.index);
+        self.metrics.applied.set(last_log_id.index as i64);
         self.metrics.revision.set(self.state.revision as i64);
     }
 
@@ -161,8 +163,8 @@ impl Applier {
             rows.push(RowChange::Put(Family::Events, revision_key(commit.revision), encode_events(&commit.events)));
             self.event_retention.add(commit);
         }
-        if let Some(last) = self.event_retention.trim() {
-            rows.push(RowChange::DropUpTo(Family::Events, revision_key(last)));
+        if let Some(last_expired_revision) = self.event_retention.trim() {
+            rows.push(RowChange::DropUpTo(Family::Events, revision_key(last_expired_revision)));
         }
         rows.push(self.applied_row());
         rows
@@ -248,8 +250,8 @@ impl RaftStateMachine<Types> for Applier {
         self.state = state.clone();
         self.replica.reset(state);
         self.pending.fail_proposed();
-        if let Some(last) = meta.last_log_id {
-            self.publish_index(last);
+        if let Some(last_log_id) = meta.last_log_id {
+            self.publish_index(last_log_id);
         }
         Ok(())
     }

@@ -151,12 +151,12 @@ impl Draft<'_> {
             Op::Delete(_) if before.is_none() => return Ok((None, None)),
             Op::Delete(_) => None,
             Op::Add { key, delta, max } => {
-                let old = counter_value(before.as_ref()).ok_or(CounterExceeded)?;
-                let new = old.checked_add(*delta).filter(|n| n <= max).ok_or(CounterExceeded)?.max(0);
-                if before.is_some() && new == old {
+                let old_count = counter_value(before.as_ref()).ok_or(CounterExceeded)?;
+                let new_count = old_count.checked_add(*delta).filter(|n| n <= max).ok_or(CounterExceeded)?.max(0);
+                if before.is_some() && new_count == old_count {
                     return Ok((before.clone(), before));
                 }
-                let value = Bytes::from(new.to_string());
+                let value = Bytes::from(new_count.to_string());
                 Some(self.next_version(before.as_deref(), key, value, PutOptions { offset: None, lease: 0, ttl: 0 }))
             }
         };

@@ -93,22 +93,22 @@ mod tests {
         let row_bytes = event_size(&commit(1).events[0]);
         let capacity = SEGMENT_DIVISOR as Revision * SEGMENT_REVISIONS;
         let retention = Retention { bytes: row_bytes * capacity as usize, age: Duration::from_secs(300) };
-        let mut rows = EventRetention::new(retention);
-        (0..capacity).for_each(|revision| rows.add(&commit(revision)));
-        assert_eq!(rows.trim(), None, "all rows fit");
-        rows.add(&commit(capacity));
-        assert_eq!(rows.trim(), Some(SEGMENT_REVISIONS - 1));
-        assert_eq!(rows.trim(), None, "a revision is returned only once");
+        let mut event_retention = EventRetention::new(retention);
+        (0..capacity).for_each(|revision| event_retention.add(&commit(revision)));
+        assert_eq!(event_retention.trim(), None, "all rows fit");
+        event_retention.add(&commit(capacity));
+        assert_eq!(event_retention.trim(), Some(SEGMENT_REVISIONS - 1));
+        assert_eq!(event_retention.trim(), None, "a revision is returned only once");
         tokio::time::advance(Duration::from_secs(301)).await;
-        rows.add(&commit(capacity + 1));
-        assert_eq!(rows.trim(), Some(capacity - 1), "the newest segment is kept");
+        event_retention.add(&commit(capacity + 1));
+        assert_eq!(event_retention.trim(), Some(capacity - 1), "the newest segment is kept");
     }
 
     #[test]
     fn large_rows_are_trimmed_before_a_segment_has_all_its_revisions() {
-        let mut rows =
+        let mut event_retention =
             EventRetention::new(Retention { bytes: 100 * event_size(&commit(1).events[0]), ..Retention::default() });
-        (1..=150).for_each(|revision| rows.add(&commit(revision)));
-        assert!(rows.trim() >= Some(50));
+        (1..=150).for_each(|revision| event_retention.add(&commit(revision)));
+        assert!(event_retention.trim() >= Some(50));
     }
 }

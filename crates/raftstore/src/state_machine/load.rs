@@ -49,13 +49,13 @@ pub(crate) fn load_state(db: &DB) -> io::Result<(State, Applied)> {
 /// Applies the log entries after `applied` to a loaded state, as if all of them were committed. Returns the state, the
 /// membership and the ID of the last entry.
 pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Result<(State, Membership, Option<LogId>)> {
-    let (mut membership, mut last) = (applied.membership, applied.last);
-    let from = last.next_index().to_be_bytes();
+    let (mut membership, mut last_log_id) = (applied.membership, applied.last);
+    let from = last_log_id.next_index().to_be_bytes();
     for row in db.iterator_cf(Family::Log.handle(db)?, IteratorMode::From(&from, Direction::Forward)) {
         let (key, value) = row.map_err(io::Error::other)?;
         let entry = decode_entry(parse_index(&key)?, &value)?;
-        if entry.log_id.index != last.next_index() {
-            return Err(io::Error::other(format!("entry {} of the log is missing", last.next_index())));
+        if entry.log_id.index != last_log_id.next_index() {
+            return Err(io::Error::other(format!("entry {} of the log is missing", last_log_id.next_index())));
         }
         match entry.payload {
             EntryPayload::Blank => {}
@@ -67,9 +67,9 @@ pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Resu
                 }
             }
         }
-        last = Some(entry.log_id);
+        last_log_id = Some(entry.log_id);
     }
-    Ok((state, membership, last))
+    Ok((state, membership, last_log_id))
 }
 
 /// Returns true if a snapshot installation was interrupted before its generation became valid.

@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 type Model = BTreeMap<String, (String, u64, u64, u64)>;
 
 fn holds(model: &Model, guard: &Guard) -> bool {
-    let found = model.get(std::str::from_utf8(guard.key()).unwrap());
+    let entry = model.get(std::str::from_utf8(guard.key()).unwrap());
     match guard {
-        Guard::Absent(_) => found.is_none(),
-        Guard::Present(_) => found.is_some(),
-        Guard::Revision(_, revision) => found.is_some_and(|kv| kv.2 == *revision),
+        Guard::Absent(_) => entry.is_none(),
+        Guard::Present(_) => entry.is_some(),
+        Guard::Revision(_, revision) => entry.is_some_and(|kv| kv.2 == *revision),
         Guard::Below(_, delta, max) => {
-            let count = found.map_or(Ok(0), |kv| kv.0.parse::<i64>());
+            let count = entry.map_or(Ok(0), |kv| kv.0.parse::<i64>());
             count.is_ok_and(|n| n + delta <= *max)
         }
     }

@@ -35,12 +35,12 @@ pub(crate) fn snapshot_chunks(state: State) -> impl Iterator<Item = Bytes> + Sen
 }
 
 fn put_row(chunk: &mut BytesMut, kv: &KeyValue) {
-    let row = encode_value(kv);
-    chunk.reserve(kv.key.len() + row.len() + 8);
+    let encoded_value = encode_value(kv);
+    chunk.reserve(kv.key.len() + encoded_value.len() + 8);
     chunk.put_u32(kv.key.len() as u32);
-    chunk.put_u32(row.len() as u32);
+    chunk.put_u32(encoded_value.len() as u32);
     chunk.put_slice(&kv.key);
-    chunk.put_slice(&row);
+    chunk.put_slice(&encoded_value);
 }
 
 /// Assembles a state from its chunks.
@@ -74,21 +74,21 @@ pub(crate) fn chunk_rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, 
         if rest.is_empty() {
             return None;
         }
-        let Some((key, row, remainder)) = split_row(rest) else {
+        let Some((key, encoded_value, remainder)) = split_row(rest) else {
             rest = &[];
             return Some(Err(CorruptRow("snapshot")));
         };
         rest = remainder;
-        Some(decode_value(key, row))
+        Some(decode_value(key, encoded_value))
     })
 }
 
 fn split_row(rest: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (key_len, rest) = rest.split_first_chunk::<4>()?;
-    let (row_len, rest) = rest.split_first_chunk::<4>()?;
+    let (value_len, rest) = rest.split_first_chunk::<4>()?;
     let (key, rest) = rest.split_at_checked(u32::from_be_bytes(*key_len) as usize)?;
-    let (row, rest) = rest.split_at_checked(u32::from_be_bytes(*row_len) as usize)?;
-    Some((key, row, rest))
+    let (encoded_value, rest) = rest.split_at_checked(u32::from_be_bytes(*value_len) as usize)?;
+    Some((key, encoded_value, rest))
 }
 
 #[cfg(test)]

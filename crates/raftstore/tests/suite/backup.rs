@@ -43,8 +43,8 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     first_node.store.ensure_member(None).await.unwrap();
     let peer = format!("127.0.0.1:{}", first_node.port);
     assert_eq!(first_node.store.members().iter().map(|m| m.member.peer.as_str()).collect::<Vec<_>>(), [peer.as_str()]);
-    let restored: Arc<dyn Store> = first_node.store.clone();
-    let view = restored.view();
+    let restored_store: Arc<dyn Store> = first_node.store.clone();
+    let view = restored_store.view();
     assert_eq!(view.revision(), original_view.revision() + REVISION_BUMP);
     let (original, copy) = (contents(original_view.as_ref()), contents(view.as_ref()));
     assert_eq!((original.len(), copy.len()), (200, 200), "199 numbered keys and the key \"stamped\"");
@@ -61,11 +61,11 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     }
     for old_revision in [2, original_view.revision(), original_view.revision() + 1, original_view.revision() + 500] {
         assert!(
-            matches!(restored.watch("k".into(), old_revision), Err(Error::Compacted(_))),
+            matches!(restored_store.watch("k".into(), old_revision), Err(Error::Compacted(_))),
             "a client must relist: {old_revision}"
         );
     }
-    assert_eq!(put(&restored, "k0", "new").await, original_view.revision() + REVISION_BUMP + 1);
+    assert_eq!(put(&restored_store, "k0", "new").await, original_view.revision() + REVISION_BUMP + 1);
 
     let id = first_node.store.allocate_id().await.unwrap();
     assert!(old_cluster.nodes.iter().all(|node| node.store.id() != id), "ids of old members are not reused");
@@ -99,7 +99,7 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
         put(&store, &format!("k{n}"), &"v".repeat(n * 30)).await;
     }
     delete(&store, "k7").await;
-    let expected = store.view();
+    let expected_view = store.view();
     drop(store);
     let survivor = cluster.nodes.remove(2);
     drop(cluster);
@@ -107,13 +107,13 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
     let peer = format!("127.0.0.1:{}", survivor.port);
     let check = |data: MemberData| {
         assert_eq!((data.cluster.as_str(), &data.member.peer, data.get(b"k7")), ("test-cluster", &peer, None));
-        let (revision, mut found) = (data.snapshot().revision, Vec::new());
+        let (revision, mut stored_keys) = (data.snapshot().revision, Vec::new());
         for chunk in data.snapshot().chunks {
-            found.extend(rows(&chunk).map(|kv| kv.unwrap()).filter(|kv| kv.key[..] >= b"a"[..]));
+            stored_keys.extend(rows(&chunk).map(|kv| kv.unwrap()).filter(|kv| kv.key[..] >= b"a"[..]));
         }
-        assert_eq!((revision, found), (expected.revision(), contents(expected.as_ref())));
+        assert_eq!((revision, stored_keys), (expected_view.revision(), contents(expected_view.as_ref())));
     };
-    check(tokio::time::timeout(TIMEOUT, read_member(survivor.dir(), expected.revision())).await.unwrap());
+    check(tokio::time::timeout(TIMEOUT, read_member(survivor.dir(), expected_view.revision())).await.unwrap());
     let dir = survivor.kill();
     check(MemberData::read(dir.path()).unwrap().unwrap());
     assert!(MemberData::read(TempDir::new().unwrap().path()).unwrap().is_none(), "an empty directory has no data");

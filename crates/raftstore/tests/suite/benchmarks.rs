@@ -142,12 +142,12 @@ async fn disk_use() {
                 })
             });
             futures::future::join_all(clients).await;
-            let (bytes, cpu) = (
+            let (bytes, cpu_micros) = (
                 (bytes_written() - written_before) / WRITES as u64,
                 (cpu_seconds() - cpu_before) / WRITES as f64 * 1e6,
             );
             println!(
-                "{:>6} writes: {bytes} bytes and {cpu:.0} us each; MB: {:?}",
+                "{:>6} writes: {bytes} bytes and {cpu_micros:.0} us each; MB: {:?}",
                 round * WRITES,
                 disk_usage_megabytes(node.dir())
             );

@@ -44,14 +44,15 @@ async fn a_member_with_different_data_refuses_all_requests() {
 
     // The damaged member refuses all requests, both now and after a restart.
     for _ in 0..2 {
-        let damaged = &cluster.nodes[2].store;
-        assert_eq!(damaged.id(), id);
-        assert!(damaged.data_health().borrow().is_err());
-        let reason =
-            tokio::time::timeout(TIMEOUT, damaged.wait_for_damage()).await.expect("the damage is already recorded");
+        let damaged_store = &cluster.nodes[2].store;
+        assert_eq!(damaged_store.id(), id);
+        assert!(damaged_store.data_health().borrow().is_err());
+        let reason = tokio::time::timeout(TIMEOUT, damaged_store.wait_for_damage())
+            .await
+            .expect("the damage is already recorded");
         assert!(reason.contains("damaged"), "{reason}");
         let (read_result, write_result) =
-            tokio::join!(damaged.read_barrier(), damaged.txn(ops(vec![put_op("k", "2")])));
+            tokio::join!(damaged_store.read_barrier(), damaged_store.txn(ops(vec![put_op("k", "2")])));
         assert!(matches!(&read_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read_result:?}");
         assert!(
             matches!(&write_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")),
@@ -60,14 +61,14 @@ async fn a_member_with_different_data_refuses_all_requests() {
         let (dir, port) = cluster.kill(2);
         cluster.restart(dir, port).await;
     }
-    let healthy: Arc<dyn Store> = cluster.nodes[0].store.clone();
-    put(&healthy, "k", "2").await;
-    let reported = async {
+    let healthy_store: Arc<dyn Store> = cluster.nodes[0].store.clone();
+    put(&healthy_store, "k", "2").await;
+    let wait_for_report = async {
         while cluster.nodes[0].store.reports().damaged != [id] {
-            healthy.read_barrier().await.unwrap();
+            healthy_store.read_barrier().await.unwrap();
         }
     };
-    tokio::time::timeout(TIMEOUT, reported).await.expect("the damage is reported to the other members");
+    tokio::time::timeout(TIMEOUT, wait_for_report).await.expect("the damage is reported to the other members");
 }
 
 /// With only two servers, there is no majority to tell which one is damaged. Here the leader is damaged, and its data
@@ -100,13 +101,13 @@ async fn two_servers_with_different_data_keep_serving_but_refuse_joins_until_one
 
     let dir = Arc::new(TempDir::new().unwrap());
     let id = healthy.allocate_id().await.unwrap();
-    let third = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
+    let third_node = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
     let peers = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
-    let join_result = tokio::time::timeout(Duration::from_secs(1), third.store.join(&peers)).await;
+    let join_result = tokio::time::timeout(Duration::from_secs(1), third_node.store.join(&peers)).await;
     assert!(!matches!(join_result, Ok(Ok(()))), "the join must fail: it could copy the damaged data");
     retry(|| healthy.remove_member(damaged.id())).await;
-    retry(|| third.store.join(&peers)).await;
+    retry(|| third_node.store.join(&peers)).await;
     let revision = healthy.read_barrier().await.unwrap();
-    third.store.wait_for(revision, TIMEOUT).await.unwrap();
-    assert_eq!(third.store.checksum(), healthy.checksum());
+    third_node.store.wait_for(revision, TIMEOUT).await.unwrap();
+    assert_eq!(third_node.store.checksum(), healthy.checksum());
 }

@@ -31,14 +31,14 @@ async fn a_cloned_machine_cannot_replace_the_original() {
         let index = cluster.restart(dir, port).await;
         retry(|| cluster.nodes[index].store.ensure_member(Some(&[]))).await;
         make_leader(&cluster, if original_is_leader { index } else { 0 }).await;
-        let copy = Node::start(copy_dir.clone(), config(copy_dir.path(), None, free_port(), &cluster.tls)).await;
-        let result = copy.store.ensure_member(Some(&[])).await;
+        let cloned_node = Node::start(copy_dir.clone(), config(copy_dir.path(), None, free_port(), &cluster.tls)).await;
+        let result = cloned_node.store.ensure_member(Some(&[])).await;
         assert!(
             matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("is a copy")),
             "{original_is_leader}: {result:?}"
         );
-        assert!(copy.store.is_removed());
-        drop(copy);
+        assert!(cloned_node.store.is_removed());
+        drop(cloned_node);
         put(&store(&cluster.nodes[index]), "k", "1").await;
         assert_eq!(cluster.nodes[0].store.members(), members);
     }
@@ -86,7 +86,7 @@ async fn a_member_that_diverged_from_an_old_disk_image_is_marked_damaged() {
     }
     let damage = tokio::time::timeout(TIMEOUT, cluster.nodes[0].store.wait_for_damage()).await;
     assert!(damage.as_ref().is_ok_and(|reason| reason.contains("old disk image")), "{damage:?}");
-    let other = store(&cluster.nodes[1]);
-    retry(|| async { other.read_barrier().await }).await;
-    assert_eq!(other.get(b"k").unwrap().value, "2");
+    let other_store = store(&cluster.nodes[1]);
+    retry(|| async { other_store.read_barrier().await }).await;
+    assert_eq!(other_store.get(b"k").unwrap().value, "2");
 }

@@ -124,11 +124,11 @@ async fn one_full_disk_out_of_three_does_not_block_writes() {
 async fn a_member_with_a_full_disk_does_not_stay_the_leader_after_an_election() {
     let (mut cluster, disks) = cluster_with_fake_disks().await;
     let leader = cluster.leader().await;
-    let killed = cluster.nodes.remove(leader);
+    let old_leader = cluster.nodes.remove(leader);
     let full_id = cluster.nodes[0].store.id();
     disks.set_full(full_id, true);
     wait_for_disk_health(&cluster.nodes[0], false).await;
-    drop(killed);
+    drop(old_leader);
     wait_for_leader(&cluster, |id| id != full_id).await;
 }
 
@@ -148,8 +148,8 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
             tokio::join!(store.txn(ops(vec![put_op("k", "1")])), store.txn(ops(vec![delete_op("k")])));
         assert_eq!(write_result, Err(Error::NoSpace));
         assert!(delete_result.is_ok(), "{delete_result:?}");
-        let replace = Txn { guards: vec![Guard::Present("old".into())], ..ops(vec![put_op("old", "2")]) };
-        assert!(store.txn(replace).await.is_ok(), "existing values can be changed");
+        let update_txn = Txn { guards: vec![Guard::Present("old".into())], ..ops(vec![put_op("old", "2")]) };
+        assert!(store.txn(update_txn).await.is_ok(), "existing values can be changed");
         assert!(store.read_barrier().await.is_ok() && store.get(b"k").is_none());
     }
     disks.set_full(3, true);

@@ -137,15 +137,15 @@ async fn views_never_move_backwards(fixture: TestStores) {
 
 async fn each_write_increases_the_revision_by_one(fixture: TestStores) {
     let store = fixture.last();
-    let first = put(store, "a", "1").await;
-    assert_eq!(put(store, "a", "1").await, first + 1, "putting the same value again is a write");
-    assert_eq!(delete(store, "absent").await, first + 1, "deleting an absent key is not a write");
-    let refused = store.txn(guarded(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
-    assert_eq!(revision(&refused), first + 1, "a refused transaction is not a write");
-    let both = store.txn(ops(vec![put_op("b", "1"), delete_op("a")])).await.unwrap();
-    assert_eq!(revision(&both), first + 2, "several changes share one revision");
-    assert_eq!(revision(&store.txn(ops(vec![])).await.unwrap()), first + 2);
-    assert_eq!(store.view().revision(), first + 2);
+    let first_revision = put(store, "a", "1").await;
+    assert_eq!(put(store, "a", "1").await, first_revision + 1, "putting the same value again is a write");
+    assert_eq!(delete(store, "absent").await, first_revision + 1, "deleting an absent key is not a write");
+    let refused_outcome = store.txn(guarded(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
+    assert_eq!(revision(&refused_outcome), first_revision + 1, "a refused transaction is not a write");
+    let two_changes_outcome = store.txn(ops(vec![put_op("b", "1"), delete_op("a")])).await.unwrap();
+    assert_eq!(revision(&two_changes_outcome), first_revision + 2, "several changes share one revision");
+    assert_eq!(revision(&store.txn(ops(vec![])).await.unwrap()), first_revision + 2);
+    assert_eq!(store.view().revision(), first_revision + 2);
 }
 
 async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
@@ -162,15 +162,15 @@ async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
 
 async fn a_key_records_its_revisions_and_its_version(fixture: TestStores) {
     let store = fixture.last();
-    let created = put(store, "k", "1").await;
-    let changed = put(store, "k", "2").await;
+    let create_revision = put(store, "k", "1").await;
+    let update_revision = put(store, "k", "2").await;
     let kv = store.get(b"k").unwrap();
-    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (created, changed, 2));
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (create_revision, update_revision, 2));
     delete(store, "k").await;
     assert_eq!(store.get(b"k"), None);
-    let recreated = put(store, "k", "3").await;
+    let recreate_revision = put(store, "k", "3").await;
     let kv = store.get(b"k").unwrap();
-    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (recreated, recreated, 1));
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (recreate_revision, recreate_revision, 1));
 }
 
 async fn count_and_pages_agree_at_one_revision(fixture: TestStores) {
@@ -203,13 +203,13 @@ async fn count_and_pages_agree_at_one_revision(fixture: TestStores) {
 
 async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     let store = fixture.last();
-    let first = put(store, "k", "0").await;
+    let first_revision = put(store, "k", "0").await;
     for n in 1..40 {
         put(store, "k", &n.to_string()).await;
     }
     let current = store.view().revision();
     let oldest = store.oldest();
-    assert!(oldest > first && oldest < current, "expected {first} < oldest {oldest} < {current}");
+    assert!(oldest > first_revision && oldest < current, "expected {first_revision} < oldest {oldest} < {current}");
     for revision in oldest - 1..=current {
         assert_eq!(store.view_at(revision).unwrap().get(b"k").unwrap().mod_revision, revision);
     }
@@ -244,10 +244,11 @@ async fn a_key_never_expires_early(fixture: TestStores) {
 async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     let store = fixture.last();
     store.txn(ops(vec![put_with_ttl("k", 1)])).await.unwrap();
-    let renewed = revision(&store.txn(ops(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
-    let mut watch = store.watch("end".into(), renewed + 1).unwrap();
+    let renewal_revision =
+        revision(&store.txn(ops(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
+    let mut watch = store.watch("end".into(), renewal_revision + 1).unwrap();
     while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
-    assert_eq!(store.get(b"k").unwrap().mod_revision, renewed);
+    assert_eq!(store.get(b"k").unwrap().mod_revision, renewal_revision);
 }
 
 async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
@@ -265,12 +266,12 @@ async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
         (Guard::Below("count".into(), 4, 3), false),
     ];
     for (guard, holds) in cases {
-        let before = store.view().revision();
+        let revision_before = store.view().revision();
         let outcome = store.txn(guarded(vec![Guard::Present("k".into()), guard.clone()], vec![])).await.unwrap();
         match outcome {
-            TxnOutcome::Applied { revision, .. } => assert!(holds && revision == before, "{guard:?}"),
+            TxnOutcome::Applied { revision, .. } => assert!(holds && revision == revision_before, "{guard:?}"),
             TxnOutcome::GuardFailed { index, current, revision } => {
-                assert!(!holds && index == 1 && revision == before, "{guard:?}");
+                assert!(!holds && index == 1 && revision == revision_before, "{guard:?}");
                 assert_eq!(current, store.get(guard.key()));
             }
         }
@@ -297,11 +298,11 @@ async fn counters_are_exact_under_concurrency(fixture: TestStores) {
 
 async fn exceeding_a_counter_limit_fails_the_whole_transaction(fixture: TestStores) {
     let store = fixture.last();
-    let before = put(store, "k", "1").await;
+    let revision_before = put(store, "k", "1").await;
     let txn =
         guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add_to_counter(2, 1)]);
     let outcome = store.txn(txn).await.unwrap();
-    assert_eq!(outcome, TxnOutcome::GuardFailed { index: 3, current: None, revision: before });
+    assert_eq!(outcome, TxnOutcome::GuardFailed { index: 3, current: None, revision: revision_before });
     assert_eq!(store.get(b"k").unwrap().value, "1");
     assert_eq!(store.get(b"new"), None);
 }
@@ -335,11 +336,11 @@ async fn an_oversized_transaction_is_refused(fixture: TestStores) {
 }
 
 async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
-    let start = put(fixture.first(), "/k", "start").await;
+    let start_revision = put(fixture.first(), "/k", "start").await;
     for store in &fixture.stores {
-        store.wait_for(start, crate::common::TIMEOUT).await.unwrap();
+        store.wait_for(start_revision, crate::common::TIMEOUT).await.unwrap();
     }
-    let mut watches: Vec<_> = fixture.stores.iter().map(|s| s.watch("/".into(), start + 1).unwrap()).collect();
+    let mut watches: Vec<_> = fixture.stores.iter().map(|s| s.watch("/".into(), start_revision + 1).unwrap()).collect();
     let writers = (0..6).map(|writer| {
         let store = fixture.stores[writer % fixture.stores.len()].clone();
         async move {
@@ -351,10 +352,10 @@ async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
     futures::future::join_all(writers).await;
     let mut events_by_member = Vec::new();
     for watch in &mut watches {
-        events_by_member.push(events_until(watch, start + 120).await);
+        events_by_member.push(events_until(watch, start_revision + 120).await);
     }
     let revisions: Vec<u64> = events_by_member[0].iter().map(|event| event.0).collect();
-    assert_eq!(revisions, (start + 1..=start + 120).collect::<Vec<_>>());
+    assert_eq!(revisions, (start_revision + 1..=start_revision + 120).collect::<Vec<_>>());
     assert!(
         events_by_member.iter().all(|events| *events == events_by_member[0]),
         "the members delivered different events"
@@ -376,30 +377,33 @@ async fn a_transaction_is_delivered_as_one_watch_item(fixture: TestStores) {
 
 async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     let store = fixture.last();
-    let start = put(store, "k", "0").await;
+    let start_revision = put(store, "k", "0").await;
     for n in 1..10 {
         put(store, "k", &n.to_string()).await;
     }
-    let mut all_events = store.watch("k".into(), start).unwrap();
-    let all_events = events_until(&mut all_events, start + 9).await;
-    let mut first_watch = store.watch("k".into(), start).unwrap();
+    let mut all_events = store.watch("k".into(), start_revision).unwrap();
+    let all_events = events_until(&mut all_events, start_revision + 9).await;
+    let mut first_watch = store.watch("k".into(), start_revision).unwrap();
     let WatchItem::Events(last_seen, _) = next(&mut first_watch).await.unwrap() else { panic!("an event comes first") };
     drop(first_watch);
     let mut resumed_watch = store.watch("k".into(), last_seen + 1).unwrap();
-    assert_eq!(events_until(&mut resumed_watch, start + 9).await, all_events[1..]);
+    assert_eq!(events_until(&mut resumed_watch, start_revision + 9).await, all_events[1..]);
 }
 
 async fn watches_on_idle_prefixes_receive_progress(fixture: TestStores) {
     let store = fixture.last();
-    let mut quiet = store.watch("/quiet/".into(), 0).unwrap();
+    let mut quiet_watch = store.watch("/quiet/".into(), 0).unwrap();
     let busy_write = put(store, "/busy/1", "1").await;
-    assert!(events_until(&mut quiet, busy_write).await.is_empty());
+    assert!(events_until(&mut quiet_watch, busy_write).await.is_empty());
     let before_barrier = put(store, "/busy/2", "1").await;
     let barrier = store.read_barrier().await.unwrap();
     assert!(barrier >= before_barrier);
-    assert!(events_until(&mut quiet, barrier).await.is_empty());
+    assert!(events_until(&mut quiet_watch, barrier).await.is_empty());
     let quiet_write = put(store, "/quiet/1", "1").await;
-    assert_eq!(events_until(&mut quiet, quiet_write).await, [(quiet_write, "/quiet/1".to_owned(), "1".to_owned())]);
+    assert_eq!(
+        events_until(&mut quiet_watch, quiet_write).await,
+        [(quiet_write, "/quiet/1".to_owned(), "1".to_owned())]
+    );
 }
 
 async fn only_events_under_the_prefix_are_delivered(fixture: TestStores) {
@@ -407,12 +411,12 @@ async fn only_events_under_the_prefix_are_delivered(fixture: TestStores) {
     let prefixes = ["", "/a", "/a/", "/a/b", "/b/", "/c"];
     let mut watches: Vec<_> = prefixes.iter().map(|p| store.watch((*p).into(), 0).unwrap()).collect();
     let keys = ["/a", "/a/", "/a/1", "/a/b", "/a/bc", "/aa", "/b", "/b/1", "z"];
-    let mut end = 0;
+    let mut last_revision = 0;
     for key in keys {
-        end = put(store, key, "1").await;
+        last_revision = put(store, key, "1").await;
     }
     for (prefix, watch) in prefixes.iter().zip(&mut watches) {
-        let received: Vec<String> = events_until(watch, end).await.into_iter().map(|event| event.1).collect();
+        let received: Vec<String> = events_until(watch, last_revision).await.into_iter().map(|event| event.1).collect();
         let expected: Vec<&str> = keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
         assert_eq!(received, expected, "prefix {prefix:?}");
     }
@@ -420,22 +424,22 @@ async fn only_events_under_the_prefix_are_delivered(fixture: TestStores) {
 
 async fn events_carry_previous_values_except_for_creations(fixture: TestStores) {
     let store = fixture.last();
-    let start = put(store, "k", "1").await;
+    let start_revision = put(store, "k", "1").await;
     put(store, "k", "2").await;
     delete(store, "k").await;
     put(store, "k", "3").await;
-    let mut watch = store.watch("k".into(), start).unwrap();
-    let mut last = None;
+    let mut watch = store.watch("k".into(), start_revision).unwrap();
+    let mut last_value = None;
     let mut value_presence = Vec::new();
     while value_presence.len() < 4 {
         if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
-            assert_eq!(events[0].previous, last);
-            last = events[0].current.clone();
+            assert_eq!(events[0].previous, last_value);
+            last_value = events[0].current.clone();
             value_presence.push((events[0].previous.is_some(), events[0].current.is_some()));
         }
     }
     assert_eq!(value_presence, [(false, true), (true, true), (true, false), (false, true)]);
-    assert!(last.is_some_and(|kv| kv.create_revision == kv.mod_revision), "the event is a creation");
+    assert!(last_value.is_some_and(|kv| kv.create_revision == kv.mod_revision), "the event is a creation");
 }
 
 async fn no_event_precedes_the_start_revision(fixture: TestStores) {
@@ -452,43 +456,47 @@ async fn no_event_precedes_the_start_revision(fixture: TestStores) {
 
 async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
     let store = fixture.last();
-    let mut slow = store.watch("".into(), 0).unwrap();
-    let start = store.view().revision();
-    let mut end = start;
-    while end < start + 17_000 {
+    let mut slow_watch = store.watch("".into(), 0).unwrap();
+    let start_revision = store.view().revision();
+    let mut end_revision = start_revision;
+    while end_revision < start_revision + 17_000 {
         let writes = (0..1_000).map(|n| store.txn(ops(vec![put_op(&n.to_string(), "1")])));
         let outcomes = futures::future::join_all(writes).await;
-        end = outcomes.into_iter().map(|outcome| revision(&outcome.unwrap())).max().unwrap();
+        end_revision = outcomes.into_iter().map(|outcome| revision(&outcome.unwrap())).max().unwrap();
     }
-    let mut last = start;
+    let mut last_revision = start_revision;
     let final_error = loop {
-        match next(&mut slow).await {
+        match next(&mut slow_watch).await {
             Ok(WatchItem::Events(revision, _)) => {
-                assert_eq!(revision, last + 1, "no event is skipped before the watch ends");
-                last = revision;
+                assert_eq!(revision, last_revision + 1, "no event is skipped before the watch ends");
+                last_revision = revision;
             }
             Ok(WatchItem::Progress(_)) => {}
             Err(error) => break error,
         }
     };
     assert_eq!(final_error, Error::Lagged);
-    let mut resumed = store.watch("".into(), last + 1).unwrap();
-    assert_eq!(events_until(&mut resumed, end).await.len() as u64, end - last);
+    let mut resumed_watch = store.watch("".into(), last_revision + 1).unwrap();
+    assert_eq!(events_until(&mut resumed_watch, end_revision).await.len() as u64, end_revision - last_revision);
 }
 
 #[tokio::test(start_paused = true)]
 async fn old_events_are_evicted_from_the_window() {
     let fixture = TestStores::memory(Retention::default()).await;
     let store = fixture.first();
-    let old = put(store, "k", "1").await;
+    let old_revision = put(store, "k", "1").await;
     tokio::time::advance(Duration::from_secs(200)).await;
-    let recent = put(store, "k", "2").await;
-    assert_eq!(store.oldest(), old);
+    let recent_revision = put(store, "k", "2").await;
+    assert_eq!(store.oldest(), old_revision);
     tokio::time::advance(Duration::from_secs(101)).await;
-    assert_eq!(store.oldest(), recent);
-    assert_eq!(store.view_at(old).unwrap().get(b"k").unwrap().value, "1", "the window starts from this state");
+    assert_eq!(store.oldest(), recent_revision);
+    assert_eq!(store.view_at(old_revision).unwrap().get(b"k").unwrap().value, "1", "the window starts from this state");
     tokio::time::advance(Duration::from_secs(200)).await;
-    assert_eq!(store.oldest(), recent + 1);
-    assert_eq!(store.watch("k".into(), recent).err(), Some(Error::Compacted(recent + 1)));
-    assert_eq!(store.view_at(recent).unwrap().revision(), recent, "the current state is always readable");
+    assert_eq!(store.oldest(), recent_revision + 1);
+    assert_eq!(store.watch("k".into(), recent_revision).err(), Some(Error::Compacted(recent_revision + 1)));
+    assert_eq!(
+        store.view_at(recent_revision).unwrap().revision(),
+        recent_revision,
+        "the current state is always readable"
+    );
 }

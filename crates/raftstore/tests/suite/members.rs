@@ -71,8 +71,12 @@ async fn the_full_replay_window_is_reloaded_after_a_shrink_and_a_restart() {
             matches!(member.watch("k".into(), 2), Err(Error::Compacted(_))),
             "the oldest events are no longer in memory"
         );
-        let mut newest = member.watch("k".into(), last_revision).unwrap();
-        assert_eq!(events_until(&mut newest, last_revision).await.len(), 1, "the latest event is still in memory");
+        let mut newest_watch = member.watch("k".into(), last_revision).unwrap();
+        assert_eq!(
+            events_until(&mut newest_watch, last_revision).await.len(),
+            1,
+            "the latest event is still in memory"
+        );
         last_revision
     };
     let node = cluster.nodes.remove(0);
@@ -97,7 +101,7 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
             let store = store(node);
             tokio::spawn(async move {
                 let mut definite_outcomes = BTreeMap::new();
-                let mut unknown = Vec::new();
+                let mut unknown_keys = Vec::new();
                 let mut max_latency = Duration::ZERO;
                 let start = Instant::now();
                 let mut n = 0;
@@ -108,24 +112,24 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
                     match store.txn(ops(vec![put_op(&key, "1")])).await {
                         Ok(TxnOutcome::Applied { revision, .. }) => drop(definite_outcomes.insert(key, revision)),
                         Ok(refused) => panic!("{refused:?}"),
-                        Err(Error::Unknown(_)) => unknown.push(key),
+                        Err(Error::Unknown(_)) => unknown_keys.push(key),
                         Err(Error::NoLeader(_)) => drop(definite_outcomes.insert(key, 0)),
                         Err(other) => panic!("{other}"),
                     }
                     max_latency = max_latency.max(request_start.elapsed());
                 }
-                (definite_outcomes, unknown, max_latency)
+                (definite_outcomes, unknown_keys, max_latency)
             })
         })
         .collect();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let killed = cluster.nodes.remove(leader);
-    let port = killed.port;
-    let dir = killed.kill();
+    let old_leader = cluster.nodes.remove(leader);
+    let port = old_leader.port;
+    let dir = old_leader.kill();
     let mut expected_revisions = BTreeMap::new();
     for writer in writers {
-        let (definite_outcomes, unknown, max_latency) = writer.await.unwrap();
-        println!("{} definite, {} unknown, longest wait {max_latency:?}", definite_outcomes.len(), unknown.len());
+        let (definite_outcomes, unknown_keys, max_latency) = writer.await.unwrap();
+        println!("{} definite, {} unknown, longest wait {max_latency:?}", definite_outcomes.len(), unknown_keys.len());
         assert!(max_latency < Duration::from_secs(3), "writes resume within 3 s, not {max_latency:?}");
         expected_revisions.extend(definite_outcomes);
     }
@@ -133,8 +137,8 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
     assert_same_data(&cluster).await;
     for node in &cluster.nodes {
         for (key, revision) in &expected_revisions {
-            let found = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
-            assert_eq!(found, *revision, "{key}: wrong revision (0 means that the write was not applied)");
+            let stored_revision = node.store.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
+            assert_eq!(stored_revision, *revision, "{key}: wrong revision (0 means that the write was not applied)");
         }
     }
 }
@@ -176,19 +180,19 @@ async fn acknowledged_writes_survive_killing_the_process() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut acknowledged = Vec::new();
+    let mut acknowledged_writes = Vec::new();
     while let Some(line) = tokio::time::timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap() {
         let Some((_, rest)) = line.split_once("ACK ") else { continue };
         let (key, revision) = rest.split_once(' ').unwrap();
-        acknowledged.push((key.to_owned(), revision.parse::<u64>().unwrap()));
-        if acknowledged.len() == 200 {
+        acknowledged_writes.push((key.to_owned(), revision.parse::<u64>().unwrap()));
+        if acknowledged_writes.len() == 200 {
             child.kill().await.unwrap();
         }
     }
-    assert!(acknowledged.len() >= 200);
+    assert!(acknowledged_writes.len() >= 200);
     let node = Node::start(dir.clone(), writer_config(dir.path())).await;
     node.store.catch_up().await.unwrap();
-    for (key, revision) in acknowledged {
+    for (key, revision) in acknowledged_writes {
         assert_eq!(node.store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(revision), "{key}");
     }
 }
@@ -222,11 +226,11 @@ async fn a_member_far_behind_gets_a_snapshot() {
     }
     let index = cluster.restart(dir, port).await;
     assert_same_data(&cluster).await;
-    let caught_up = store(&cluster.nodes[index]);
-    let mut watch = caught_up.watch("k".into(), 0).unwrap();
+    let caught_up_store = store(&cluster.nodes[index]);
+    let mut watch = caught_up_store.watch("k".into(), 0).unwrap();
     let revision = put(&writer, "k1", "after").await;
     assert_eq!(events_until(&mut watch, revision).await, [(revision, "k1".to_owned(), "after".to_owned())]);
-    assert!(matches!(caught_up.watch("k".into(), 2), Err(Error::Compacted(_))), "the skipped events are gone");
+    assert!(matches!(caught_up_store.watch("k".into(), 2), Err(Error::Compacted(_))), "the skipped events are gone");
     // An installed snapshot must also be on disk.
     let node = cluster.nodes.remove(index);
     let dir = node.kill();
@@ -320,15 +324,15 @@ async fn a_damaged_store_is_reported_and_never_mistaken_for_an_empty_one() {
     let tls = Tls::new();
     let dir = Arc::new(TempDir::new().unwrap());
     drop(Node::start(dir.clone(), config(dir.path(), Some(1), free_port(), &tls)).await);
-    let current = dir.path().join("CURRENT");
+    let current_file = dir.path().join("CURRENT");
     for content in ["", "MANIFEST-99", "MANIFEST-999999\n"] {
-        std::fs::write(&current, content).unwrap();
-        let found = RaftStore::identity(dir.path());
-        assert!(matches!(found, Err(StartError::Damaged { .. })), "{content:?}: {found:?}");
+        std::fs::write(&current_file, content).unwrap();
+        let identity_result = RaftStore::identity(dir.path());
+        assert!(matches!(identity_result, Err(StartError::Damaged { .. })), "{content:?}: {identity_result:?}");
     }
-    std::fs::remove_file(current).unwrap();
-    let found = RaftStore::identity(dir.path());
-    assert!(matches!(found, Err(StartError::Damaged { .. })), "{found:?}");
+    std::fs::remove_file(current_file).unwrap();
+    let identity_result = RaftStore::identity(dir.path());
+    assert!(matches!(identity_result, Err(StartError::Damaged { .. })), "{identity_result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -337,12 +341,12 @@ async fn a_peer_from_another_ca_or_cluster_is_refused() {
     let first_peer = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
     for (tls, name) in [(Tls::new(), "test-cluster"), (cluster.tls.clone(), "other-cluster")] {
         let dir = Arc::new(TempDir::new().unwrap());
-        let mut foreign = config(dir.path(), Some(2), free_port(), &tls);
-        foreign.cluster = Some(name.to_owned());
-        let foreign = Node::start(dir, foreign).await;
-        let join_result = tokio::time::timeout(Duration::from_secs(1), foreign.store.join(&first_peer)).await;
+        let mut foreign_node = config(dir.path(), Some(2), free_port(), &tls);
+        foreign_node.cluster = Some(name.to_owned());
+        let foreign_node = Node::start(dir, foreign_node).await;
+        let join_result = tokio::time::timeout(Duration::from_secs(1), foreign_node.store.join(&first_peer)).await;
         assert!(!matches!(join_result, Ok(Ok(()))));
-        drop(foreign);
+        drop(foreign_node);
     }
     assert_eq!(cluster.nodes.remove(0).store.members().len(), 1);
 }
@@ -354,13 +358,13 @@ async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let cluster = Cluster::new(1).await;
     let id = cluster.nodes[0].store.allocate_id().await.unwrap();
     let dir = Arc::new(TempDir::new().unwrap());
-    let joining = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
+    let joining_node = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
     let barrier = tokio::spawn({
-        let store = joining.store.clone();
+        let store = joining_node.store.clone();
         async move { store.catch_up().await }
     });
     tokio::task::yield_now().await;
-    joining.store.join(&[format!("127.0.0.1:{}", cluster.nodes[0].port)]).await.unwrap();
+    joining_node.store.join(&[format!("127.0.0.1:{}", cluster.nodes[0].port)]).await.unwrap();
     let result = tokio::time::timeout(Duration::from_secs(4), barrier).await;
     assert!(matches!(result, Ok(Ok(Ok(())))), "{result:?}");
 }

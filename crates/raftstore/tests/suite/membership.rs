@@ -42,9 +42,9 @@ async fn an_unreachable_new_member_does_not_block_the_cluster() {
     let dir = Arc::new(TempDir::new().unwrap());
     let mut unreachable_config = config(dir.path(), Some(id), free_port(), &cluster.tls);
     unreachable_config.advertise.peer = format!("127.0.0.1:{}", free_port());
-    let joining = Node::start(dir.clone(), unreachable_config).await;
+    let joining_node = Node::start(dir.clone(), unreachable_config).await;
     let peers = [peer_address(&cluster.nodes[0])];
-    let join_result = tokio::time::timeout(Duration::from_secs(3), joining.store.join(&peers)).await;
+    let join_result = tokio::time::timeout(Duration::from_secs(3), joining_node.store.join(&peers)).await;
     assert!(join_result.is_err(), "{join_result:?}");
     let leader = store(&cluster.nodes[0]);
     put(&leader, "k", "1").await;
@@ -77,8 +77,8 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
         let dir = Arc::new(TempDir::new().unwrap());
         let mut wrong_config = config(dir.path(), Some(id), free_port(), &cluster.tls);
         wrong_config.advertise.peer = format!("127.0.0.1:{}", free_port());
-        let joining = Node::start(dir.clone(), wrong_config).await;
-        let joining_store = joining.store.clone();
+        let joining_node = Node::start(dir.clone(), wrong_config).await;
+        let joining_store = joining_node.store.clone();
         let join_task = tokio::spawn({
             let peers = peers.clone();
             async move { joining_store.join(&peers).await }
@@ -87,19 +87,22 @@ async fn an_attempt_to_join_with_a_wrong_address_can_be_corrected_or_undone() {
         join_task.abort();
         // The task holds the store until it has ended.
         let _ = join_task.await;
-        drop(joining);
+        drop(joining_node);
         if !is_corrected {
             cluster.nodes[0].store.remove_member(id).await.unwrap();
         }
-        let restarted = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
-        let join_result = restarted.store.ensure_member(Some(&peers)).await;
+        let restarted_node = Node::start(dir.clone(), config(dir.path(), Some(id), free_port(), &cluster.tls)).await;
+        let join_result = restarted_node.store.ensure_member(Some(&peers)).await;
         assert_eq!(
-            (join_result.is_ok(), restarted.store.is_removed()),
+            (join_result.is_ok(), restarted_node.store.is_removed()),
             (is_corrected, !is_corrected),
             "{join_result:?}"
         );
         let record = cluster.nodes[0].store.members().into_iter().find(|m| m.id == id);
-        assert_eq!(record.map(|m| (m.voter, m.member.peer)), is_corrected.then(|| (true, peer_address(&restarted))));
+        assert_eq!(
+            record.map(|m| (m.voter, m.member.peer)),
+            is_corrected.then(|| (true, peer_address(&restarted_node)))
+        );
         cluster.nodes[0].store.remove_member(id).await.unwrap();
     }
     put(&store(&cluster.nodes[0]), "k", "1").await;
@@ -120,10 +123,10 @@ async fn a_removed_member_cannot_rejoin_with_its_old_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_removed_while_running_refuses_reads_and_writes() {
     let cluster = Cluster::new(3).await;
-    let removed = store(&cluster.nodes[2]);
+    let removed_store = store(&cluster.nodes[2]);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
     let write = guarded(Vec::new(), vec![put_op("k", "1")]);
-    let (read_result, write_result) = tokio::join!(removed.read_barrier(), removed.txn(write));
+    let (read_result, write_result) = tokio::join!(removed_store.read_barrier(), removed_store.txn(write));
     assert!(matches!(read_result, Err(Error::NoLeader(_))), "{read_result:?}");
     assert!(matches!(write_result, Err(Error::NoLeader(_))), "{write_result:?}");
     assert!(cluster.nodes[0].store.get(b"k").is_none());
@@ -153,12 +156,12 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
     let writers = (0..4).map(|writer| {
         let (store, stop) = (store(&cluster.nodes[0]), stop.clone());
         tokio::spawn(async move {
-            let mut written = Vec::new();
+            let mut writes = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                let key = format!("{writer}/{}", written.len());
-                written.push((write_with_retries(&store, &key).await, key));
+                let key = format!("{writer}/{}", writes.len());
+                writes.push((write_with_retries(&store, &key).await, key));
             }
-            written
+            writes
         })
     });
     let writers: Vec<_> = writers.collect();
@@ -167,17 +170,17 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
     }
     while cluster.nodes.len() > 1 {
         let leader = cluster.leader().await;
-        let leaving = cluster.nodes.remove(leader.max(1));
-        retry(|| cluster.nodes[0].store.remove_member(leaving.store.id())).await;
-        leaving.store.shutdown().await;
+        let leaving_node = cluster.nodes.remove(leader.max(1));
+        retry(|| cluster.nodes[0].store.remove_member(leaving_node.store.id())).await;
+        leaving_node.store.shutdown().await;
     }
     stop.store(true, Ordering::Relaxed);
     let remaining_store = &cluster.nodes[0].store;
     let mut revisions = BTreeSet::new();
     for writer in writers {
-        let written = writer.await.unwrap();
-        assert!(written.len() > 20, "the load was too small: {} writes", written.len());
-        for (revision, key) in written {
+        let writes = writer.await.unwrap();
+        assert!(writes.len() > 20, "the load was too small: {} writes", writes.len());
+        for (revision, key) in writes {
             assert_eq!(remaining_store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(revision), "{key}");
             assert!(revisions.insert(revision), "{key}: revision {revision} was used twice");
         }
@@ -188,9 +191,9 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_killed_before_joining_can_join_after_a_restart() {
     let mut cluster = Cluster::new(1).await;
-    let joining = start_new_member(&cluster, free_port()).await;
-    let port = joining.port;
-    let dir = joining.kill();
+    let joining_node = start_new_member(&cluster, free_port()).await;
+    let port = joining_node.port;
+    let dir = joining_node.kill();
     let peers = [peer_address(&cluster.nodes[0])];
     let index = cluster.restart(dir, port).await;
     cluster.nodes[index].store.ensure_member(Some(&peers)).await.unwrap();
@@ -202,8 +205,8 @@ async fn a_member_killed_before_joining_can_join_after_a_restart() {
 async fn a_member_can_change_its_address() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let moving = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
-    let (id, dir) = (moving.store.id(), moving.kill());
+    let moving_node = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
+    let (id, dir) = (moving_node.store.id(), moving_node.kill());
     let index = cluster.restart(dir, free_port()).await;
     cluster.nodes[index].store.ensure_member(Some(&[])).await.unwrap();
     let new_address = peer_address(&cluster.nodes[index]);
@@ -246,12 +249,12 @@ async fn one_of_two_members_can_change_its_address() {
 async fn a_reinstalled_member_replaces_the_old_member_at_its_address() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let lost = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
-    let (former_id, port) = (lost.store.id(), lost.port);
-    drop(lost);
-    let reinstalled = start_new_member(&cluster, port).await;
-    reinstalled.store.ensure_member(Some(&[peer_address(&cluster.nodes[0])])).await.unwrap();
-    let members = reinstalled.store.members();
+    let lost_node = cluster.nodes.remove(if leader == 2 { 1 } else { 2 });
+    let (former_id, port) = (lost_node.store.id(), lost_node.port);
+    drop(lost_node);
+    let reinstalled_node = start_new_member(&cluster, port).await;
+    reinstalled_node.store.ensure_member(Some(&[peer_address(&cluster.nodes[0])])).await.unwrap();
+    let members = reinstalled_node.store.members();
     assert_eq!(members.len(), 3, "{members:?}");
     assert!(members.iter().all(|m| m.voter && m.id != former_id), "{members:?}");
 }

@@ -75,14 +75,14 @@ async fn recovery_after_a_crash_applies_the_whole_log() {
     for n in 0..50 {
         last_revision = put(&store, &format!("k{n}"), "1").await;
     }
-    let crashed = copy_data(cluster.nodes[0].dir());
-    let member = StoppedMember::open(crashed.path()).unwrap();
+    let crashed_dir = copy_data(cluster.nodes[0].dir());
+    let member = StoppedMember::open(crashed_dir.path()).unwrap();
     assert_eq!(
         (member.view().revision(), member.view().get(b"k49").unwrap().mod_revision),
         (last_revision, last_revision)
     );
     member.recover("recovered", REVISION_BUMP, |_| true).unwrap();
-    assert_eq!(StoppedMember::open(crashed.path()).unwrap().view().revision(), last_revision + REVISION_BUMP);
+    assert_eq!(StoppedMember::open(crashed_dir.path()).unwrap().view().revision(), last_revision + REVISION_BUMP);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,9 +91,9 @@ async fn only_the_data_of_a_stopped_server_can_be_recovered() {
     cluster.add(|config| config.advertise = std::mem::take(&mut config.advertise).into_witness()).await;
     let open_error = |dir: &Path| StoppedMember::open(dir).err().expect("an error");
     assert!(matches!(open_error(cluster.nodes[0].dir()), StartError::Open { .. }), "the member is still running");
-    let (witness, _) = cluster.kill(2);
-    assert!(matches!(open_error(witness.path()), StartError::WrongRole { .. }));
-    assert!(matches!(MemberData::read(witness.path()), Err(StartError::WrongRole { .. })), "a witness has no keys");
+    let (witness_dir, _) = cluster.kill(2);
+    assert!(matches!(open_error(witness_dir.path()), StartError::WrongRole { .. }));
+    assert!(matches!(MemberData::read(witness_dir.path()), Err(StartError::WrongRole { .. })), "a witness has no keys");
     let empty = TempDir::new().unwrap();
     assert!(matches!(open_error(empty.path()), StartError::Uninitialized(_)));
     assert_eq!(std::fs::read_dir(empty.path()).unwrap().count(), 0, "nothing was created");

@@ -73,16 +73,16 @@ async fn the_witness_replicates_writes_that_only_it_has() {
         let mut cluster = cluster_with_witness().await;
         write(&cluster.nodes[0], "before").await;
         let lagging_server = cluster.kill(first_lost);
-        let mut written = Vec::new();
+        let mut writes = Vec::new();
         for n in 0..100 {
             let key = format!("k{n}");
-            written.push((write(&cluster.nodes[0], &key).await, key));
+            writes.push((write(&cluster.nodes[0], &key).await, key));
         }
         let up_to_date_server = cluster.kill(0);
         let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
         let survivor = &cluster.nodes[survivor_index];
         write(survivor, "after").await;
-        for (revision, key) in &written {
+        for (revision, key) in &writes {
             assert_eq!(survivor.store.get(key.as_bytes()).map(|kv| kv.mod_revision), Some(*revision), "{key}");
         }
         assert!(survivor.store.leadership().borrow().leading, "the witness has handed over leadership");

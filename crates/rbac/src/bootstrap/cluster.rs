@@ -262,8 +262,10 @@ const USER_FACING_ROLES: [(&str, &[Row], Option<&str>); 3] =
     [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)];
 
 pub(super) fn roles() -> Vec<Value> {
-    let plain = PLAIN_ROLES.iter().map(|(name, rows)| cluster_role(name, &rules(rows)));
-    let user_facing = USER_FACING_ROLES.iter().flat_map(|(name, rows, parent)| aggregated_role(name, rows, *parent));
+    let plain = PLAIN_ROLES.iter().map(|(name, compact_rules)| cluster_role(name, &rules(compact_rules)));
+    let user_facing = USER_FACING_ROLES
+        .iter()
+        .flat_map(|(name, compact_rules, parent)| aggregated_role(name, compact_rules, *parent));
     plain.chain(user_facing).chain([metrics_reader()]).collect()
 }
 
@@ -271,34 +273,37 @@ pub(super) fn roles() -> Vec<Value> {
 /// name, because metrics-server installs a similar role.
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
-    let labels: Vec<(&str, &str)> = labels.iter().map(|m| (m.as_str(), "true")).collect();
+    let labels: Vec<(&str, &str)> = labels.iter().map(|key| (key.as_str(), "true")).collect();
     with_labels(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
 }
 
-/// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `rows`, and `NAME`, which aggregates all roles
+/// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `compact_rules`, and `NAME`, which aggregates all roles
 /// with the matching label. The rules of `NAME` are filled in from the start, so it works before any controller runs.
-fn aggregated_role(name: &str, rows: &[Row], parent: Option<&str>) -> [Value; 2] {
+fn aggregated_role(name: &str, compact_rules: &[Row], parent: Option<&str>) -> [Value; 2] {
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);
-    let source =
-        with_labels(cluster_role(&format!("system:aggregate-to-{name}"), &rules(rows)), &[(&selector_key, "true")]);
-    let mut aggregated = json!({
+    let source_role = with_labels(
+        cluster_role(&format!("system:aggregate-to-{name}"), &rules(compact_rules)),
+        &[(&selector_key, "true")],
+    );
+    let mut aggregating_role = json!({
         "apiVersion": super::GROUP_VERSION,
         "kind": "ClusterRole",
         "metadata": metadata("", name),
         "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": { &selector_key: "true" } }] },
-        "rules": rules(&aggregated_rows(name)),
+        "rules": rules(&aggregated_rules(name)),
     });
     if let Some(parent) = parent {
-        aggregated = with_labels(aggregated, &[(&label_key(parent), "true")]);
+        aggregating_role = with_labels(aggregating_role, &[(&label_key(parent), "true")]);
     }
-    [source, aggregated]
+    [source_role, aggregating_role]
 }
 
 /// Returns the rows of a user-facing role, including the rows of the roles that it aggregates and of the metrics
 /// reader.
-fn aggregated_rows(name: &str) -> Vec<Row> {
+fn aggregated_rules(name: &str) -> Vec<Row> {
     let end = USER_FACING_ROLES.iter().position(|(role, ..)| *role == name).map_or(0, |index| index + 1);
-    let included = USER_FACING_ROLES[..end].iter().rev().flat_map(|(_, rows, _)| rows.iter().copied());
+    let included =
+        USER_FACING_ROLES[..end].iter().rev().flat_map(|(_, compact_rules, _)| compact_rules.iter().copied());
     included.chain(METRICS.iter().copied()).collect()
 }

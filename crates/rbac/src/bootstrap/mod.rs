@@ -34,13 +34,13 @@ pub struct ControllerRole {
 
 /// Returns all default objects of the RBAC group, roles before bindings.
 pub fn objects(controllers: &[ControllerRole]) -> Vec<Value> {
-    let mut all = cluster::roles();
-    all.extend(controllers.iter().map(controller_role));
-    all.extend(namespaced::roles());
-    all.extend(bindings::cluster());
-    all.extend(controllers.iter().map(controller_binding));
-    all.extend(bindings::namespaced());
-    all
+    let mut default_objects = cluster::roles();
+    default_objects.extend(controllers.iter().map(controller_role));
+    default_objects.extend(namespaced::roles());
+    default_objects.extend(bindings::cluster());
+    default_objects.extend(controllers.iter().map(controller_binding));
+    default_objects.extend(bindings::namespaced());
+    default_objects
 }
 
 /// Returns the rules that apply to every node. The Node authorizer restricts them to each node's own objects.
@@ -48,8 +48,8 @@ pub(crate) fn node_rules() -> Vec<Rule> {
     rules(&[cluster::NODE, cluster::NODE_WATCHES].concat())
 }
 
-fn rules(rows: &[Row]) -> Vec<Rule> {
-    rows.iter().map(rule).collect()
+fn rules(compact_rules: &[Row]) -> Vec<Rule> {
+    compact_rules.iter().map(rule).collect()
 }
 
 /// Converts a row to a rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.

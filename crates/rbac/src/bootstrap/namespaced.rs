@@ -55,12 +55,12 @@ const ROLES: &[(&str, &str, &[Row])] = &[
 pub(super) fn roles() -> Vec<Value> {
     ROLES
         .iter()
-        .map(|(namespace, name, rows)| {
+        .map(|(namespace, name, compact_rules)| {
             json!({
                 "apiVersion": GROUP_VERSION,
                 "kind": "Role",
                 "metadata": metadata(namespace, name),
-                "rules": rules(rows),
+                "rules": rules(compact_rules),
             })
         })
         .collect()

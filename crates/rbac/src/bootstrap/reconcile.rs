@@ -39,8 +39,8 @@ pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
 fn merge_metadata_map(result: &mut Value, desired: &Value, field: &str) {
     let Some(desired) = desired.pointer(&format!("/metadata/{field}")).and_then(Value::as_object) else { return };
     let Some(metadata) = result.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    let slot = metadata.entry(field).or_insert_with(|| json!({}));
-    if let Some(map) = slot.as_object_mut() {
+    let stored_map = metadata.entry(field).or_insert_with(|| json!({}));
+    if let Some(map) = stored_map.as_object_mut() {
         map.extend(desired.iter().map(|(key, value)| (key.clone(), value.clone())));
     }
 }
