@@ -64,7 +64,7 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
 }
 
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
-/// of the state, if that is larger), and at least up to `replicated_index`, the index of the last entry that every server
+/// of the state, if that is larger), and at least up to `replicated_index`, the last entry that every server
 /// has. However, entries that this member would need after a crash are never included.
 pub(crate) fn last_purgeable_index(
     disk: &Database,

@@ -52,7 +52,7 @@ pub(crate) struct Reports {
     /// Every server has the log up to this index. 0 means that the index is unknown.
     replicated: AtomicU64,
     /// On a witness: the size of the log and its limit, in bytes.
-    own_log: Mutex<Option<(u64, u64)>>,
+    witness_log_size: Mutex<Option<(u64, u64)>>,
 }
 
 impl Reports {
@@ -98,13 +98,13 @@ impl Reports {
 
     /// Stores the size of this witness's log and its limit, in bytes.
     pub(crate) fn set_own_log(&self, bytes: u64, limit: u64) {
-        *self.own_log.lock() = Some((bytes, limit));
+        *self.witness_log_size.lock() = Some((bytes, limit));
     }
 
     /// Returns the status of this witness's log, given the index of its last purged entry. Returns `None` if this
     /// member is not a witness.
     pub(crate) fn own_log(&self, purged_index: Option<u64>) -> Option<WitnessLog> {
-        let (bytes, limit) = (*self.own_log.lock())?;
+        let (bytes, limit) = (*self.witness_log_size.lock())?;
         let is_incomplete = self.replicated_index().is_some_and(|replicated| purged_index > Some(replicated));
         Some(WitnessLog { bytes, limit, is_incomplete })
     }

@@ -182,7 +182,7 @@ pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
     let mut missing: Vec<Rule> = granted
         .iter()
         .flat_map(single_permissions)
-        .filter(|permission| !held.iter().any(|rule| contains(rule, permission)))
+        .filter(|permission| !held.iter().any(|rule| covers_permission(rule, permission)))
         .collect();
     missing.sort();
     missing.dedup();
@@ -220,16 +220,16 @@ fn single_permissions(rule: &Rule) -> Vec<Rule> {
 
 /// Returns true if `rule` covers `permission`, which must come from [`single_permissions`]. A wildcard in the
 /// permission is only covered by a wildcard in the rule.
-fn contains(rule: &Rule, permission: &Rule) -> bool {
+fn covers_permission(rule: &Rule, permission: &Rule) -> bool {
     if !permission.verbs.iter().all(|verb| covers_value(&rule.verbs, verb)) {
         return false;
     }
     if let Some(url) = permission.non_resource_urls.first() {
         return rule.non_resource_urls.iter().any(|held| held == url || covers_path(held, url));
     }
-    let is_resource_held = |permission: &String| {
-        let (resource, subresource) = permission.split_once('/').unwrap_or((permission, ""));
-        rule.resources.iter().any(|held| held == permission || covers_resource(held, resource, subresource))
+    let is_resource_held = |granted: &String| {
+        let (resource, subresource) = granted.split_once('/').unwrap_or((granted, ""));
+        rule.resources.iter().any(|held| held == granted || covers_resource(held, resource, subresource))
     };
     permission.api_groups.iter().all(|group| covers_value(&rule.api_groups, group))
         && permission.resources.iter().all(is_resource_held)

@@ -139,7 +139,7 @@ mod tests {
 
     fn matches(sources: &[&str], attributes: &Attributes) -> Result<bool, String> {
         let sources: Vec<String> = sources.iter().map(|source| (*source).to_owned()).collect();
-        check(&sources, "c").expect("valid conditions");
+        check(&sources, "conditions").expect("valid conditions");
         MatchConditions::compile(&sources).matches(attributes)
     }
 
@@ -187,17 +187,17 @@ mod tests {
     #[test]
     fn errors_contain_the_field_path() {
         for (sources, expected) in [
-            (vec!["true", "true"], "c[1].expression: Duplicate value"),
-            (vec![" "], "c[0].expression: is required"),
+            (vec!["true", "true"], "conditions[1].expression: Duplicate value"),
+            (vec![" "], "conditions[0].expression: is required"),
             (
                 vec!["request.user"],
-                "c[0].expression: Invalid value: \"request.user\": must evaluate to bool but got string",
+                "conditions[0].expression: Invalid value: \"request.user\": must evaluate to bool but got string",
             ),
             (vec!["request.name == ''"], "undefined field 'name'"),
-            (vec!["true"; 65], "c: Too many: 65"),
+            (vec!["true"; 65], "conditions: Too many: 65"),
         ] {
             let sources: Vec<String> = sources.into_iter().map(str::to_owned).collect();
-            let error = check(&sources, "c").expect_err("invalid conditions");
+            let error = check(&sources, "conditions").expect_err("invalid conditions");
             assert!(error.contains(expected), "{error}");
         }
     }

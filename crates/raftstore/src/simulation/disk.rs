@@ -211,9 +211,9 @@ impl Disk {
         self.state.lock().written.clone()
     }
 
-    /// Delays each write by `delay` milliseconds from now on.
-    pub(super) fn slow_down(&self, delay: u64) {
-        self.write_delay_millis.store(delay, Ordering::Relaxed);
+    /// Delays each write by `millis` milliseconds from now on.
+    pub(super) fn set_write_delay_millis(&self, millis: u64) {
+        self.write_delay_millis.store(millis, Ordering::Relaxed);
     }
 
     /// Sets whether the disk reports that it is full.

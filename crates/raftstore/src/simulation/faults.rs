@@ -160,7 +160,7 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
             running_members
                 .iter()
                 .filter(|run| affects_all || run.id == victim.id)
-                .for_each(|run| run.disk.slow_down(delay_millis));
+                .for_each(|run| run.disk.set_write_delay_millis(delay_millis));
         }
         Fault::FullDisks => running_members.iter().take(2).for_each(|run| run.disk.set_full(true)),
         Fault::Replacement => return replace_member(cluster, victim.id).await,
@@ -194,7 +194,7 @@ async fn force_snapshots(cluster: &mut Cluster) {
         cluster.network.heal();
         if cluster.random.one_in(4) {
             // With a slow disk, the crash often happens while the snapshot is being installed.
-            victim.disk.slow_down(300);
+            victim.disk.set_write_delay_millis(300);
             let millis = cluster.random.below(1_500) as u64;
             cluster.wait(Duration::from_millis(millis)).await;
             return cluster.crash(victim.id);
@@ -207,7 +207,7 @@ async fn force_snapshots(cluster: &mut Cluster) {
 async fn heal(cluster: &mut Cluster) {
     cluster.network.heal();
     for run in cluster.running() {
-        run.disk.slow_down(0);
+        run.disk.set_write_delay_millis(0);
         run.disk.set_full(false);
     }
     cluster.restart().await;

@@ -43,7 +43,7 @@ pub(crate) struct Applier {
     replica: Arc<Replica>,
     pending: Arc<Pending>,
     /// Index of the last applied entry.
-    index: watch::Sender<u64>,
+    applied_index: watch::Sender<u64>,
     metrics: Metrics,
     state: State,
     applied: Applied,
@@ -70,11 +70,11 @@ impl Applier {
         loaded: LoadedState,
         retention: Retention,
     ) -> Self {
-        let index = watch::Sender::new(loaded.applied.last.map_or(0, |id| id.index));
+        let applied_index = watch::Sender::new(loaded.applied.last.map_or(0, |id| id.index));
         let mut event_retention = EventRetention::new(retention);
         loaded.commits.iter().for_each(|commit| event_retention.add(commit));
         let LoadedState { state, applied, .. } = loaded;
-        Self { disk, replica, pending, index, metrics, state, applied, event_retention, is_witness: false }
+        Self { disk, replica, pending, applied_index, metrics, state, applied, event_retention, is_witness: false }
     }
 
     /// Makes this the state machine of a witness.
@@ -84,7 +84,7 @@ impl Applier {
 
     /// Returns the watch channel on which the index of the last applied entry is published.
     pub(crate) fn index(&self) -> watch::Sender<u64> {
-        self.index.clone()
+        self.applied_index.clone()
     }
 
     fn apply_entry(&mut self, entry: Entry, round: &mut Round) -> io::Result<()> {
@@ -144,7 +144,7 @@ impl Applier {
     }
 
     fn publish_index(&self, last_log_id: LogId) {
-        self.index.send_replace(last_log_id.index);
+        self.applied_index.send_replace(last_log_id.index);
         self.metrics.applied.set(last_log_id.index as i64);
         self.metrics.revision.set(self.state.revision as i64);
     }

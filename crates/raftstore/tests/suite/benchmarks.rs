@@ -15,10 +15,10 @@ const VALUE_BYTES: usize = 1_024;
 
 /// Runs the given number of clients concurrently, each with one write in flight. Returns the writes per second and the
 /// median latency.
-async fn measure_writes(store: Arc<dyn Store>, clients: usize, duration: Duration) -> (f64, Duration) {
+async fn measure_writes(store: Arc<dyn Store>, client_count: usize, duration: Duration) -> (f64, Duration) {
     let value = "x".repeat(VALUE_BYTES);
     let start = Instant::now();
-    let clients = (0..clients).map(|client| {
+    let clients = (0..client_count).map(|client| {
         let (store, value) = (store.clone(), value.clone());
         tokio::spawn(async move {
             let mut latencies = Vec::new();
@@ -127,16 +127,16 @@ fn bytes_written() -> u64 {
 #[ignore = "a measurement: run on demand, in the release profile"]
 async fn disk_use() {
     const WRITES: usize = 10_000;
-    for clients in [1, 100] {
+    for client_count in [1, 100] {
         let cluster = Cluster::new(1).await;
         let node = &cluster.nodes[0];
-        println!("{clients} clients write 200 objects of {} bytes repeatedly", object(1).len());
+        println!("{client_count} clients write 200 objects of {} bytes repeatedly", object(1).len());
         for round in 1..=6 {
             let (written_before, cpu_before) = (bytes_written(), cpu_seconds());
-            let clients = (0..clients).map(|client| {
+            let clients = (0..client_count).map(|client| {
                 let store = node.store.clone();
                 tokio::spawn(async move {
-                    for number in (round * WRITES..(round + 1) * WRITES).skip(client).step_by(clients) {
+                    for number in (round * WRITES..(round + 1) * WRITES).skip(client).step_by(client_count) {
                         store.txn(ops(vec![put_op(&(number % 200).to_string(), &object(number))])).await.unwrap();
                     }
                 })

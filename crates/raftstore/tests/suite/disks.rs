@@ -88,8 +88,8 @@ async fn wait_for_full_disks(cluster: &Cluster, condition: impl Fn(&FullDisks) -
                 node.store.read_barrier().await.unwrap();
             }
         };
-        let wait = tokio::time::timeout(TIMEOUT, wait).await;
-        assert!(wait.is_ok(), "member {} reports {:?}", node.store.id(), full_disks.borrow());
+        let wait_result = tokio::time::timeout(TIMEOUT, wait).await;
+        assert!(wait_result.is_ok(), "member {} reports {:?}", node.store.id(), full_disks.borrow());
     }
 }
 

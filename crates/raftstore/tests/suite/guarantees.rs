@@ -124,12 +124,12 @@ async fn views_never_move_backwards(fixture: TestStores) {
             put(&writer, "k", &n.to_string()).await;
         }
     });
-    let mut last = (0, 0);
+    let (mut last_revision, mut last_value) = (0, 0);
     while !writer_task.is_finished() {
         let view = store.view();
         let value = view.get(b"k").map_or(0, |kv| String::from_utf8(kv.value.to_vec()).unwrap().parse().unwrap());
-        assert!(view.revision() >= last.0 && value >= last.1);
-        last = (view.revision(), value);
+        assert!(view.revision() >= last_revision && value >= last_value);
+        (last_revision, last_value) = (view.revision(), value);
         tokio::task::yield_now().await;
     }
     writer_task.await.unwrap();
@@ -381,8 +381,8 @@ async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     for n in 1..10 {
         put(store, "k", &n.to_string()).await;
     }
-    let mut all_events = store.watch("k".into(), start_revision).unwrap();
-    let all_events = events_until(&mut all_events, start_revision + 9).await;
+    let mut full_watch = store.watch("k".into(), start_revision).unwrap();
+    let all_events = events_until(&mut full_watch, start_revision + 9).await;
     let mut first_watch = store.watch("k".into(), start_revision).unwrap();
     let WatchItem::Events(last_seen, _) = next(&mut first_watch).await.unwrap() else { panic!("an event comes first") };
     drop(first_watch);

@@ -341,9 +341,9 @@ async fn a_peer_from_another_ca_or_cluster_is_refused() {
     let first_peer = [format!("127.0.0.1:{}", cluster.nodes[0].port)];
     for (tls, name) in [(Tls::new(), "test-cluster"), (cluster.tls.clone(), "other-cluster")] {
         let dir = Arc::new(TempDir::new().unwrap());
-        let mut foreign_node = config(dir.path(), Some(2), free_port(), &tls);
-        foreign_node.cluster = Some(name.to_owned());
-        let foreign_node = Node::start(dir, foreign_node).await;
+        let mut foreign_config = config(dir.path(), Some(2), free_port(), &tls);
+        foreign_config.cluster = Some(name.to_owned());
+        let foreign_node = Node::start(dir, foreign_config).await;
         let join_result = tokio::time::timeout(Duration::from_secs(1), foreign_node.store.join(&first_peer)).await;
         assert!(!matches!(join_result, Ok(Ok(()))));
         drop(foreign_node);

@@ -18,28 +18,28 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     let writer: Arc<dyn Store> = old_cluster.nodes[0].store.clone();
     put(&writer, "early", "1").await;
     old_cluster.nodes[2].store.read_barrier().await.unwrap();
-    let lagging_member = old_cluster.kill(2);
+    let (lagging_dir, _) = old_cluster.kill(2);
     let mut last_revision = 0;
     for n in 0..200 {
         last_revision = put(&writer, &format!("k{n}"), "1").await;
     }
     old_cluster.nodes[1].store.wait_for(last_revision, TIMEOUT).await.unwrap();
     drop(writer);
-    let (lost, survivor) = (old_cluster.kill(0), old_cluster.kill(0));
+    let ((lost_dir, lost_port), (survivor_dir, survivor_port)) = (old_cluster.kill(0), old_cluster.kill(0));
 
-    let newer = StoppedMember::open(survivor.0.path()).unwrap();
-    let older = StoppedMember::open(lagging_member.0.path()).unwrap();
+    let newer = StoppedMember::open(survivor_dir.path()).unwrap();
+    let older = StoppedMember::open(lagging_dir.path()).unwrap();
     assert!(newer.last_entry() > older.last_entry(), "{:?} {:?}", newer.last_entry(), older.last_entry());
     assert_eq!((newer.id(), newer.members().len(), newer.damage()), (2, 3, None));
     assert_eq!((newer.view().revision(), older.view().get(b"k0")), (last_revision, None));
     newer.recover("recovered", REVISION_BUMP, |kv| kv.key != "k1").unwrap();
     assert_eq!(
-        RaftStore::identity(survivor.0.path()).unwrap(),
+        RaftStore::identity(survivor_dir.path()).unwrap(),
         Some(("recovered".to_owned(), RaftStore::FIRST_MEMBER))
     );
 
     let recovered =
-        Node::start(survivor.0.clone(), config(survivor.0.path(), None, survivor.1, &old_cluster.tls)).await;
+        Node::start(survivor_dir.clone(), config(survivor_dir.path(), None, survivor_port, &old_cluster.tls)).await;
     recovered.store.ensure_member(None).await.unwrap();
     let store: Arc<dyn Store> = recovered.store.clone();
     assert_eq!(store.view().revision(), last_revision + REVISION_BUMP);
@@ -48,21 +48,22 @@ async fn one_of_three_members_becomes_a_new_cluster() {
     assert_eq!(put(&store, "k0", "2").await, last_revision + REVISION_BUMP + 1);
 
     let peer = [format!("127.0.0.1:{}", recovered.port)];
-    let former_member = Node::start(lost.0.clone(), config(lost.0.path(), None, lost.1, &old_cluster.tls)).await;
+    let former_member = Node::start(lost_dir.clone(), config(lost_dir.path(), None, lost_port, &old_cluster.tls)).await;
     assert!(former_member.store.ensure_member(Some(&peer)).await.is_err(), "a member of the old cluster cannot join");
     drop(former_member);
     let dir = Arc::new(TempDir::new().unwrap());
-    let mut joining =
+    let mut joining_config =
         config(dir.path(), Some(recovered.store.allocate_id().await.unwrap()), free_port(), &old_cluster.tls);
-    joining.cluster = Some("recovered".to_owned());
-    let joining = Node::start(dir, joining).await;
+    joining_config.cluster = Some("recovered".to_owned());
+    let joining = Node::start(dir, joining_config).await;
     joining.store.join(&peer).await.unwrap();
     let revision = store.read_barrier().await.unwrap();
     joining.store.wait_for(revision, TIMEOUT).await.unwrap();
     assert_eq!(joining.store.checksum(), recovered.store.checksum());
     drop(store);
-    let restarted = recovered.kill();
-    let restarted = Node::start(restarted.clone(), config(restarted.path(), None, survivor.1, &old_cluster.tls)).await;
+    let recovered_dir = recovered.kill();
+    let restarted =
+        Node::start(recovered_dir.clone(), config(recovered_dir.path(), None, survivor_port, &old_cluster.tls)).await;
     restarted.store.catch_up().await.unwrap();
     assert_eq!(restarted.store.get(b"early").unwrap().value, "1", "the new data is on disk");
 }

@@ -72,14 +72,14 @@ async fn the_witness_replicates_writes_that_only_it_has() {
     for first_lost in 0..2 {
         let mut cluster = cluster_with_witness().await;
         write(&cluster.nodes[0], "before").await;
-        let lagging_server = cluster.kill(first_lost);
+        let (lagging_dir, lagging_port) = cluster.kill(first_lost);
         let mut writes = Vec::new();
         for n in 0..100 {
             let key = format!("k{n}");
             writes.push((write(&cluster.nodes[0], &key).await, key));
         }
-        let up_to_date_server = cluster.kill(0);
-        let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
+        let (up_to_date_dir, up_to_date_port) = cluster.kill(0);
+        let survivor_index = cluster.restart(lagging_dir, lagging_port).await;
         let survivor = &cluster.nodes[survivor_index];
         write(survivor, "after").await;
         for (revision, key) in &writes {
@@ -87,7 +87,7 @@ async fn the_witness_replicates_writes_that_only_it_has() {
         }
         assert!(survivor.store.leadership().borrow().leading, "the witness has handed over leadership");
         assert_eq!(cluster.nodes[0].store.view().count(b"", b""), 0, "the witness holds no keys");
-        let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
+        let restarted_index = cluster.restart(up_to_date_dir, up_to_date_port).await;
         assert_same_data(&cluster.nodes[survivor_index], &cluster.nodes[restarted_index]).await;
     }
 }
@@ -104,7 +104,7 @@ async fn no_write_is_lost_if_the_witness_log_is_too_short() {
     write(&cluster.nodes[0], "before").await;
     let leader = cluster.leader().await;
     assert_ne!(leader, WITNESS);
-    let lagging_server = cluster.kill(1 - leader);
+    let (lagging_dir, lagging_port) = cluster.kill(1 - leader);
     let value = incompressible(10_000);
     let writer = store(&cluster.nodes[0]);
     let write_until_incomplete = async {
@@ -122,11 +122,11 @@ async fn no_write_is_lost_if_the_witness_log_is_too_short() {
         .await
         .expect("a report that the witness's log is incomplete");
     drop(writer);
-    let up_to_date_server = cluster.kill(0);
-    let survivor_index = cluster.restart(lagging_server.0, lagging_server.1).await;
+    let (up_to_date_dir, up_to_date_port) = cluster.kill(0);
+    let survivor_index = cluster.restart(lagging_dir, lagging_port).await;
     let result = store(&cluster.nodes[survivor_index]).read_barrier().await;
     assert!(matches!(result, Err(Error::NoLeader(_))), "the lagging server must wait for the other one: {result:?}");
-    let restarted_index = cluster.restart(up_to_date_server.0, up_to_date_server.1).await;
+    let restarted_index = cluster.restart(up_to_date_dir, up_to_date_port).await;
     assert_same_data(&cluster.nodes[restarted_index], &cluster.nodes[survivor_index]).await;
     assert_eq!(cluster.nodes[survivor_index].store.get(b"last").unwrap().mod_revision, last_revision);
     write(&cluster.nodes[survivor_index], "after").await;
@@ -161,14 +161,14 @@ async fn a_witness_that_joins_late_gets_no_state() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_is_refused_if_it_belongs_to_the_other_role() {
     let mut cluster = cluster_with_witness().await;
-    for (index, found) in [(WITNESS, "a witness"), (0, "a server")] {
+    for (index, stored_role) in [(WITNESS, "a witness"), (0, "a server")] {
         let (dir, port) = cluster.kill(index);
         let mut wrong_config = config(dir.path(), None, port, &cluster.tls);
         if index != WITNESS {
             make_witness(&mut wrong_config);
         }
         let error = RaftStore::start(wrong_config, &mut Default::default()).await.err();
-        assert!(matches!(&error, Some(StartError::WrongRole { found: f, .. }) if *f == found), "{error:?}");
+        assert!(matches!(&error, Some(StartError::WrongRole { found, .. }) if *found == stored_role), "{error:?}");
     }
 }
 

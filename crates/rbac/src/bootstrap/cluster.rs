@@ -277,8 +277,9 @@ fn metrics_reader() -> Value {
     with_labels(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
 }
 
-/// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `compact_rules`, and `NAME`, which aggregates all roles
-/// with the matching label. The rules of `NAME` are filled in from the start, so it works before any controller runs.
+/// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `compact_rules`, and `NAME`, which aggregates all
+/// roles with the matching label. The rules of `NAME` are filled in from the start, so it works before any controller
+/// runs.
 fn aggregated_role(name: &str, compact_rules: &[Row], parent: Option<&str>) -> [Value; 2] {
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);
@@ -299,8 +300,7 @@ fn aggregated_role(name: &str, compact_rules: &[Row], parent: Option<&str>) -> [
     [source_role, aggregating_role]
 }
 
-/// Returns the rows of a user-facing role, including the rows of the roles that it aggregates and of the metrics
-/// reader.
+/// Returns the rules of a user-facing role, including those of the roles that it aggregates and of the metrics reader.
 fn aggregated_rules(name: &str) -> Vec<Row> {
     let end = USER_FACING_ROLES.iter().position(|(role, ..)| *role == name).map_or(0, |index| index + 1);
     let included =

@@ -52,7 +52,7 @@ fn rules(compact_rules: &[Row]) -> Vec<Rule> {
     compact_rules.iter().map(rule).collect()
 }
 
-/// Converts a row to a rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.
+/// Expands a compact rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.
 fn rule((groups, resources, verbs): &Row) -> Rule {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     if *groups == PATHS {

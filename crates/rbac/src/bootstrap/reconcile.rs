@@ -80,9 +80,9 @@ mod tests {
         let desired = default_object("ClusterRole", "system:basic-user");
         let mut stored = desired.clone();
         stored["rules"] = json!([{ "verbs": ["get"], "apiGroups": ["x"], "resources": ["y"] }]);
-        stored["metadata"]["labels"] = json!({ "own": "label" });
+        stored["metadata"]["labels"] = json!({ "custom": "label" });
         let result = reconciled(&stored, &desired).expect("a change");
-        assert_eq!(result["metadata"]["labels"]["own"], "label");
+        assert_eq!(result["metadata"]["labels"]["custom"], "label");
         assert_eq!(result["metadata"]["labels"]["kubernetes.io/bootstrapping"], "rbac-defaults");
         let rules = rules_of(&result);
         assert!(uncovered(&rules_of(&desired), &rules).is_empty() && rules.contains(&rules_of(&stored)[0]));
