@@ -264,7 +264,8 @@ impl Proposal {
 
 /// Proposes groups until every [`ProposalQueue`] is dropped or the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
-    let mut slots = Slots::new(0);
+    let initial_term = 0;
+    let mut slots = Slots::new(initial_term);
     while let Some(group) = ProposalGroup::next(&mut queue).await {
         propose_group(&context, &mut slots, &mut queue, group).await;
     }

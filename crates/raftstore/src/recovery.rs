@@ -58,7 +58,9 @@ impl StoppedMember {
         let damage = recorded_difference(&db).map_err(|error| damaged_error(data_dir, error))?;
         let disk = Database::start(db, Metrics::new(&mut Registry::default()));
         let disk = disk.map_err(|error| damaged_error(data_dir, error))?;
-        let LoadedState { state, applied, .. } = load(&disk, 0).map_err(|error| damaged_error(data_dir, error))?;
+        let replay_window_bytes = 0;
+        let LoadedState { state, applied, .. } =
+            load(&disk, replay_window_bytes).map_err(|error| damaged_error(data_dir, error))?;
         let generation = applied.generation;
         let replay_result = apply_log(disk.db(), state, applied).map_err(|error| damaged_error(data_dir, error))?;
         let (state, membership, last_log_id) = replay_result;

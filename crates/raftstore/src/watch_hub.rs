@@ -277,6 +277,7 @@ impl Queue {
         if let Some(item) = state.items.pop_front() {
             return Ok(Some(item));
         }
+        // The watcher has caught up, so free the memory that a large backlog needed.
         if state.items.capacity() > 1_024 {
             state.items.shrink_to(0);
             state.limit = QUEUE_LIMIT;

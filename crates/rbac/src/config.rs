@@ -143,7 +143,8 @@ impl AuthorizationConfiguration {
         if !authorizers.contains(&AuthorizerKind::Node) || !authorizers.contains(&AuthorizerKind::Rbac) {
             return Err("authorizers: must include Node and RBAC, because nodes and controllers need them".into());
         }
-        if authorizers.len() > MAX_WEBHOOKS + 2 {
+        let webhook_count = authorizers.iter().filter(|kind| matches!(kind, AuthorizerKind::Webhook(_))).count();
+        if webhook_count > MAX_WEBHOOKS {
             return Err(format!("authorizers: must have at most {MAX_WEBHOOKS} webhooks"));
         }
         Ok(authorizers)

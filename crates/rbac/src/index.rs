@@ -47,6 +47,7 @@ pub(crate) struct Index {
 
 #[derive(Debug, Default)]
 struct Snapshot {
+    /// The last revision of each resource in `RESOURCES`.
     revisions: [u64; 4],
     cluster: Arc<Grants>,
     namespaces: imbl::HashMap<SmolStr, Arc<Grants>>,
@@ -138,6 +139,7 @@ type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 impl ParsedObjects {
     /// Builds a new snapshot by applying the changes that were made since `previous` was built.
     fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
+        // `i` is an index into `RESOURCES`.
         let list_if_changed = |i: usize| {
             let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
             has_changed.then(|| objects.list(GROUP, RESOURCES[i], None))

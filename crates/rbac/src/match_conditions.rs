@@ -69,7 +69,8 @@ pub(crate) fn check(sources: &[String], field_path: &str) -> Result<(), String> 
 }
 
 fn object_type<const N: usize>(name: &str, fields: [(&str, Type); N]) -> Type {
-    let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, 0, 1))));
+    let (max_elements, min_size) = (0, 1);
+    let fields = fields.map(|(name, ty)| (name.to_owned(), Arc::new(DeclType::simple(ty, max_elements, min_size))));
     Type::Object(Arc::new(ObjectType::new(name, fields)))
 }
 

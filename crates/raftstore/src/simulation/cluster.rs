@@ -153,7 +153,8 @@ impl Cluster {
         self.disks.insert(id, disk);
         self.checked_revisions.remove(&id);
         self.runs.lock().insert(id, run.clone());
-        let join_addresses = (id != RaftStore::FIRST_MEMBER || self.database_count > 1).then(|| self.addresses());
+        let creates_cluster = id == RaftStore::FIRST_MEMBER && self.database_count == 1;
+        let join_addresses = (!creates_cluster).then(|| self.addresses());
         tokio::spawn(async move {
             let join = async {
                 while run.store.ensure_member(join_addresses.as_deref()).await.is_err() && !run.store.is_removed() {

@@ -129,6 +129,7 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {
     let running_members = cluster.running();
     let ids: Vec<MemberId> = running_members.iter().map(|run| run.id).collect();
+    // Half of the indexes are out of range, and select the leader.
     let victim_index = cluster.random.below(2 * running_members.len());
     let Some(victim) = running_members.get(victim_index).cloned().or_else(|| cluster.leader()) else { return Ok(()) };
     let others = ids.iter().copied().filter(|id| *id != victim.id);

@@ -38,7 +38,7 @@ pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<T
         previous.push(before.map(|kv| KeyValue::clone(&kv)));
         changed.push(after.map(|kv| KeyValue::clone(&kv)));
     }
-    let commit = draft.modified.then(|| Draft::into_staged(draft)).map(|staged| commit(state, staged));
+    let commit = draft.modified.then(|| draft.into_staged()).map(|staged| commit(state, staged));
     (Ok(TxnOutcome::Applied { revision: state.revision, changed, previous }), commit)
 }
 

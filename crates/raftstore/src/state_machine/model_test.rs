@@ -15,9 +15,9 @@ fn holds(model: &Model, guard: &Guard) -> bool {
     match guard {
         Guard::Absent(_) => entry.is_none(),
         Guard::Present(_) => entry.is_some(),
-        Guard::Revision(_, revision) => entry.is_some_and(|kv| kv.2 == *revision),
+        Guard::Revision(_, revision) => entry.is_some_and(|(_, _, mod_revision, _)| mod_revision == revision),
         Guard::Below(_, delta, max) => {
-            let count = entry.map_or(Ok(0), |kv| kv.0.parse::<i64>());
+            let count = entry.map_or(Ok(0), |(value, ..)| value.parse::<i64>());
             count.is_ok_and(|n| n + delta <= *max)
         }
     }
@@ -39,18 +39,19 @@ fn step(model: &Model, txn: &Txn, next_revision: u64) -> Option<(Model, bool)> {
             Op::Put { key, value, .. } => (key, String::from_utf8(value.to_vec()).unwrap()),
             Op::Add { key, delta, max } => {
                 let old = model.get(std::str::from_utf8(key).unwrap());
-                let sum = old.map_or(Ok(0), |kv| kv.0.parse::<i64>()).ok()? + delta;
+                let sum = old.map_or(Ok(0), |(value, ..)| value.parse::<i64>()).ok()? + delta;
                 if sum > *max {
                     return None;
                 }
-                if old.is_some_and(|kv| kv.0.parse() == Ok(sum.max(0))) {
+                if old.is_some_and(|(value, ..)| value.parse() == Ok(sum.max(0))) {
                     continue;
                 }
                 (key, sum.max(0).to_string())
             }
         };
         let key = String::from_utf8(key.to_vec()).unwrap();
-        let (create_revision, version) = model.get(&key).map_or((next_revision, 0), |kv| (kv.1, kv.3));
+        let (create_revision, version) =
+            model.get(&key).map_or((next_revision, 0), |(_, create_revision, _, version)| (*create_revision, *version));
         model.insert(key, (value, create_revision, next_revision, version + 1));
         changed = true;
     }
@@ -107,15 +108,15 @@ proptest! {
                     );
                     prop_assert_eq!(state.checksum(), before.checksum());
                 }
-                Some((next, changed)) => {
-                    model = next;
+                Some((next_model, changed)) => {
+                    model = next_model;
                     prop_assert_eq!(state.revision, before.revision + u64::from(changed));
                     prop_assert_eq!(commit.is_some(), changed);
-                    let found: Model = state.map.values().map(|kv| {
+                    let actual: Model = state.map.values().map(|kv| {
                         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
                         (text(&kv.key), (text(&kv.value), kv.create_revision, kv.mod_revision, kv.version))
                     }).collect();
-                    prop_assert_eq!(&found, &model);
+                    prop_assert_eq!(&actual, &model);
                 }
             }
             if let Some(commit) = commit {

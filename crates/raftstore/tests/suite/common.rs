@@ -308,7 +308,7 @@ pub async fn retry<T, E: std::fmt::Debug, F: Future<Output = Result<T, E>>>(requ
 }
 
 /// Waits for the watch's next item.
-pub async fn next(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
+pub async fn next_item(watch: &mut Box<dyn Watch>) -> Result<WatchItem, Error> {
     tokio::time::timeout(TIMEOUT, watch.next()).await.expect("the watch returned no item")
 }
 
@@ -318,7 +318,7 @@ pub async fn events_until(watch: &mut Box<dyn Watch>, until: Revision) -> Vec<(R
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let mut received = Vec::new();
     loop {
-        let last_revision = match next(watch).await.unwrap() {
+        let last_revision = match next_item(watch).await.unwrap() {
             WatchItem::Progress(revision) => revision,
             WatchItem::Events(revision, events) => {
                 for event in events.iter() {

@@ -3,7 +3,9 @@
 //! Revisions are compared relative to a test's first write, because adding members to a cluster also consumes
 //! revisions.
 
-use crate::common::{Cluster, TestStores, delete, delete_op, events_until, guarded, next, ops, put, put_op, revision};
+use crate::common::{
+    Cluster, TestStores, delete, delete_op, events_until, guarded, next_item, ops, put, put_op, revision,
+};
 use bytes::Bytes;
 use kybern_raftstore::Retention;
 use kybern_raftstore::model::{Guard, Op, TxnOutcome, WatchItem, prefix_end};
@@ -232,7 +234,7 @@ async fn a_key_never_expires_early(fixture: TestStores) {
     let write_revision = revision(&store.txn(ops(vec![put_with_ttl("k", 1), put_op("stays", "1")])).await.unwrap());
     let mut watch = store.watch("k".into(), write_revision + 1).unwrap();
     loop {
-        if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
+        if let WatchItem::Events(_, events) = next_item(&mut watch).await.unwrap() {
             assert!(events[0].current.is_none());
             break;
         }
@@ -247,7 +249,7 @@ async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     let renewal_revision =
         revision(&store.txn(ops(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
     let mut watch = store.watch("end".into(), renewal_revision + 1).unwrap();
-    while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
+    while !matches!(next_item(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
     assert_eq!(store.get(b"k").unwrap().mod_revision, renewal_revision);
 }
 
@@ -367,7 +369,7 @@ async fn a_transaction_is_delivered_as_one_watch_item(fixture: TestStores) {
     let mut watch = store.watch("/".into(), 0).unwrap();
     let outcome = store.txn(ops(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
     loop {
-        if let WatchItem::Events(event_revision, events) = next(&mut watch).await.unwrap() {
+        if let WatchItem::Events(event_revision, events) = next_item(&mut watch).await.unwrap() {
             assert_eq!(event_revision, revision(&outcome));
             assert_eq!(events.iter().map(|e| &e.key[..]).collect::<Vec<_>>(), [b"/a", b"/b"]);
             break;
@@ -384,7 +386,9 @@ async fn a_watch_resumes_where_it_ended(fixture: TestStores) {
     let mut full_watch = store.watch("k".into(), start_revision).unwrap();
     let all_events = events_until(&mut full_watch, start_revision + 9).await;
     let mut first_watch = store.watch("k".into(), start_revision).unwrap();
-    let WatchItem::Events(last_seen, _) = next(&mut first_watch).await.unwrap() else { panic!("an event comes first") };
+    let WatchItem::Events(last_seen, _) = next_item(&mut first_watch).await.unwrap() else {
+        panic!("an event comes first")
+    };
     drop(first_watch);
     let mut resumed_watch = store.watch("k".into(), last_seen + 1).unwrap();
     assert_eq!(events_until(&mut resumed_watch, start_revision + 9).await, all_events[1..]);
@@ -432,7 +436,7 @@ async fn events_carry_previous_values_except_for_creations(fixture: TestStores) 
     let mut last_value = None;
     let mut value_presence = Vec::new();
     while value_presence.len() < 4 {
-        if let WatchItem::Events(_, events) = next(&mut watch).await.unwrap() {
+        if let WatchItem::Events(_, events) = next_item(&mut watch).await.unwrap() {
             assert_eq!(events[0].previous, last_value);
             last_value = events[0].current.clone();
             value_presence.push((events[0].previous.is_some(), events[0].current.is_some()));
@@ -466,7 +470,7 @@ async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
     }
     let mut last_revision = start_revision;
     let final_error = loop {
-        match next(&mut slow_watch).await {
+        match next_item(&mut slow_watch).await {
             Ok(WatchItem::Events(revision, _)) => {
                 assert_eq!(revision, last_revision + 1, "no event is skipped before the watch ends");
                 last_revision = revision;

@@ -1,6 +1,6 @@
 //! Tests that need real members: restarts, lost leaders, snapshots, membership, and rejected data directories.
 
-use crate::common::{Cluster, Node, TIMEOUT, Tls, config, events_until, free_port, incompressible, next};
+use crate::common::{Cluster, Node, TIMEOUT, Tls, config, events_until, free_port, incompressible, next_item};
 use crate::common::{ops, put, put_op};
 use kybern_raftstore::model::{Op, TxnOutcome, WatchItem};
 use kybern_raftstore::node::{LogLimits, RaftStore, StartError};
@@ -208,7 +208,7 @@ async fn a_key_expires_after_a_leader_change_and_never_early() {
     let other = store(&cluster.nodes[0]);
     other.read_barrier().await.unwrap();
     let mut watch = other.watch("k".into(), other.get(b"k").unwrap().mod_revision + 1).unwrap();
-    while !matches!(next(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
+    while !matches!(next_item(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
     assert!(start.elapsed() >= Duration::from_secs(3), "expired early: {:?}", start.elapsed());
     assert!(other.get(b"k").is_none());
 }

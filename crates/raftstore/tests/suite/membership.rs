@@ -170,6 +170,7 @@ async fn a_cluster_grows_to_five_members_and_shrinks_to_one_under_load() {
     }
     while cluster.nodes.len() > 1 {
         let leader = cluster.leader().await;
+        // The leader leaves, unless it is the first node, which the writers use.
         let leaving_node = cluster.nodes.remove(leader.max(1));
         retry(|| cluster.nodes[0].store.remove_member(leaving_node.store.id())).await;
         leaving_node.store.shutdown().await;

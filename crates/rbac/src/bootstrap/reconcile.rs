@@ -12,6 +12,7 @@ pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate
 /// As in Kubernetes, user additions are kept: only missing rules, subjects and labels are added. A binding's `roleRef`
 /// is immutable, so if the result has a different `roleRef`, the caller must delete the binding and create it again.
 pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
+    // In a JSON pointer, `~1` stands for `/`.
     let annotation = format!("/metadata/annotations/{}", AUTOUPDATE.replace('/', "~1"));
     if stored.pointer(&annotation).and_then(Value::as_str) == Some("false") {
         return None;
