@@ -154,7 +154,7 @@ impl History {
     fn cache_state(&mut self, state: Arc<State>) {
         self.states.insert(state.revision, state);
         if self.states.len() > MAX_CACHED_STATES {
-            // Drop every second state, so that the remaining ones still span the whole window.
+            // Drop every second state, so that the remaining ones are still spread over the window.
             let mut is_kept = false;
             self.states.retain(|_, _| {
                 is_kept = !is_kept;

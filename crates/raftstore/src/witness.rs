@@ -170,8 +170,8 @@ mod tests {
         );
     }
 
-    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner. `last_indexes`
-    /// holds the index of the last entry that each of them has.
+    /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner.
+    /// `last_indexes` holds the index of the last entry that each of them has.
     fn metrics(last_indexes: [Option<u64>; 4]) -> RaftMetrics<Types> {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());

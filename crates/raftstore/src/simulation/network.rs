@@ -101,14 +101,14 @@ impl Network {
 
     /// Waits until a message would arrive. Returns false if the message is lost, which breaks the connection.
     async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
-        let (delay_micros, is_lost) = {
+        let (delay, is_lost) = {
             let (mut random, loss_one_in) = (self.random.lock(), *self.loss_one_in.lock());
             let max_delay_micros = if random.one_in(50) { 60_000 } else { 8_000 };
             let is_lost = loss_one_in > 0 && random.one_in(loss_one_in);
             let delay_micros = 300 + random.below(max_delay_micros * self.delay_factor.load(Ordering::Relaxed));
             (Duration::from_micros(delay_micros as u64), is_lost)
         };
-        tokio::time::sleep(delay_micros).await;
+        tokio::time::sleep(delay).await;
         let mut cuts = self.cuts.subscribe();
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
         !is_lost
